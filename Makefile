@@ -11,7 +11,7 @@ PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.
 
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
-.PHONY: help build demo dist test test-all race sim fuzz check lint vuln bench chaos soak generate clean
+.PHONY: help build demo dist test test-all race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -25,7 +25,7 @@ each_fuzz_target = set -e; for file in $$(grep -rl --include='*_test.go' '^func 
 done
 
 help: ## list these commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 build: ## build the static binary ./pytasks
 	CGO_ENABLED=0 go build -trimpath -ldflags '$(LDFLAGS)' -o pytasks .
@@ -36,7 +36,7 @@ dist: ## build the release archives, .deb and .rpm packages
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: check ## check the code and run the tests, in about six minutes
+test: check lint-scripts ## check the code and run the tests, in about six minutes
 	@.ci/test -short -timeout 20m
 
 test-all: lint vuln ## run everything: all tests in full length, linters, fuzz tests
@@ -55,7 +55,10 @@ check: ## run gofmt and go vet
 	if [ -n "$$files" ]; then echo "gofmt these files:"; echo "$$files"; exit 1; fi
 	go vet ./...
 
-lint: check ## run gofmt, go vet and staticcheck
+lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
+	@.ci/lint-scripts
+
+lint: check lint-scripts ## run all these checks, and staticcheck
 	go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies
