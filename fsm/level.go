@@ -17,12 +17,14 @@ import (
 const (
 	// Level1 covers commands 1 to 19, which every release knows, and LevelRaise.
 	Level1 uint32 = 1
-	// Level2 adds everything that is new since then.
+	// Level2 is the level of release 2257499.
 	Level2 uint32 = 2
+	// Level3 adds everything that is new since then.
+	Level3 uint32 = 3
 
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
-	MaxLevel = Level2
+	MaxLevel = Level3
 )
 
 // fieldLevels has the levels of the fields that were added to existing messages, by "Message.field" in
