@@ -147,6 +147,17 @@ def parse_time(value: object) -> float:
     return first + float("0." + fraction)
 
 
+def parse_moment(value: object) -> tuple[bool, float]:
+    """Parses an option that takes a time or a duration. Returns True and the seconds since 1970, or False and the
+    seconds of the duration. A number is a duration."""
+    text = value.strip() if isinstance(value, str) else ""
+    if hasattr(value, "toordinal") or re.match(r"[0-9]{4}-[0-9]{2}-|[0-9]{8}[Tt]", text):
+        return True, parse_time(value)
+    if match := re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-9]{2}):([0-9]{2})", text):
+        raise refusal(value, "may be a time of day or a duration; add the date, or write %sh%sm%ss" % match.groups())
+    return False, parse_duration(value)
+
+
 def parse_bool(value: object) -> bool:
     """Returns the truth of a bool, 0, 1, or a text such as "false", "No" or "on"."""
     result = BOOLEANS.get(str(value).strip().lower())
