@@ -29,6 +29,8 @@ type Host struct {
 	Listen func(addr string) (net.Listener, error)
 	// Network carries the connections between nodes. Its zero value is TCP and UDP.
 	Network cluster.Network
+	// DialWebhook connects to the server of a webhook. nil means TCP.
+	DialWebhook func(ctx context.Context, network, addr string) (net.Conn, error)
 	// OpenLog opens raft's log in a directory. nil means a bbolt file.
 	OpenLog func(dir string) (raftstore.LogFile, error)
 	// FreeDisk returns the free bytes of the disk that holds a directory. nil means ask the kernel.

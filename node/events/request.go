@@ -44,13 +44,15 @@ func messageOf(e *event.Item) message {
 
 // newHTTPClient returns a client that does not follow redirects, because they could send events to a server
 // that no administrator has chosen.
-func newHTTPClient() *http.Client {
+func newHTTPClient(dial func(ctx context.Context, network, addr string) (net.Conn, error)) *http.Client {
+	transport := &http.Transport{
+		DialContext: dial, MaxIdleConnsPerHost: parallel, IdleConnTimeout: time.Minute, ForceAttemptHTTP2: true,
+	}
+	if dial == nil {
+		transport.Proxy = http.ProxyFromEnvironment
+	}
 	return &http.Client{
-		Timeout: requestTimeout,
-		Transport: &http.Transport{
-			Proxy: http.ProxyFromEnvironment, MaxIdleConnsPerHost: parallel, IdleConnTimeout: time.Minute,
-			ForceAttemptHTTP2: true,
-		},
+		Timeout: requestTimeout, Transport: transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -23,6 +24,8 @@ type WebhooksConfig struct {
 		SealWebhookKey(key []byte) (by string, sealed []byte)
 		OpenWebhookKey(w *fsm.Webhook) ([]byte, error)
 	}
+	// Dial connects to the server of a webhook. nil means TCP, through the proxy of the environment.
+	Dial      func(ctx context.Context, network, addr string) (net.Conn, error)
 	Now       func() time.Time
 	UserAgent string
 	Logger    *slog.Logger
@@ -42,7 +45,7 @@ type Webhooks struct {
 func NewWebhooks(cfg WebhooksConfig) *Webhooks {
 	w := &Webhooks{
 		State: cfg.State, cfg: cfg, log: cfg.Logger.With("component", "webhooks"),
-		http: newHTTPClient(), wake: make(chan struct{}, 1),
+		http: newHTTPClient(cfg.Dial), wake: make(chan struct{}, 1),
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pytasks_webhook_requests_total",
 			Help: "Requests that this node has sent to webhooks, by outcome: accepted or failed.",
