@@ -126,3 +126,24 @@ func (s *State) Webhooks() []*Webhook {
 	byName := func(a, b *Webhook) int { return cmp.Compare(a.Name, b.Name) }
 	return slices.SortedFunc(maps.Values(s.auth.webhooks), byName)
 }
+
+// UncountedEvents returns the first log entry whose events the leader has not yet counted for every
+// webhook, for Purge.KeepFromIndex. A filter needs the records of the tasks, so after a purge nobody
+// could tell how many events a webhook has lost. It returns 0 without webhooks, and below Level3.
+func (s *State) UncountedEvents() (index uint64) {
+	if s.Level() < Level3 {
+		return 0
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, w := range s.auth.webhooks {
+		first := w.Progress.GetIndex()
+		if w.Progress.GetPosition() > 0 { // the leader counts whole entries
+			first++
+		}
+		if index == 0 || first < index {
+			index = first
+		}
+	}
+	return index
+}
