@@ -177,9 +177,7 @@ func (a *applier) putTask(old, t *Task) {
 		a.active.addBlobs(t)
 	}
 	if t.Status.Final() {
-		a.finished.counts[t.Status]++
-		a.finished.bytes += t.storedBytes()
-		t.eachFile(func(r blobRef, b *Blob) { a.finished.files.add(r, b.Size) })
+		a.finished.add(t)
 		a.finishedTasks = appendFinished(a.finishedTasks, t)
 		if t.Step != nil {
 			a.endedSteps = append(a.endedSteps, t)
@@ -286,7 +284,7 @@ func (f *Failure) withReason(reason string) *Failure {
 	if f.Message != "" {
 		reason = f.Message + ": " + reason
 	}
-	return &Failure{Type: f.Type, Message: reason, Traceback: f.Traceback}
+	return &Failure{Type: f.Type, Message: reason, Traceback: f.Traceback, Exception: f.Exception}
 }
 
 func (a *applier) requeue(c *Requeue) (*Outcome, error) {

@@ -1357,7 +1357,7 @@ func (x *Moment) GetTimerMs() int64 {
 // limit allows that, so two tasks with the same key can have different limits.
 type Limit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`          // chosen by the caller; tasks of several users can share it
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`          // chosen by the caller; other users share it if they state the same limit
 	Running       uint32                 `protobuf:"varint,2,opt,name=running,proto3" json:"running,omitempty"` // how many tasks with the key may run at once; 0 means any number
 	Rate          *Rate                  `protobuf:"bytes,3,opt,name=rate,proto3" json:"rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2038,6 +2038,7 @@ type Failure struct {
 	Type          string                 `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	Traceback     string                 `protobuf:"bytes,3,opt,name=traceback,proto3" json:"traceback,omitempty"`
+	Exception     string                 `protobuf:"bytes,4,opt,name=exception,proto3" json:"exception,omitempty"` // JSON: the classes, arguments and attributes of an exception in Python
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2089,6 +2090,13 @@ func (x *Failure) GetMessage() string {
 func (x *Failure) GetTraceback() string {
 	if x != nil {
 		return x.Traceback
+	}
+	return ""
+}
+
+func (x *Failure) GetException() string {
+	if x != nil {
+		return x.Exception
 	}
 	return ""
 }
@@ -2291,7 +2299,8 @@ func (x *Tick) GetLimit() uint32 {
 }
 
 // Purge deletes finished tasks, Idempotency-Keys and audit records that are too old or too many. It
-// starts with the oldest.
+// starts with the oldest. From Level3 on, a limit takes tasks and keys only from the users who have most,
+// and the tasks of unfinished workflows do not count.
 type Purge struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	FinishedBeforeMs int64                  `protobuf:"varint,1,opt,name=finished_before_ms,json=finishedBeforeMs,proto3" json:"finished_before_ms,omitempty"` // delete tasks that finished earlier
@@ -2306,6 +2315,9 @@ type Purge struct {
 	// unlimited.
 	MaxFileBytes  uint64 `protobuf:"varint,9,opt,name=max_file_bytes,json=maxFileBytes,proto3" json:"max_file_bytes,omitempty"`
 	MaxEventBytes uint64 `protobuf:"varint,10,opt,name=max_event_bytes,json=maxEventBytes,proto3" json:"max_event_bytes,omitempty"` // size of the events to keep; 0 means unlimited
+	// Keep the events from this log entry on, and the tasks that finished in it or later, because the leader has
+	// not counted them for the webhooks yet. 0 keeps nothing.
+	KeepFromIndex uint64 `protobuf:"varint,11,opt,name=keep_from_index,json=keepFromIndex,proto3" json:"keep_from_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2406,6 +2418,13 @@ func (x *Purge) GetMaxFileBytes() uint64 {
 func (x *Purge) GetMaxEventBytes() uint64 {
 	if x != nil {
 		return x.MaxEventBytes
+	}
+	return 0
+}
+
+func (x *Purge) GetKeepFromIndex() uint64 {
+	if x != nil {
+		return x.KeepFromIndex
 	}
 	return 0
 }
@@ -3875,12 +3894,17 @@ func (x *WebhookProgress) GetDisabled() bool {
 
 // WebhookRetry is an event that a webhook has not accepted yet.
 type WebhookRetry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Position      uint32                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
-	Attempts      uint32                 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	FirstMs       int64                  `protobuf:"varint,4,opt,name=first_ms,json=firstMs,proto3" json:"first_ms,omitempty"` // when it was first sent
-	NextMs        int64                  `protobuf:"varint,5,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`    // when to send it again
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Index    uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Position uint32                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
+	Attempts uint32                 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	FirstMs  int64                  `protobuf:"varint,4,opt,name=first_ms,json=firstMs,proto3" json:"first_ms,omitempty"` // when it was first sent
+	NextMs   int64                  `protobuf:"varint,5,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`    // when to send it again
+	// If count is not 0, the retry stands for several events: all that match the filter from after_index and
+	// after_position (not included) up to index and position.
+	Count         uint32 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
+	AfterIndex    uint64 `protobuf:"varint,7,opt,name=after_index,json=afterIndex,proto3" json:"after_index,omitempty"`
+	AfterPosition uint32 `protobuf:"varint,8,opt,name=after_position,json=afterPosition,proto3" json:"after_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3946,6 +3970,27 @@ func (x *WebhookRetry) GetFirstMs() int64 {
 func (x *WebhookRetry) GetNextMs() int64 {
 	if x != nil {
 		return x.NextMs
+	}
+	return 0
+}
+
+func (x *WebhookRetry) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *WebhookRetry) GetAfterIndex() uint64 {
+	if x != nil {
+		return x.AfterIndex
+	}
+	return 0
+}
+
+func (x *WebhookRetry) GetAfterPosition() uint32 {
+	if x != nil {
+		return x.AfterPosition
 	}
 	return 0
 }
@@ -5105,7 +5150,11 @@ type Outcome struct {
 	Node   uint32                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`                             // after a NodeUp: the node's number; with DISK_FULL: the node that lacks space
 	// After a PackRemove: unfinished tasks that need the pack. After a Purge: the largest number of
 	// records that it deleted of one kind.
-	Count         uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	Count uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
+	// These two come with QUEUE_FULL. They are not codes of their own, because nodes of earlier releases pass the
+	// leader's outcomes on to their callers.
+	Message       string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`                    // which limit is reached and what to do, in sentences for the caller
+	TooLarge      bool   `protobuf:"varint,7,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"` // the command would not fit even if its sender had nothing queued
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5173,6 +5222,20 @@ func (x *Outcome) GetCount() uint64 {
 		return x.Count
 	}
 	return 0
+}
+
+func (x *Outcome) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Outcome) GetTooLarge() bool {
+	if x != nil {
+		return x.TooLarge
+	}
+	return false
 }
 
 // Batch is a list of commands that a node sends to the leader.
@@ -6597,12 +6660,14 @@ func (x *Drain) GetTimeoutMs() int64 {
 
 // Pack is the record of an installed pack.
 type Pack struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Releases      []*PackRelease         `protobuf:"bytes,2,rep,name=releases,proto3" json:"releases,omitempty"`  // oldest first
-	Current       string                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`    // the release that new tasks use; "" while all are being removed
-	Previous      string                 `protobuf:"bytes,4,opt,name=previous,proto3" json:"previous,omitempty"`  // the release that was current before; "" if there is none
-	Removing      bool                   `protobuf:"varint,5,opt,name=removing,proto3" json:"removing,omitempty"` // all releases are being removed
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Releases []*PackRelease         `protobuf:"bytes,2,rep,name=releases,proto3" json:"releases,omitempty"`  // oldest first
+	Current  string                 `protobuf:"bytes,3,opt,name=current,proto3" json:"current,omitempty"`    // the release that new tasks use; "" while all are being removed
+	Previous string                 `protobuf:"bytes,4,opt,name=previous,proto3" json:"previous,omitempty"`  // the release that was current before; "" if there is none
+	Removing bool                   `protobuf:"varint,5,opt,name=removing,proto3" json:"removing,omitempty"` // all releases are being removed
+	// The versions of scripts that each user has run, the latest run last. Empty below Level3.
+	Runs          []*ScriptRun `protobuf:"bytes,6,rep,name=runs,proto3" json:"runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6672,6 +6737,66 @@ func (x *Pack) GetRemoving() bool {
 	return false
 }
 
+func (x *Pack) GetRuns() []*ScriptRun {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+// ScriptRun says that a user has run a version of a script.
+type ScriptRun struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Release       string                 `protobuf:"bytes,2,opt,name=release,proto3" json:"release,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScriptRun) Reset() {
+	*x = ScriptRun{}
+	mi := &file_fsm_fsm_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScriptRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScriptRun) ProtoMessage() {}
+
+func (x *ScriptRun) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
+func (*ScriptRun) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *ScriptRun) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ScriptRun) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
 // PackRelease is one installed release of a pack. The fields are those of PackPut.
 type PackRelease struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -6695,7 +6820,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6707,7 +6832,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6720,7 +6845,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -6826,7 +6951,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6838,7 +6963,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6851,7 +6976,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Schedule) GetName() string {
@@ -6939,7 +7064,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6951,7 +7076,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6964,7 +7089,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -7028,7 +7153,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7040,7 +7165,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7053,7 +7178,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *User) GetName() string {
@@ -7123,7 +7248,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7135,7 +7260,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7148,7 +7273,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -7181,7 +7306,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7193,7 +7318,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7206,7 +7331,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SigningKey) GetId() string {
@@ -7273,7 +7398,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7285,7 +7410,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7298,7 +7423,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -7359,7 +7484,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7371,7 +7496,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7384,7 +7509,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -7454,7 +7579,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7466,7 +7591,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7479,7 +7604,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Webhook) GetName() string {
@@ -7560,7 +7685,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7572,7 +7697,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7585,7 +7710,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -7641,7 +7766,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7778,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7791,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -7700,7 +7825,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7712,7 +7837,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7725,7 +7850,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Audit) GetUser() string {
@@ -7796,7 +7921,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7808,7 +7933,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7821,7 +7946,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -7857,7 +7982,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7869,7 +7994,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7882,7 +8007,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -7917,7 +8042,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7929,7 +8054,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7942,7 +8067,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -8021,7 +8146,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8033,7 +8158,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8046,7 +8171,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -8229,11 +8354,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vwants_retry\x18\v \x01(\bR\n" +
 	"wantsRetry\x12$\n" +
 	"\x0eretry_after_ms\x18\f \x01(\x03R\fretryAfterMs\x12'\n" +
-	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileR\x05files\"U\n" +
+	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileR\x05files\"s\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
-	"\ttraceback\x18\x03 \x01(\tR\ttraceback\"M\n" +
+	"\ttraceback\x18\x03 \x01(\tR\ttraceback\x12\x1c\n" +
+	"\texception\x18\x04 \x01(\tR\texception\"M\n" +
 	"\aRequeue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -8244,7 +8370,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"TaskDelete\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
 	"\x04Tick\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xe2\x02\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\x8a\x03\n" +
 	"\x05Purge\x12,\n" +
 	"\x12finished_before_ms\x18\x01 \x01(\x03R\x10finishedBeforeMs\x12\x1b\n" +
 	"\tmax_count\x18\x02 \x01(\x04R\bmaxCount\x12\x1b\n" +
@@ -8256,7 +8382,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rmax_key_bytes\x18\b \x01(\x04R\vmaxKeyBytes\x12$\n" +
 	"\x0emax_file_bytes\x18\t \x01(\x04R\fmaxFileBytes\x12&\n" +
 	"\x0fmax_event_bytes\x18\n" +
-	" \x01(\x04R\rmaxEventBytes\"\xb2\x02\n" +
+	" \x01(\x04R\rmaxEventBytes\x12&\n" +
+	"\x0fkeep_from_index\x18\v \x01(\x04R\rkeepFromIndex\"\xb2\x02\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8371,13 +8498,17 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"failing_ms\x18\b \x01(\x03R\tfailingMs\x12\x14\n" +
 	"\x05error\x18\t \x01(\tR\x05error\x12\x1a\n" +
 	"\bdisabled\x18\n" +
-	" \x01(\bR\bdisabled\"\x90\x01\n" +
+	" \x01(\bR\bdisabled\"\xee\x01\n" +
 	"\fWebhookRetry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x1a\n" +
 	"\battempts\x18\x03 \x01(\rR\battempts\x12\x19\n" +
 	"\bfirst_ms\x18\x04 \x01(\x03R\afirstMs\x12\x17\n" +
-	"\anext_ms\x18\x05 \x01(\x03R\x06nextMs\"I\n" +
+	"\anext_ms\x18\x05 \x01(\x03R\x06nextMs\x12\x14\n" +
+	"\x05count\x18\x06 \x01(\rR\x05count\x12\x1f\n" +
+	"\vafter_index\x18\a \x01(\x04R\n" +
+	"afterIndex\x12%\n" +
+	"\x0eafter_position\x18\b \x01(\rR\rafterPosition\"I\n" +
 	"\aFilePut\x12%\n" +
 	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobR\x04blob\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xc9\x01\n" +
@@ -8464,13 +8595,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
 	"\arelease\x18\x03 \x01(\tR\arelease\x12\x1f\n" +
 	"\vonly_failed\x18\x04 \x01(\bR\n" +
-	"onlyFailed\"\x99\x01\n" +
+	"onlyFailed\"\xd0\x01\n" +
 	"\aOutcome\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.pytasks.fsm.CodeR\x04code\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12+\n" +
 	"\x06status\x18\x03 \x01(\x0e2\x13.pytasks.fsm.StatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\rR\x04node\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\x04R\x05count\"9\n" +
+	"\x05count\x18\x05 \x01(\x04R\x05count\x12\x18\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\x12\x1b\n" +
+	"\ttoo_large\x18\a \x01(\bR\btooLarge\"9\n" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
@@ -8608,13 +8741,17 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Drain\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x02 \x01(\x03R\ttimeoutMs\"\xa2\x01\n" +
+	"timeout_ms\x18\x02 \x01(\x03R\ttimeoutMs\"\xce\x01\n" +
 	"\x04Pack\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\breleases\x18\x02 \x03(\v2\x18.pytasks.fsm.PackReleaseR\breleases\x12\x18\n" +
 	"\acurrent\x18\x03 \x01(\tR\acurrent\x12\x1a\n" +
 	"\bprevious\x18\x04 \x01(\tR\bprevious\x12\x1a\n" +
-	"\bremoving\x18\x05 \x01(\bR\bremoving\"\xc4\x02\n" +
+	"\bremoving\x18\x05 \x01(\bR\bremoving\x12*\n" +
+	"\x04runs\x18\x06 \x03(\v2\x16.pytasks.fsm.ScriptRunR\x04runs\"9\n" +
+	"\tScriptRun\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\arelease\x18\x02 \x01(\tR\arelease\"\xc4\x02\n" +
 	"\vPackRelease\x12\x18\n" +
 	"\arelease\x18\x01 \x01(\tR\arelease\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
@@ -8798,7 +8935,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),               // 0: pytasks.fsm.Status
 	(Code)(0),                 // 1: pytasks.fsm.Code
@@ -8880,22 +9017,23 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Node)(nil),              // 77: pytasks.fsm.Node
 	(*Drain)(nil),             // 78: pytasks.fsm.Drain
 	(*Pack)(nil),              // 79: pytasks.fsm.Pack
-	(*PackRelease)(nil),       // 80: pytasks.fsm.PackRelease
-	(*Schedule)(nil),          // 81: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),       // 82: pytasks.fsm.ScheduleRun
-	(*User)(nil),              // 83: pytasks.fsm.User
-	(*SigningKeys)(nil),       // 84: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),        // 85: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),    // 86: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),       // 87: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),           // 88: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),         // 89: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),        // 90: pytasks.fsm.AuditBatch
-	(*Audit)(nil),             // 91: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil), // 92: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),  // 93: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),         // 94: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),      // 95: pytasks.fsm.TaskProgress
+	(*ScriptRun)(nil),         // 80: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),       // 81: pytasks.fsm.PackRelease
+	(*Schedule)(nil),          // 82: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),       // 83: pytasks.fsm.ScheduleRun
+	(*User)(nil),              // 84: pytasks.fsm.User
+	(*SigningKeys)(nil),       // 85: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),        // 86: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),    // 87: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),       // 88: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),           // 89: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),         // 90: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),        // 91: pytasks.fsm.AuditBatch
+	(*Audit)(nil),             // 92: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil), // 93: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),  // 94: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),         // 95: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),      // 96: pytasks.fsm.TaskProgress
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -8963,8 +9101,8 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	16,  // 62: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
 	27,  // 63: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
 	16,  // 64: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	85,  // 65: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	86,  // 66: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	86,  // 65: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	87,  // 66: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
 	45,  // 67: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
 	46,  // 68: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
 	12,  // 69: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
@@ -9014,23 +9152,24 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	27,  // 113: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
 	26,  // 114: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
 	11,  // 115: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	80,  // 116: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	48,  // 117: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	82,  // 118: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	85,  // 119: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	45,  // 120: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	10,  // 121: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	91,  // 122: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 123: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	66,  // 124: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	16,  // 125: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	95,  // 126: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	11,  // 127: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	128, // [128:128] is the sub-list for method output_type
-	128, // [128:128] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	81,  // 116: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	80,  // 117: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	48,  // 118: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	83,  // 119: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	86,  // 120: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	45,  // 121: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	10,  // 122: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	92,  // 123: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 124: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	66,  // 125: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	16,  // 126: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	96,  // 127: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	11,  // 128: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	129, // [129:129] is the sub-list for method output_type
+	129, // [129:129] is the sub-list for method input_type
+	129, // [129:129] is the sub-list for extension type_name
+	129, // [129:129] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -9084,7 +9223,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   94,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

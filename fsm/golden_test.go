@@ -33,7 +33,7 @@ func goldenCommands() []*Command {
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true},
 	}
-	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1"}
+	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
 	return []*Command{
 		{Kind: &Command_Submit{&Submit{
 			Tasks:          []*NewTask{task},
@@ -53,7 +53,7 @@ func goldenCommands() []*Command {
 		{Kind: &Command_Purge{&Purge{
 			FinishedBeforeMs: 1700000000000, MaxCount: 1000, MaxBytes: 1 << 30, Limit: 50,
 			AuditBeforeMs: 1690000000000, MaxAuditBytes: 1 << 26, MaxKeys: 1_000_000, MaxKeyBytes: 1 << 29,
-			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20,
+			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812,
 		}}},
 		{Kind: &Command_NodeUp{&NodeUp{
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
@@ -113,7 +113,10 @@ func goldenCommands() []*Command {
 		{Kind: &Command_WebhookAck{&WebhookAck{Name: "pager", Version: 45, Progress: &WebhookProgress{
 			Number: 7, Index: 812, Position: 3, Accepted: 100, Dropped: 2, AcceptedMs: 1700000000000, FailingMs: 1700000001000,
 			Error: "answered 500", Disabled: true,
-			Retries: []*WebhookRetry{{Index: 811, Position: 2, Attempts: 4, FirstMs: 1700000000500, NextMs: 1700000002000}},
+			Retries: []*WebhookRetry{{
+				Index: 811, Position: 2, Attempts: 4, FirstMs: 1700000000500, NextMs: 1700000002000,
+				Count: 9, AfterIndex: 805, AfterPosition: 1,
+			}},
 		}}}},
 		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000}}},
 		{Actor: root, Kind: &Command_SchedulePut{&SchedulePut{
@@ -191,6 +194,12 @@ func TestGoldenBefore(t *testing.T) {
 		"finish": func(c *Command) {
 			f := c.GetFinish()
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
+			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
+		},
+		"step_end": func(c *Command) { c.GetStepEnd().Error.Exception = "" },
+		"webhook_ack": func(c *Command) {
+			r := c.GetWebhookAck().Progress.Retries[0]
+			r.Count, r.AfterIndex, r.AfterPosition = 0, 0, 0
 		},
 		"node_up":    func(c *Command) { n := c.GetNodeUp(); n.Labels, n.Isolation, n.Resources = nil, nil, nil },
 		"node_drain": func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
@@ -199,7 +208,7 @@ func TestGoldenBefore(t *testing.T) {
 		"purge": func(c *Command) {
 			p := c.GetPurge()
 			p.AuditBeforeMs, p.MaxAuditBytes, p.MaxKeys, p.MaxKeyBytes, p.MaxFileBytes = 0, 0, 0, 0, 0
-			p.MaxEventBytes = 0
+			p.MaxEventBytes, p.KeepFromIndex = 0, 0
 		},
 	}
 	for _, c := range goldenCommands() {

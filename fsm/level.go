@@ -68,6 +68,12 @@ var fieldLevels = map[string]uint32{
 	"Limit.rate":            Level2,
 	"Rate.tasks":            Level2,
 	"Rate.per_ms":           Level2,
+
+	"Failure.exception":           Level3,
+	"Purge.keep_from_index":       Level3,
+	"WebhookRetry.count":          Level3,
+	"WebhookRetry.after_index":    Level3,
+	"WebhookRetry.after_position": Level3,
 }
 
 // unknownLevel is what RequiredLevel returns for a command that this build does not know.

@@ -14,6 +14,20 @@ type finishedStats struct {
 	files  fileStats
 }
 
+// add counts a task that has finished.
+func (f *finishedStats) add(t *Task) {
+	f.counts[t.Status]++
+	f.bytes += t.storedBytes()
+	t.eachFile(func(r blobRef, b *Blob) { f.files.add(r, b.Size) })
+}
+
+// remove undoes add, when the task is deleted.
+func (f *finishedStats) remove(t *Task) {
+	f.counts[t.Status]--
+	f.bytes -= t.storedBytes()
+	t.eachFile(func(r blobRef, b *Blob) { f.files.remove(r, b.Size) })
+}
+
 // load counts the finished tasks. It subtracts those that users have deleted, which are still in
 // bucketFinished: see taskDelete.
 func (f *finishedStats) load(tx store.Tx) error {
@@ -86,7 +100,7 @@ func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
 			c.MaxFileBytes > 0 && uint64(a.finished.files.bytes) > c.MaxFileBytes {
 			keepSince = max(keepSince, a.now+1) // too many or too large: age does not matter
 		}
-		if finished >= keepSince {
+		if finished >= keepSince || c.KeepFromIndex > 0 && readU64(k[8:]) >= c.KeepFromIndex {
 			break
 		}
 		err := eachFinished(v, func(key Key, status Status, size int64) error {
