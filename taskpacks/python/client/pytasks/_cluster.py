@@ -1,19 +1,24 @@
 """The cluster, and the tasks that are installed there."""
 
+import datetime
 import os
 import time
 from typing import Any, Dict, Iterator, Optional, Sequence, Union
-from urllib.parse import quote
 
 from . import _runtime
 from ._failures import ClusterError
+from ._forms import parse_duration
 from ._future import TaskFuture
-from ._http import DEFAULT_ADDRESS, Nodes
+from ._http import Nodes
+from ._login import Login, from_environment
 from ._queue import Queue
+from ._settings import DEFAULT_ADDRESS, read_addresses, read_token
+from ._text import clean_variable
 
-ID_LENGTH = 36  # of the ids that the cluster makes
 LOGIN = ("PYTASKS_PASSWORD", "PYTASKS_PASSWORD_FILE", "PYTASKS_USER")
 KEEP_PACK = 60  # how long to use the description of a pack, in seconds
+
+Time = Union[float, str, datetime.timedelta]
 
 TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
@@ -33,15 +38,21 @@ class Cluster(Tasks):
     """
 
     def __init__(
-        self, address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[float] = None
+        self, address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None
     ):
         self._use(address, token, user, password, wait)
 
     def _use(self, address, token, user, password, wait):
         if user and not password:
             raise ValueError("user=%r needs a password, too" % user)
-        if wait is not None and (not isinstance(wait, (int, float)) or wait < 0):
-            raise ValueError("wait=%r: use a number of seconds" % (wait,))
+        if wait is not None and wait != float("inf"):
+            try:
+                wait = parse_duration(wait)
+            except ValueError as err:
+                raise ValueError("wait: %s" % err) from None
+            if wait < 0:
+                raise ValueError("wait=%r: use 0 seconds or more" % (wait,))
+        token = read_token(token or "", "the token")
         self._address, self._token, self._login, self._wait = address, token, (user, password), wait
         self._connected = None  # the settings, and the Queue made for them; None before the first use
         self._packs: dict = {}  # descriptions of packs, by name
@@ -50,18 +61,16 @@ class Cluster(Tasks):
     def _queue(self):
         """The Queue for the current settings. They can change: a process that runs tasks gets a new token for
         each task."""
-        address = self._address or os.environ.get("PYTASKS_ADDR") or DEFAULT_ADDRESS
+        address = self._address or clean_variable(os.environ.get("PYTASKS_ADDR", "")) or DEFAULT_ADDRESS
         settings = (address, *map(os.environ.get, LOGIN))
         if self._connected is None or self._connected[0] != settings:
-            nodes = Nodes(address.split(","), self._wait)
+            nodes = Nodes(read_addresses(address), self._wait)
             if not self._token and (self._login[1] or settings[1] or settings[2]):
-                from ._login import Login, from_environment
-
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
             self._connected = settings, Queue(nodes)
         queue = self._connected[1]
         if queue.nodes.login is None:
-            queue.nodes.token = self._token or os.environ.get("PYTASKS_TOKEN")
+            queue.nodes.token = self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN")
         return queue
 
     def _submit(self, request, look_again=None):
@@ -77,15 +86,18 @@ class Cluster(Tasks):
         return future
 
     def task(self, id: str) -> TaskFuture:
-        """Finds a task by its id, no matter which program has submitted it. The beginning of the id is enough if
-        no other task has it."""
+        """Finds a task by its id, no matter which program has submitted it. If the cluster has generated the id, its
+        beginning is enough if no other task has it."""
         future = TaskFuture(self._queue, id=id)
         try:
             task = future.info()
         except ClusterError as err:
-            if err.status != 404 or not 4 <= len(id) < ID_LENGTH:
+            from ._ids import complete
+
+            whole = complete(future.queue.nodes, id) if err.status == 404 else None
+            if whole is None:
                 raise
-            future = TaskFuture(self._queue, id=self._complete(id, err))
+            future = TaskFuture(future.queue, id=whole)
             task = future.info()
         if future._task is not None:
             future.finish(task)
@@ -107,18 +119,6 @@ class Cluster(Tasks):
 
         return Schedules(self)
 
-    def _complete(self, start, not_found):
-        """Returns the only id that begins with start, or raises an error."""
-        try:
-            found = self._queue.nodes.request("GET", "/task?limit=2&id=" + quote(start, safe=""))["items"]
-        except ClusterError:  # the token may not allow it
-            found = []
-        if len(found) > 1:
-            raise ValueError("more than one task id starts with %s: write more characters" % start)
-        if not found:
-            raise not_found
-        return found[0]["id"]
-
     def tasks(self, *, tag: str = "", type: str = "", status: str = "", failed: bool = True) -> Iterator[TaskFuture]:
         """Finds tasks, newest first, no matter which program has submitted them. Without arguments, it finds
         all tasks. failed=False leaves out those that have failed or were cancelled.
@@ -132,7 +132,7 @@ class Cluster(Tasks):
 
     def events(
         self, *, status: Union[str, Sequence[str]] = "", type: str = "", tag: str = "", owner: str = "",
-        workflow: str = "", kind: str = "", since: str = "", after: str = ""
+        workflow: str = "", kind: str = "", since: Union[Time, datetime.datetime] = "", after: str = ""
     ) -> Iterator[Dict[str, Any]]:
         """Yields the changes of tasks and workflows as they happen, until you leave the loop. Each is a dict, as in
         GET /events.
@@ -157,15 +157,15 @@ class Cluster(Tasks):
 
         return Name(self, type)
 
-    def _pack(self, name, outdated=None):
+    def _pack(self, name, outdated=None, max_age=None):
         """Returns the Pack with this name. If the caller has found out that a Pack is outdated, it passes that
-        one, and gets a newer one."""
+        one, and gets a newer one. max_age replaces KEEP_PACK."""
         from ._installed import read_pack
 
         pack = self._packs.get(name)
         if pack is None or pack is outdated:
             pack = self._packs[name] = read_pack(self, name)
-        elif time.monotonic() - pack.read_at > KEEP_PACK:
+        elif time.monotonic() - pack.read_at > (KEEP_PACK if max_age is None else max_age):
             pack.read_at = time.monotonic()  # if no node can answer, the next calls do not wait for that again
             try:
                 pack = self._packs[name] = read_pack(self, name, patience=0)
@@ -182,12 +182,12 @@ cluster = Cluster()
 
 
 def connect(
-    address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[float] = None
+    address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None
 ) -> Cluster:
     """Chooses the cluster that runs your tasks, and returns it. It is also pytasks.cluster.
 
     address is that of a node, or several with commas between them. With a user and a password, the
-    client gets new tokens by itself. wait is how many seconds a call keeps trying if no node accepts it,
+    client gets new tokens by itself. wait is how long a call keeps trying if no node accepts it,
     before it raises a ClusterError. The default is 20 seconds, but if the queue is full, calls wait for
     room without a limit.
     """

@@ -1,22 +1,16 @@
 """What a task can do on the cluster: remote, submit, stream, map and options."""
 
 import contextvars
-import datetime
 import inspect
+import itertools
 import json
 import math
 import sys
 
 from ._cluster import cluster
 from ._json import encode
+from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
 from ._script import locate
-from ._task import REASONS, failure_names, replacement
-
-OPTIONS = (
-    "priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "max_attempts", "retry_on", "retry", "id",
-    "tags", "where", "cpu", "memory", "gpu", "limit", "release",
-)
-STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
@@ -29,24 +23,27 @@ class RemoteTask:
         self.cluster, self.type, self.signature = cluster, type, signature
         self._options = options or {}
         self.step_options = {key: value for key, value in self._options.items() if key in STEP_OPTIONS}
+        self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
         self._suffix = "".join(  # the other options, as the end of the JSON in request
             ",%s:%s" % (json.dumps(key), encode(value, key))
-            for key, value in self._options.items() if key not in STEP_OPTIONS
+            for key, value in self._options.items() if key not in STEP_OPTIONS + MAP_OPTIONS
         )
 
     def __repr__(self):
         return "<task %s%s>" % (self.type, self.signature)
 
-    def options(self, **options):
+    def options(self, /, **options):
         """Returns the task with other options for its calls, such as timeout="5m" or gpu=1."""
-        return self.with_options({**self._options, **read_options(options)})
+        return self.with_options(merge(self._options, options))
 
     def with_options(self, options):
         return RemoteTask(self.cluster, self.type, self.signature, options)
 
-    def submit(self, *args, **kwargs):
+    def submit(self, /, *args, **kwargs):
         """Starts a task on the cluster and returns a TaskFuture at once. In the block of a workflow, adds a step to it
         and returns a Step."""
+        if self.map_options:
+            raise TypeError("the option %s is only for map" % next(iter(self.map_options)))
         workflow = self.workflow()
         if workflow is not None:
             return workflow._add(self, args, kwargs)
@@ -87,6 +84,9 @@ class RemoteTask:
             if unknown and "missing" in str(err):
                 also = "; there is no argument %s" % ", ".join(map(repr, unknown))
             raise TypeError("%s: %s%s" % (self.type, err, also)) from None
+        last = next(reversed(arguments), None)
+        if last is not None and description.signature.parameters[last].kind is inspect.Parameter.VAR_KEYWORD:
+            arguments.update(arguments.pop(last))
         text = self.encode(arguments)
         if "null" in text:
             refuse_nan(arguments, description.signature)
@@ -106,7 +106,7 @@ class RemoteTask:
         finally:
             destination.nodes = None
 
-    def remote(self, *args, **kwargs):
+    def remote(self, /, *args, **kwargs):
         """Runs a task on the cluster and returns its result. If you interrupt it, the task is cancelled."""
         future = self.submit(*args, **kwargs)
         try:
@@ -115,7 +115,7 @@ class RemoteTask:
             future.cancel()
             raise
 
-    def stream(self, *args, **kwargs):
+    def stream(self, /, *args, **kwargs):
         """Runs a generator function on the cluster, and yields its items as they come. If you stop reading, the
         task is cancelled."""
         from ._items import TaskItems
@@ -126,52 +126,53 @@ class RemoteTask:
             )
         return TaskItems(self.submit(*args, **kwargs), cancel=True)
 
-    def map(self, *iterables, **options):
+    def map(self, /, *iterables, **named):
         """Runs a task on the cluster for every item. See TaskMap for the options."""
         workflow = self.workflow()
         if workflow is not None:
-            return workflow._map(self, iterables, options)
+            return workflow._map(self, iterables, named)
         from ._map import TaskMap
 
-        return TaskMap(self, iterables, **options)
+        options, positional = dict(self.map_options), len(iterables)
+        if any(name in MAP_OPTIONS for name in named):
+            signature = self.current_signature()
+            unpack = options.get("unpack") if takes(signature, "unpack", positional) else named.get("unpack")
+            if (unpack or options.get("unpack")) and positional == 1 and named.keys() & signature.parameters.keys():
+                positional, iterables = count_positional(iterables[0])
+            options.update(self.split(named, signature, positional))
+        return TaskMap._of(self, iterables, options, named)
+
+    def current_signature(self):
+        return self.signature
+
+    @staticmethod
+    def split(named, signature, positional):
+        """Removes the options of map from its named arguments, and returns them. What the function can take is no
+        option. positional is the number of arguments that each item provides."""
+        return {name: named.pop(name) for name in MAP_OPTIONS if name in named and not takes(signature, name, positional)}
+
+
+def count_positional(items):
+    """Returns how many positional arguments the first item has for unpack=True, and the iterables for map."""
+    if iter(items) is items or not hasattr(items, "__len__"):
+        rest = iter(items)
+        first = list(itertools.islice(rest, 1))
+        items = itertools.chain(first, rest)
+    else:
+        first = list(itertools.islice(items, 1))
+    return len(first[0]) if first and hasattr(first[0], "__len__") and not isinstance(first[0], dict) else 0, (items,)
 
 
 def refuse_nan(arguments, signature):
     """Raises a ValueError if an argument must be a number and is NaN or infinite. encode has written null for it,
     and the node's error would not say why."""
     for name, value in arguments.items():
-        annotation = signature.parameters[name].annotation
+        annotation = getattr(signature.parameters.get(name), "annotation", None)
         must_be_float = getattr(annotation, "__name__", str(annotation)) == "float"
         if must_be_float and isinstance(value, float) and not math.isfinite(value):
             raise ValueError(
                 "%s is %s, which JSON cannot represent: declare it as Optional[float], and pass None" % (name, value)
             )
-
-
-def read_options(options):
-    """Checks the names of options, and converts them to what the API expects."""
-    unknown = [name for name in options if name not in OPTIONS + STEP_OPTIONS]
-    if unknown:
-        raise TypeError("there is no option %s: %s" % (unknown[0], replacement(unknown[0], OPTIONS + STEP_OPTIONS)))
-    options = {name: value for name, value in options.items() if value is not None}
-    if "max_attempts" in options:
-        options["retry"] = {**options.get("retry", {}), "max_attempts": options.pop("max_attempts")}
-    if "retry_on" in options:
-        failures = options.pop("retry_on")
-        names = failure_names(failures)
-        if names is None:
-            raise TypeError("retry_on=%r: use a list of exceptions, or of %s" % (failures, ", ".join(REASONS)))
-        options["retry"] = {**options.get("retry", {}), "on": names}
-    if isinstance(options.get("eta"), datetime.datetime):
-        options["eta"] = options["eta"].timestamp()
-    if hasattr(options.get("cache"), "total_seconds"):
-        options["cache"] = options["cache"].total_seconds()
-    for name in "expires", "deadline":  # for them, a number is a duration
-        if isinstance(options.get(name), datetime.datetime):
-            options[name] = options[name].astimezone(datetime.timezone.utc).isoformat()
-    if isinstance(options.get("tags"), str):
-        options["tags"] = [options["tags"]]
-    return options
 
 
 def of_task(task, known=None):

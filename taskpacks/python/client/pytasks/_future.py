@@ -3,15 +3,18 @@
 import asyncio
 import concurrent.futures
 import copy
-import json
-import logging
 import os
+import re
 import threading
 from typing import Optional
+from urllib.parse import quote
 
 from . import _runtime
 from ._failures import ClusterError, explain_type, failure_of
 from ._http import Response
+from ._json import loads
+from ._lost import Loss, Reporter, log
+from ._watcher import before_blocking
 
 cancelling = threading.RLock()  # held while a future becomes cancelled
 FINAL = ("SUCCESS", "FAILURE", "REVOKED")
@@ -54,7 +57,8 @@ class TaskFuture(concurrent.futures.Future):
         self._status = ""  # one of FINAL, or SKIPPED
         self._args = None  # known if the future comes from cluster.tasks
         self._process = os.getpid()
-        self._unread = None  # an Unread if the task was not submitted
+        self._unread = None  # a Reporter if the task was not submitted
+        self._acknowledged = False
 
     def __repr__(self):
         return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
@@ -76,7 +80,11 @@ class TaskFuture(concurrent.futures.Future):
                 err = better.with_traceback(None)
             if self.request != refused:
                 return True
-        self.fail(explain_type(err, self.request))
+        try:
+            err = explain_type(err, self.request)
+        except (ValueError, RecursionError):
+            pass  # the value cannot be shown
+        self.fail(err)
         return False
 
     def is_queued(self):
@@ -104,7 +112,9 @@ class TaskFuture(concurrent.futures.Future):
             # to its traceback. A copy has no traceback, which would keep the future alive.
             err = copy.copy(err)
         if not self.is_queued() and not self.done():
-            self._unread = Unread(json.loads(self.request)["type"], err)
+            self._unread = Reporter(Loss("the task " + type_in(self.request), err))
+            if self._acknowledged:
+                self._acknowledge()
         try:
             self.set_exception(err)
         except concurrent.futures.InvalidStateError:
@@ -115,7 +125,40 @@ class TaskFuture(concurrent.futures.Future):
             if not self.cancelled() and super().cancel():
                 self.set_running_or_notify_cancel()  # tells as_completed and wait
 
+    def _when_done(self, callback):
+        """Adds a callback that runs only if somebody keeps the future."""
+        super().add_done_callback(callback)
+
+    def _has_failed(self):
+        """Reports whether a future that is done has no result. The program learns nothing from this."""
+        return self.cancelled() or super().exception(0) is not None
+
+    def _acknowledge(self):
+        """Notes that the program knows if the task was not submitted, or does not want it."""
+        self._acknowledged = True
+        if self._unread is not None:
+            self._unread.loss.acknowledge()
+
+    def _path(self, rest=""):
+        return "/task/" + quote(self.id, safe=":") + rest
+
     # ---- What users call ----
+
+    def add_done_callback(self, fn):
+        """Calls fn(future) when the task has finished, even if the program has dropped the future."""
+        held, key = self.queue.watcher.held, object()
+
+        def call(future):
+            held.pop(key, None)
+            try:
+                fn(future)
+            except BaseException as err:
+                if isinstance(err, Exception) or threading.current_thread() is threading.main_thread():
+                    raise
+                log.exception("a callback of %r has raised an exception", future)  # the thread has other work
+
+        held[key] = self
+        self._when_done(call)
 
     @property
     def id(self) -> str:
@@ -153,7 +196,7 @@ class TaskFuture(concurrent.futures.Future):
     def info(self) -> dict:
         """Everything that the cluster knows about the task, as GET /task/:id describes it."""
         if self._task is None:
-            task = self.queue.nodes.request("GET", "/task/" + self.id)
+            task = self.queue.nodes.request("GET", self._path())
             if task["status"] not in FINAL:
                 return task
             self._task = task
@@ -162,7 +205,7 @@ class TaskFuture(concurrent.futures.Future):
     def logs(self, follow: bool = False):
         """Returns what the task has printed. With follow=True, returns an iterator that yields the lines
         while the task prints them."""
-        path = "/task/%s/logs" % self.id
+        path = self._path("/logs")
         if not follow:
             return self.queue.nodes.open("GET", path, read=Response.finish).decode(errors="replace")
         response = self.queue.nodes.open("GET", path + "?follow=1")
@@ -170,7 +213,7 @@ class TaskFuture(concurrent.futures.Future):
 
     def stack(self) -> str:
         """Returns the current stack trace of the running task, as text like a traceback. The task keeps running."""
-        return self.queue.nodes.open("GET", "/task/%s/stack" % self.id, read=Response.finish).decode(errors="replace")
+        return self.queue.nodes.open("GET", self._path("/stack"), read=Response.finish).decode(errors="replace")
 
     def items(self):
         """Returns an iterator over the items of a task whose function is a generator. It yields them while the
@@ -186,12 +229,13 @@ class TaskFuture(concurrent.futures.Future):
     def cancel(self) -> bool:
         """Cancels the task. If its code runs, it is stopped. Returns False if the task has finished."""
         if self.done():
+            self._acknowledge()
             return self.cancelled()
         if self._id is None and self.queue.submitter.remove(self):
             self._set_cancelled()
             return True
         try:
-            self.queue.nodes.request("POST", "/task/%s/cancel" % self.id, b"")
+            self.queue.nodes.request("POST", self._path("/cancel"), b"")
         except ClusterError as err:
             if err.status == 409:  # it has just finished
                 return False
@@ -215,7 +259,7 @@ class TaskFuture(concurrent.futures.Future):
             return get(timeout)
         finally:
             if self._unread is not None and self.done():
-                self._unread.type = None
+                self._acknowledge()
 
     def _check_process(self):
         if self._id is None and self._process != os.getpid():
@@ -232,6 +276,7 @@ class TaskFuture(concurrent.futures.Future):
             self._check_process()
             self._process = os.getpid()
             self.queue.watcher.add([self])
+        before_blocking()
         return _runtime.waiting()
 
     def __await__(self):
@@ -244,24 +289,22 @@ class TaskFuture(concurrent.futures.Future):
             except RuntimeError:
                 pass  # the loop is closed
 
-        self.add_done_callback(wake)
-        with self._waiting():
-            yield from done  # if this is cancelled, the task continues: see TaskFuture
+        held = self.queue.watcher.held
+        held[done] = self  # the event loop has only a weak reference to the asyncio task that waits here
+        try:
+            self._when_done(wake)
+            with self._waiting():
+                yield from done  # if this is cancelled, the task continues: see TaskFuture
+        finally:
+            held.pop(done, None)
         if self.cancelled():
             raise asyncio.CancelledError()
         return self._read(super().result, 0)
 
 
-class Unread:
-    """The reason why a task was not submitted. It is logged if the program drops the future without asking for
-    the result. If the program has never kept the future, it is logged at once."""
-
-    def __init__(self, type, err):
-        self.type, self.err = type, err  # type is None after somebody has asked
-
-    def __del__(self):
-        if self.type is not None:
-            logging.getLogger("pytasks").error("the task %s was not submitted: %s", self.type, self.err)
+def type_in(request):
+    """Returns the type of a task, which is JSON as for POST /task. Its arguments may be too large to decode."""
+    return loads(re.match(r'{"type": ?("[^"]*")', request).group(1))
 
 
 TaskFuture.__module__ = "pytasks"

@@ -11,15 +11,22 @@ import threading
 import time
 from urllib.parse import urlsplit
 
+from ._backoff import Backoff
 from ._failures import ClusterError, InvalidCall
+from ._json import loads
+from ._large import exchange
+from ._login import Renewal
+from ._lost import log
+from ._settings import read_token
+from ._text import read_text
 
-DEFAULT_ADDRESS = "http://127.0.0.1:8080"
 CONNECT_TIMEOUT = 3  # seconds
 ANSWER_TIMEOUT = 15  # seconds until a node must send something
 SLOWEST_UPLOAD = 50_000  # bytes per second
 PATIENCE = 20  # how long to try again while no node can answer, in seconds
 LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
+TEMPORARY = (429, 502, 503, 504)  # statuses after which the same request may work
 
 
 class Nodes:
@@ -27,12 +34,14 @@ class Nodes:
     turn. All requests here can be repeated without harm."""
 
     def __init__(self, addresses, wait=None):
-        """wait is how long to try again if no node can accept a request, in seconds."""
-        self.addresses = [base_url(address) for address in addresses]
+        """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
+        seconds."""
+        self.addresses = addresses
         self.patience = PATIENCE if wait is None else wait
         self.waits_for_room = wait is None  # whether to try again without a limit while the queue is full
         self.token = None  # if it is not set, the client looks for the one of a node on this machine
         self.login = None  # a pytasks._login.Login, which sets token
+        self.renewal = Renewal()  # of token, if there is no login
         self.learned = []  # addresses of other nodes, as the cluster reports them
         self.learned_at = 0.0
         self.preferred = None  # the address that answered last
@@ -43,7 +52,8 @@ class Nodes:
     def reset(self):
         """Forgets all connections: a child process must not use those of its parent."""
         self.close()
-        self.process, self.lock = os.getpid(), threading.Lock()
+        # The lock is reentrant, because the garbage collector may make a dropped map send a request.
+        self.process, self.lock = os.getpid(), threading.RLock()
         self.learning = False
 
     def close(self):
@@ -71,38 +81,43 @@ class Nodes:
             others = [other for other in self.in_turn() if other != address]
             self.preferred = others[0] if others else address
 
-    def request(self, method, path, body=None, headers=None, wait=0):
+    def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
         """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
         in seconds."""
-        return self.decode(self.open(method, path, body, headers, wait, read=Response.finish))
+        return self.decode(self.open(method, path, body, headers, wait, read=Response.finish, divisible=divisible))
 
     def decode(self, text):
         """Decodes the JSON of an answer. Files in it become objects of the class File."""
         if b'"$file"' not in text:
-            return json.loads(text)
+            return loads(text)
         from ._transfer import decode
 
         return decode(text, self)
 
-    def open(self, method, path, body=None, headers=None, wait=0, patience=None, read=None):
+    def open(self, method, path, body=None, headers=None, wait=0, patience=None, read=None, divisible=False):
         """Sends a request and returns the Response as soon as its headers have arrived. If read is set, it
         returns read(response) instead, and sends the request again if the connection breaks in read.
 
         It tries all nodes. If none can answer at the moment, it tries again for patience seconds. If the
         queue is full, it tries again until there is room, unless the user has limited that time. For other
-        errors, it raises a ClusterError."""
+        errors, it raises a ClusterError.
+
+        divisible says that the caller can send the request in parts. Then a full queue is an error, because the whole
+        may never fit."""
         patience = self.patience if patience is None else patience
-        began, pause = time.monotonic(), 0.05
+        backoff, logged_in_again, announced = Backoff(), False, False
+        may_be_done = False  # whether an attempt has ended without a clear refusal
         while True:
             if self.login is not None and path != "/token":
                 self.token = self.login.valid_token(self)
-            problem = None
+            token, problem = self.token, None
             for address in self.in_turn():
                 try:
                     response = self.send(address, method, path, body, headers, wait)
                     answer = read(response) if read and response.status < 300 else response
                 except (OSError, http.client.HTTPException) as err:
                     problem = problem or unreachable(address, err)
+                    may_be_done = may_be_done or not isinstance(err, ConnectionRefusedError)
                     continue
                 if response.status < 300:
                     self.preferred = address
@@ -110,23 +125,45 @@ class Nodes:
                         self.learn()
                     return answer
                 refused = error_of(response, address)
-                if response.status not in (429, 502, 503, 504):
+                if response.status == 401 and self.login is not None and path != "/token" and not logged_in_again:
+                    self.login.forget(token)  # it has ended early, for example because the keys were rotated
+                    problem, logged_in_again = None, True
+                    break
+                if response.status not in TEMPORARY:
                     raise refused
+                may_be_done = may_be_done or response.status != 429
+                if refused.code == "queue_full":  # all nodes have the same queue
+                    problem, self.preferred = refused, address
+                    break
                 if problem is None or not problem.status:
                     problem = refused
-            waits_for_room = problem.status == 429 and self.waits_for_room
-            if not self.reached or time.monotonic() - began > patience and not waits_for_room:
+            if problem is None:
+                continue
+            # Parts get new idempotency keys, so an attempt that may still be on its way must arrive first.
+            if problem.code == "queue_full" and divisible and (not may_be_done or backoff.elapsed > PATIENCE):
                 raise problem
-            time.sleep(pause)
-            pause = min(pause * 2, 1)
+            waits_for_room = self.waits_for_room and ends_by_itself(problem, path)
+            if not self.reached or backoff.elapsed > patience and not waits_for_room:
+                raise problem
+            if waits_for_room and backoff.elapsed > patience and not announced:
+                log.warning("waiting for the cluster: %s To limit the time, pass wait= to pytasks.connect.", problem)
+                announced = True
+            backoff.pause()
+
+    def keep_token_valid(self):
+        """Renews the token if it is about to expire. Code that waits for a task calls this from time to time, because
+        the node ends its answer when the token ends."""
+        if self.login is None and self.token:
+            self.renewal.keep_valid(self.token, self)
 
     def send(self, address, method, path, body, headers, wait):
         """Sends a request to one node."""
         all_headers = {"Content-Type": "application/json"}
-        token = self.token or local_token(address)
+        token = self.renewal.newest(self.token) or local_token(address)
         if token:
             all_headers["Authorization"] = "Bearer " + token
         all_headers.update(headers or {})
+        size = len(body) if isinstance(body, bytes) else int(all_headers.get("Content-Length", 0))
         connection = self.take(address)
         while True:
             used = connection is not None
@@ -136,10 +173,10 @@ class Nodes:
                     connection.connect()
                     self.reached = True
                 sock = connection.sock
-                size = len(body) if isinstance(body, bytes) else 0
-                sock.settimeout(ANSWER_TIMEOUT + wait + size // SLOWEST_UPLOAD)  # covers the whole upload
-                connection.request(method, urlsplit(address).path + path, body, all_headers)
-                return Response(self, address, connection, sock, connection.getresponse())
+                upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
+                sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
+                answer = exchange(connection, method, urlsplit(address).path + path, body, all_headers, size)
+                return Response(self, address, connection, sock, answer)
             except BaseException as err:
                 connection.close()
                 # The node may have closed the connection because it was idle for long.
@@ -170,7 +207,10 @@ class Nodes:
             if self.learning or self.learned_at and time.monotonic() - self.learned_at < LEARN_AFTER:
                 return
             self.learning, self.learned_at = True, time.monotonic()
-        threading.Thread(target=self.ask_for_nodes, name="pytasks nodes", daemon=True).start()
+        try:
+            threading.Thread(target=self.ask_for_nodes, name="pytasks nodes", daemon=True).start()
+        except RuntimeError:  # the program ends, or has too many threads; the given addresses still work
+            self.learning = False
 
     def ask_for_nodes(self):
         address = self.preferred
@@ -212,8 +252,9 @@ class Response:
             self.nodes.give_back(self.address, self.connection)
         return body
 
-    def lines(self):
-        """Yields lists of the lines of the body as they arrive, also empty ones."""
+    def lines(self, whole=False):
+        """Yields lists of the lines of the body as they arrive, also empty ones. whole leaves out a last line that
+        lacks its end."""
         begun = []  # the parts of a line that has not ended: joining them for each part would be slow
         while True:
             part = self.response.read1(1 << 16)
@@ -225,7 +266,7 @@ class Response:
                 lines = [b"".join(begun), *others]
                 begun = [lines.pop()]
                 yield lines
-        if any(begun):
+        if any(begun) and not whole:
             yield [b"".join(begun)]
         self.finish()
 
@@ -260,18 +301,13 @@ def tls_context():
     return _tls[0]
 
 
-def base_url(address):
-    """Checks the address of a node, and adds http:// if the scheme is missing."""
-    full = address.strip().rstrip("/")
-    if "://" not in full:
-        full = "http://" + full
-    url = urlsplit(full)
-    if url.scheme not in ("http", "https") or not url.hostname or url.query or url.fragment:
-        raise ValueError("%r is not the address of a node; write it like %s" % (address, DEFAULT_ADDRESS))
-    return full
-
-
 # ---- Errors ----
+
+
+def ends_by_itself(problem, path):
+    """Reports whether it is enough to wait: for room in the queue, or for the rate limit. Other limits, such as those
+    of logins and uploads, may last for hours."""
+    return problem.code == "queue_full" or problem.code == "too_many_requests" and path != "/token"
 
 
 def error_of(response, address):
@@ -280,7 +316,8 @@ def error_of(response, address):
         answer = json.loads(response.finish())
         message, code = answer["message"], answer["code"]
     except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
-        return ClusterError("%s answered with status %d" % (address, response.status), "", response.status)
+        why = ": the request is too large for the node or its proxy" if response.status == 413 else ""
+        return ClusterError("%s answered with status %d%s" % (address, response.status, why), "", response.status)
     if code == "token_missing":
         message += " Set the environment variable PYTASKS_TOKEN, or pass token= to pytasks.connect."
     elif code == "token_expired":
@@ -326,7 +363,7 @@ def local_token(address):
         info = os.lstat(folder)
         if not stat.S_ISDIR(info.st_mode) or info.st_mode & 0o077 or info.st_uid != os.geteuid():
             return None  # another user may have created the folder
-        with open(os.path.join(folder, "%s_%d" % (name, port))) as file:
-            return file.read().strip()
+        path = os.path.join(folder, "%s_%d" % (name, port))
+        return read_token(read_text(path), path)
     except OSError:
         return None

@@ -1,12 +1,13 @@
 """Tasks that are installed in the cluster, as Python functions."""
 
 import inspect
-import json
 import time
+from urllib.parse import quote
 
 from ._failures import ClusterError, InvalidCall
 from ._function import RemoteTask
 from ._http import Response
+from ._json import loads
 from ._task import not_celery
 
 
@@ -34,7 +35,7 @@ class Name:
     def __repr__(self):
         return "<%s in the cluster>" % self._task.type
 
-    def __call__(self, *args, **kwargs):
+    def __call__(self, /, *args, **kwargs):
         raise TypeError(
             "%s is not on this machine: to run it on the cluster, call %s.remote" % (self._task.type, self.__name__)
         )
@@ -45,27 +46,27 @@ class Name:
     __signature__ = property(lambda self: self._task.description().signature)
     __doc__ = property(lambda self: self._task.description().doc)  # type: ignore[assignment]
 
-    def remote(self, *args, **kwargs):
+    def remote(self, /, *args, **kwargs):
         """Runs the task on the cluster and returns its result."""
         return self._task.remote(*args, **kwargs)
 
-    def submit(self, *args, **kwargs):
+    def submit(self, /, *args, **kwargs):
         """Starts the task on the cluster and returns a TaskFuture."""
         return self._task.submit(*args, **kwargs)
 
-    def stream(self, *args, **kwargs):
+    def stream(self, /, *args, **kwargs):
         """Runs a generator function on the cluster, and yields its items as they come."""
         return self._task.stream(*args, **kwargs)
 
-    def map(self, *iterables, **options):
+    def map(self, /, *iterables, **options):
         """Runs the task on the cluster for every item, and yields the results."""
         return self._task.map(*iterables, **options)
 
-    def options(self, **options):
+    def options(self, /, **options):
         """Returns the task with other options for its calls, such as timeout="5m"."""
         return self._task.options(**options)
 
-    def delay(self, *args, **kwargs):
+    def delay(self, /, *args, **kwargs):
         """Raises an error that says what to use instead of Celery's delay and apply_async."""
         raise not_celery(self.__name__)
 
@@ -87,6 +88,11 @@ class InstalledTask(RemoteTask):
     def description(self, outdated=None):
         """Returns the Description of the task. To get a newer one, pass the outdated one."""
         return self.pack(outdated and outdated.pack).find(self.type)
+
+    def current_signature(self):
+        """Returns the signature in the current release. The node cannot notice if map takes an argument for a new
+        parameter as its own option."""
+        return self.cluster._pack(self.type.partition(".")[0], max_age=0).find(self.type).signature
 
     def with_options(self, options):
         return InstalledTask(self.cluster, self.type, options)
@@ -142,14 +148,14 @@ class Description:
         self.signature = signature_of(self.schema)
 
     def check(self, arguments):
-        check(self.schema, json.loads(arguments))
+        check(self.schema, loads(arguments))
 
 
 def read_pack(cluster, name, patience=None):
     """Asks the cluster for a pack."""
-    nodes = cluster._queue.nodes
+    nodes, path = cluster._queue.nodes, "/packs/" + quote(name, safe="")
     try:
-        return Pack(nodes.decode(nodes.open("GET", "/packs/" + name, patience=patience, read=Response.finish)))
+        return Pack(nodes.decode(nodes.open("GET", path, patience=patience, read=Response.finish)))
     except ClusterError as err:
         if err.status != 404:
             raise
@@ -179,16 +185,17 @@ CLASSES = {"string": str, "boolean": bool, "null": type(None), "array": list, "o
 def signature_of(schema):
     """Returns the signature for the JSON Schema of a task's arguments."""
     empty = inspect.Parameter.empty
+    # Python wants parameters with a default at the end, but other languages do not.
+    optional = [name not in schema["required"] for name in schema["properties"]]
+    mixed = sorted(optional) != optional
+    kind = inspect.Parameter.KEYWORD_ONLY if mixed else inspect.Parameter.POSITIONAL_OR_KEYWORD
     parameters = []
     for name, inner in schema["properties"].items():
         default = empty if name in schema["required"] else inner.get("default")
         annotation = Type(inner) if inner.keys() - {"default"} else empty
-        kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
-        parameters.append(inspect.Parameter(name, kind, default=default, annotation=annotation))
-    # Python wants parameters with a default at the end, but other languages do not.
-    mixed = sorted(parameters, key=lambda parameter: parameter.default is not empty) != parameters
-    if mixed:
-        parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
+        parameter = inspect.Parameter("_", kind, default=default, annotation=annotation)
+        parameter._name = name  # other languages allow names that the constructor refuses, such as "from"
+        parameters.append(parameter)
     return inspect.Signature(parameters)
 
 

@@ -1,9 +1,10 @@
 """Reads what a task yields while it runs."""
 
-import http.client
 import os
 
+from ._backoff import Backoff
 from ._failures import ClusterError
+from ._watcher import whole_lines
 
 
 class TaskItems:
@@ -48,28 +49,33 @@ class Position:
 def read(future, position, cancel):
     """Yields the items of a task."""
     end, process = None, os.getpid()  # end is the last line
+    nodes, backoff = future.queue.nodes, Backoff()
     try:
         while end is None:  # the connection may break
-            response = future.queue.nodes.open("GET", "/task/%s/items?follow=1" % future.id)
+            response = nodes.open("GET", future._path("/items?follow=1"))
             try:
                 count = 0  # the items of this attempt
-                for lines in response.lines():
+                for lines in whole_lines(response):
                     for line in filter(None, lines):
-                        event = future.queue.nodes.decode(line)
+                        event = nodes.decode(line)
                         if "item" in event:
                             count += 1
                             if count > position.count:
                                 position.count = count
                                 yield event["item"]
+                                backoff.reset()
                         elif "attempt" in event:
                             position.attempt, count = event["attempt"], 0
                         else:
                             end = event
-            except (OSError, ValueError, http.client.HTTPException):
-                pass  # ask again
+                    nodes.keep_token_valid()
             finally:
                 if end is None and process == os.getpid():  # a child process must not end its parent's connection
                     response.close()
+            if end is None:
+                nodes.avoid(response.address)
+                if not backoff.reconnect():
+                    raise ClusterError("The items of task %s did not arrive: the connection breaks every time." % future.id)
     except (GeneratorExit, KeyboardInterrupt):
         if cancel and process == os.getpid():
             try:

@@ -135,10 +135,35 @@ def dump(value, name="result"):
         return to_json(value)
     except RecursionError:
         raise
-    except Exception:
-        # A key or a value is not supported. simplify_all is slower, but it also converts keys, and
-        # its errors name the path.
-        return to_json(simplify_all(value, name, ()))
+    except Exception as err:
+        if is_cluster_error(err):
+            raise
+    # A key or a value is not supported. simplify_all is slower, but it also converts keys, and
+    # its errors name the path.
+    simple = simplify_all(value, name, ())
+    try:
+        return to_json(simple)
+    except ValueError:  # an integer has more digits than Python converts by default
+        from ._integers import dump_long
+
+        return dump_long(simple)
+
+
+def loads(text, **options):
+    """Does the same as json.loads, but reads integers of any size."""
+    try:
+        return json.loads(text, **options)
+    except json.JSONDecodeError:
+        raise
+    except ValueError:
+        from ._integers import from_digits
+
+        return json.loads(text, parse_int=from_digits, **options)
+
+
+def is_cluster_error(err):
+    """Reports whether the cluster did not take a File. That says nothing about the value."""
+    return (type(err).__module__, type(err).__name__) == ("pytasks", "ClusterError")
 
 
 def simplify_all(value, where, above):
@@ -162,6 +187,8 @@ def simplify_all(value, where, above):
     except JSONError as err:
         raise JSONError("%s %s" % (where, err)) from None
     except Exception as err:
+        if is_cluster_error(err):
+            raise
         names = type(value).__name__, type(err).__name__, message_of(err)
         raise JSONError("%s is a %s, and reading it raised %s: %s" % (where, *names)) from None
     if hasattr(type(value), "__dataclass_fields__"):

@@ -1,11 +1,11 @@
 """Finds the tasks of a cluster."""
 
 import concurrent.futures
-import json
 from urllib.parse import urlencode
 
 from ._future import FINAL, TaskFuture
 from ._http import Response
+from ._json import dump, loads
 
 PAGE = 1000  # tasks in one answer
 
@@ -15,9 +15,9 @@ def find(queue, filters, with_failed):
     query = {"fields": "args,result", "limit": PAGE, **{name: value for name, value in filters.items() if value}}
     while True:
         text = queue.nodes.open("GET", "/task?" + urlencode(query), read=Response.finish)
-        page = json.loads(text)
+        page = loads(text)
         if b'"$file"' in text:  # each file must know its task
-            page["items"] = [queue.nodes.decode(json.dumps(task).encode()) for task in page["items"]]
+            page["items"] = [queue.nodes.decode(dump(task).encode()) for task in page["items"]]
         yield from futures_of(queue, [
             task for task in page["items"] if with_failed or task["status"] not in ("FAILURE", "REVOKED")
         ])

@@ -5,27 +5,35 @@ import atexit
 import collections
 import concurrent.futures
 import itertools
+import operator
 import os
 import queue
 import sys
 import threading
 import time
+import weakref
 
-from . import _runtime
+from . import _queue, _runtime
 from ._failures import ClusterError, InvalidCall
+from ._forms import parse_bool
 from ._future import TaskFuture
+from ._lost import Loss, log
 from ._progress import INTERVAL, Bar
+from ._watcher import before_blocking
 
 CANCEL_AT_EXIT = 10  # how long the end of the program waits until tasks are cancelled, in seconds
 ASK_EVERY = 2  # how often the bar asks for the progress of a task, in seconds
 REMEMBERED = 1_000_000  # calls that again can repeat
+MAX_UNREAD = 1_000_000  # calls that a map starts by itself if nobody reads it; a longer range stands for "endless"
+SLOW_INPUT = 0.5  # an input is slow if it takes this many seconds to provide one window of items
 
 
 class TaskMap:
     """The results of map. Iterate over it with for, or with async for.
 
     task.map(xs) calls task(x) for every x, and task.map(xs, ys) calls task(x, y), like the built-in map.
-    The first calls start at once, and others when results are taken, so xs may be endless.
+    The first calls start at once, and others when results are taken, so xs may be endless. If nobody takes
+    any result, all calls for a list or a range still run.
 
     ordered=False yields each result as soon as it is there.
     errors says what happens if a task fails: "raise" raises its exception and cancels the other tasks,
@@ -33,12 +41,26 @@ class TaskMap:
     unpack=True expects all arguments of a call in one item: a tuple, or a dict with their names.
     window is how many tasks may be started before their results are taken.
     progress=False hides the progress bar. By default, it shows on terminals and in notebooks.
-    Other named arguments go to every call.
+    Other named arguments go to every call. So do these, if the function has a parameter with that name. Then
+    set the option with task.options(window=10).map(xs).
     """
 
     def __init__(
         self, task, iterables, *, ordered=True, errors="raise", unpack=False, window=5000, progress=None, **same
     ):
+        self._set_up(task, iterables, same, ordered, errors, unpack, window, progress)
+
+    @classmethod
+    def _of(cls, task, iterables, options, same):
+        """Returns a TaskMap. Unlike the constructor, this allows any names in same."""
+        run = cls.__new__(cls)
+        run._set_up(task, iterables, same, **options)
+        return run
+
+    def _set_up(self, task, iterables, same, ordered=True, errors="raise", unpack=False, window=5000, progress=None):
+        ordered, unpack, progress = (
+            parse_bool(value) if isinstance(value, str) else value for value in (ordered, unpack, progress)
+        )
         if errors not in ("raise", "return", "skip"):
             raise ValueError('errors=%r: use "raise", "return" or "skip"' % (errors,))
         if not iterables or unpack and len(iterables) > 1:
@@ -47,18 +69,22 @@ class TaskMap:
             raise ValueError("window=%r: use a whole number, 1 or more" % (window,))
         self.task = task
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
-        sizes = [len(items) if hasattr(items, "__len__") else None for items in iterables]
+        sizes = [size_of(items) for items in iterables]
         calls = map(arguments, iterables[0]) if unpack else ((args, {}) for args in zip(*iterables))
         self._begin(((args, {**same, **named}) for args, named in calls) if same else calls,
-                    None if None in sizes else min(sizes))
+                    None if None in sizes else min(sizes), min((size for size in sizes if size is not None), default=None))
 
-    def _begin(self, calls, total):
-        """calls yields the arguments of a call, or the id of a task that has succeeded before."""
-        self._calls, self._total = calls, total
+    def _begin(self, calls, total, most):
+        """calls yields the arguments of a call, or the id of a task that has succeeded before. total is their number,
+        and most a limit for it. Both are None if they are unknown."""
+        self._calls, self._total, self._most = calls, total, most
+        self._started = 0  # how many items of calls were taken
+        self._exhausted = self._slow = False  # about calls
         self._past = []  # for again: the id of each task that has succeeded, and the arguments of the other calls
         self._open = collections.OrderedDict()  # futures whose results were not taken yet, with their index
         self._finished = Finished(self.settings["ordered"])
-        self._iterated = self._closed = False
+        self._iterated = self._looped = self._closed = False
+        self._settled = False  # whether the program needs no message about calls that do not run
         self._process = os.getpid()
         self._bar = Bar(self.task.type.rpartition(".")[2], total, self.settings["progress"])
         try:
@@ -66,42 +92,73 @@ class TaskMap:
         except BaseException:  # KeyboardInterrupt, or an argument that JSON cannot represent
             self.close()
             raise
+        maps[id(self)] = self
 
     def _start_calls(self):
-        window, found = self.settings["window"], []
-        if len(self._open) > window * 3 // 4:
-            return  # a few larger requests are faster than many small ones
-        for call in itertools.islice(self._calls, window - len(self._open)):
-            if isinstance(call, str):
-                future = TaskFuture(self.task.cluster._queue, id=call)
-                found.append(future)
-            else:
-                future = self._submit(*call)
-            self._open[future] = len(self._past) if self._past is not None else 0
-            if self._past is not None:
-                self._past.append(call)
-                if len(self._past) > REMEMBERED:
-                    self._past = None
-            future.add_done_callback(self._finished.add)
-        if found:
-            found[0].queue.watcher.add(found)
+        window = self.settings["window"]
+        if len(self._open) <= window * 3 // 4:  # a few larger requests are faster than many small ones
+            self._start(window - len(self._open), results_first=True)
+
+    def _start(self, count, results_first=False):
+        """Starts up to count calls. With results_first, it stops if the input is slow and a result is there.
+
+        The input is read in the caller's thread, because it may be tied to that thread, like a cursor of sqlite3."""
+        found, waited = [], 0.0
+        try:
+            for _ in range(count):
+                if self._exhausted or self._closed or results_first and self._slow and self._has_result():
+                    return
+                began = time.monotonic()
+                call = next(self._calls, None)
+                waited += time.monotonic() - began
+                self._slow = self._slow or waited > SLOW_INPUT
+                if call is None:
+                    self._exhausted = True
+                    return
+                self._started += 1
+                if self._past is not None:
+                    self._past.append(call)
+                    if len(self._past) > REMEMBERED:
+                        self._past = None
+                if isinstance(call, str):
+                    future = TaskFuture(self.task.cluster._queue, id=call)
+                    found.append(future)
+                else:
+                    future = self._submit(*call)
+                self._open[future] = self._started - 1
+                future._when_done(self._finished.add)
+                if self._closed:  # by another thread, which has not seen this future
+                    self.close()
+        finally:
+            if found:
+                found[0].queue.watcher.add(found)
+
+    def _has_result(self):
+        """Reports whether the next result can be taken without waiting."""
+        if self.settings["ordered"]:
+            return bool(self._open) and next(iter(self._open)).done()
+        return not self._finished.futures.empty()
 
     def _submit(self, args, named):
         try:
-            return self.task.submit(*args, **named)
+            return self.task.start(args, named)
         except TypeError as err:
             if len(args) == 1 and isinstance(args[0], (tuple, dict)) and "missing" in str(err):
                 raise TypeError("%s. If %r has all arguments of a call, add unpack=True" % (err, args[0])) from None
             raise
 
     def __iter__(self):
+        self._looped = True
         return self
 
     def __next__(self):
         self._iterated = True
         while True:
-            if not self._closed:
+            try:
                 self._start_calls()
+            except BaseException:
+                self._settled = True  # the error says that calls are missing
+                raise
             if not self._open:
                 self._bar.update(self._finished, last=True)
                 self._bar.shown = False
@@ -124,7 +181,7 @@ class TaskMap:
                 if self._past is not None:
                     self._past[index] = future.id
                 return future.result()
-            if isinstance(error, InvalidCall) and self._past is not None:
+            if isinstance(error, InvalidCall):
                 error.args = ("item %d of map, counted from 0: %s" % (index, error),)
             if self.settings["errors"] == "return":
                 return error
@@ -132,9 +189,12 @@ class TaskMap:
                 self._bar.update(self._finished, last=True)
                 self.close()
                 raise error
+            if not future.is_queued() and not future.cancelled():
+                log.error("map skips a call of %s that was not submitted: %s", self.task.type, error)
 
     def _next_future(self):
         """Waits for the next future that is finished."""
+        before_blocking()
         if self.settings["ordered"]:
             future = next(iter(self._open))
             while self._bar.shown and not future.done():
@@ -172,7 +232,10 @@ class TaskMap:
             raise ValueError("again works for up to %d calls" % REMEMBERED)
         run = TaskMap.__new__(TaskMap)
         run.task, run.settings = self.task, self.settings
-        run._begin(itertools.chain(self._past, self._calls), self._total)
+        self._settled = True  # the new map takes over the rest
+        for future in self._open:
+            future._acknowledge()
+        run._begin(itertools.chain(self._past[:], self._calls), self._total, self._most)
         return run
 
     def close(self):
@@ -180,15 +243,63 @@ class TaskMap:
         self._closed = True
         futures, self._open = list(self._open), collections.OrderedDict()
         self._bar.shown = False
+        for future in futures:
+            future._acknowledge()
         if any(not future.done() for future in futures):
             cancel(futures)
 
     def __del__(self):
-        left = getattr(self, "_iterated", False) and self._open and not sys.is_finalizing()
-        if left and self._process == os.getpid():  # a child process must not cancel the tasks of its parent
+        # A child process must not start or cancel the tasks of its parent.
+        if getattr(self, "_process", None) != os.getpid() or sys.is_finalizing():
+            return
+        self._settle(cancels=self._iterated)
+        if self._iterated and self._open:
             self.close()  # as when you leave the loop
 
+    def _settle(self, failed=False, cancels=False):
+        """Runs when the program drops the map or ends. It starts the rest of a map that nobody has read, or says which
+        calls do not run. failed is True if an exception ends the program, and cancels if unfinished tasks are about to
+        be cancelled."""
+        if self._closed or self._settled:
+            return
+        if self._iterated:
+            self._warn_about_rest(cancels)
+            return
+        self._settled = True
+        finite = self._most is not None and self._most <= MAX_UNREAD
+        why = "nobody has read the results, and the items may be endless. Pass a list, or loop over the map"
+        try:
+            if failed:
+                if self._exhausted or self._started == self._most:
+                    return
+                why = "an exception came before the results were read"
+            else:
+                self._start((self._most if finite else self.settings["window"]) - self._started)
+                following = [] if self._exhausted else list(itertools.islice(self._calls, 1))
+                self._calls = itertools.chain(following, self._calls)  # the map may still be read
+                if not following:
+                    return
+        except BaseException as err:  # a destructor cannot raise it
+            why = "%s: %s" % (type(err).__name__, err)
+        what = "the rest of a map of %s after %d calls" % (self.task.type, self._started)
+        Loss(what, why, max(1, (self._total or 0) - self._started)).report()
+
+    def _warn_about_rest(self, cancels):
+        """Says that the program has stopped reading before all calls ran."""
+        if self._looped and (self._most is None or self._most > MAX_UNREAD):
+            return  # leaving the loop is the only way to end an endless map
+        unfinished = sum(not future.done() for future in list(self._open)) if cancels else 0
+        if not unfinished and (self._exhausted or self._started == self._most):
+            return
+        self._settled = True
+        count = "some" if self._total is None else unfinished + self._total - self._started
+        log.warning(
+            "a map of %s was not read to its end, which stops %s of its calls. If you want that, call its close()",
+            self.task.type, count,
+        )
+
     def __aiter__(self):
+        self._looped = True
         return self
 
     async def __anext__(self):
@@ -214,12 +325,37 @@ class Finished:
 
     def add(self, future):
         """Runs in the threads that get the results."""
-        failed = future.cancelled() or future.exception() is not None
+        failed = future._has_failed()
         with self.lock:
             self.count += 1
             self.failed += failed
         if self.futures is not None:
             self.futures.put(future)
+
+
+maps: "weakref.WeakValueDictionary[int, TaskMap]" = weakref.WeakValueDictionary()  # that the program has kept
+
+
+def settle_all(failed):
+    """Runs at the end of the program, and of each task."""
+    for reference in maps.valuerefs():
+        run = reference()
+        if run is not None and run._process == os.getpid():
+            run._settle(failed)
+
+
+_queue.before_flush.append(settle_all)
+
+
+def size_of(items):
+    """Returns how many items there are, or None if that is unknown."""
+    try:
+        if hasattr(items, "__len__"):
+            return len(items)
+        size = operator.length_hint(items, -1)  # the iterators of lists and ranges know it
+    except (OverflowError, TypeError):  # a huge range, or tqdm around a generator
+        return None
+    return size if size >= 0 else None
 
 
 def arguments(item):
@@ -234,9 +370,13 @@ def cancel(futures):
     def work():
         while left:
             try:
-                left.pop().cancel()
-            except Exception:  # no node answers, or the token may not cancel tasks
-                left.clear()
+                future = left.pop()
+                future.cancel()
+            except IndexError:  # another thread has taken the last one
+                return
+            except Exception:
+                if future.is_queued():  # no node answers, or the token may not cancel tasks
+                    left.clear()
 
     cancelling[:] = [thread for thread in cancelling if thread.is_alive()]
     for _ in range(8):

@@ -1,35 +1,28 @@
-"""Sends tasks to the cluster and waits for their results, for any number of futures at once.
+"""Sends tasks to the cluster, for any number of futures at once.
 
 Submitter sends tasks in batches: while one request is under way, the next batch gathers. So a single
-call is sent at once, and a loop needs few requests. Watcher waits for the results of all tasks with a
-few requests, whose answers bring results as they finish.
-
-Both use daemon threads, which start when they are needed.
+call is sent at once, and a loop needs few requests. Its daemon thread starts when it is needed. Then a
+Watcher waits for the results.
 """
 
 import atexit
 import collections
-import http.client
-import itertools
-import json
 import os
 import sys
 import threading
-import time
 import weakref
 
-from . import _future, _runtime
+from . import _future, _lost, _runtime
 from ._failures import ClusterError
+from ._http import TEMPORARY
 from ._script import script_in
+from ._watcher import Watcher, here
 
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
 MAX_BATCH_BYTES = 8 << 20
-MAX_STREAMS = 4
-MAX_IDS = 10_000  # that one request can wait for
-IDLE = 60  # how long threads wait for work, in seconds
+MAX_SCRIPT_UPLOADS = 5  # for one batch: other scripts may push ours out again and again
+IDLE = 60  # how long the thread waits for work, in seconds
 SOON = 1  # the cluster usually queues a task within this time, in seconds
-TURN = 5  # how long one request waits if other ids need their turn, in seconds
-STREAM_PATIENCE = 600  # how long to look for a node that knows the results, in seconds
 
 
 class Submitter:
@@ -52,15 +45,27 @@ class Submitter:
         """Sends the task of a future soon."""
         with self.changed:
             if self.thread is None:
-                thread = threading.Thread(target=self.run, name="pytasks submit", daemon=True)
-                thread.start()  # before anything else changes, because it fails if there are too many threads
-                self.thread = thread
-                flush_at_end_of_child()
+                self.start()  # before anything else changes, because it fails if there are too many threads
+            alone = self.thread is None
             self.gathered.append(future)
             if not self.sending:
                 self.changed.notify_all()
-        if Submitter.ending:
+        if alone:
+            self.send_gathered()
+        elif Submitter.ending:
             self.wait_for(future)
+
+    def start(self):
+        """Starts the thread, unless the program ends and Python starts no more threads. The caller holds changed."""
+        thread = threading.Thread(target=self.run, name="pytasks submit", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:
+            if threading.main_thread().is_alive():
+                raise
+            return
+        self.thread = thread
+        flush_at_end_of_child()
 
     def remove(self, future):
         """Takes a future back. Returns False if its task may already be in the cluster."""
@@ -69,6 +74,8 @@ class Submitter:
                 self.gathered.remove(future)
             except ValueError:
                 return False
+            if not self.gathered:
+                self.changed.notify_all()  # for flush
             return True
 
     def wait_for(self, future):
@@ -76,6 +83,8 @@ class Submitter:
         self.wait_until(lambda: future.is_queued() or future not in self.gathered and future not in self.sending)
 
     def wait_until(self, condition):
+        if self.thread is threading.current_thread():  # a done-callback
+            self.send_gathered()
         with self.changed:
             if self.changed.wait_for(condition, SOON):
                 return
@@ -84,6 +93,7 @@ class Submitter:
                 self.changed.wait_for(condition)
 
     def run(self):
+        here.hand_over = self.send_gathered
         while True:
             with self.changed:
                 self.sending = []
@@ -93,11 +103,16 @@ class Submitter:
                         self.thread = None
                         return
                 batch = self.sending = self.take()
-            try:
-                self.send(batch)
-            except BaseException as err:  # nobody else would notice
-                fail(batch, err)
+            self.send(batch)
             del batch  # so that futures which the program has not kept can log their errors
+
+    def send_gathered(self):
+        """Sends tasks in the caller's thread."""
+        while self.gathered:
+            with self.changed:
+                batch = self.take()
+                self.sending = [*self.sending, *batch] if self.thread is not None else []
+            self.send(batch)
 
     def take(self):
         """Returns the next futures that fit into one request."""
@@ -109,29 +124,56 @@ class Submitter:
         return batch
 
     def send(self, batch):
-        """Sends futures. If the cluster refuses one of their tasks, it refuses all of them. Then this sends the
-        others again."""
-        scripts_sent = 0
-        while batch:
-            body = '{"tasks":[%s]}' % ",".join(future.request for future in batch)
-            headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}  # so that no task is queued twice
+        """Sends futures. Afterwards, each of them is queued or has failed."""
+        parts = collections.deque([batch])
+        try:
+            self.send_parts(parts)
+        except BaseException as err:  # nobody else would notice
+            fail([future for part in parts for future in part], err)
+            if threading.current_thread() is not self.thread and not isinstance(err, Exception):
+                raise
+
+    def send_parts(self, parts):
+        """Sends lists of futures in order, and removes them from parts. The cluster takes all tasks of a request or
+        none. So if it refuses some, this sends the others again, and if it does not say which, it sends halves."""
+        uploads = 0
+        while parts:
+            batch = parts[0]
             try:
-                answer = self.queue.nodes.request("POST", "/tasks/batch", body.encode(), headers)
-            except ClusterError as err:
-                if err.status in (0, 429, 502, 503, 504):  # no node was able to answer
-                    with self.changed:  # do not wait again for each batch
-                        batch = [*batch, *self.gathered]
-                        self.gathered.clear()
-                again = self.send_scripts(batch, err) if scripts_sent < 5 else None
-                scripts_sent += 1  # if other scripts push ours out again and again, give up
-                batch = refuse(batch, err, self.send) if again is None else again
+                if batch:
+                    self.post(batch)
+                parts.popleft()
                 continue
-            for warning in answer.get("warnings", ()):
-                print("pytasks: %s" % warning, file=sys.stderr)
-            for future, id in zip(batch, answer["ids"]):
-                future.queued(id)
-            self.queue.watcher.add(batch)
-            return
+            except ClusterError as caught:
+                err = caught.with_traceback(None)  # its frames would keep the futures alive
+            faults = [fault for fault in err.errors or () if isinstance(fault, dict) and "task" in fault]
+            if len(batch) > 1 and not faults and (err.status in (409, 413) or err.code == "queue_full"):
+                # One task has an id that is taken, or the tasks are too large or too many together.
+                parts[0] = batch[len(batch) // 2:]
+                parts.appendleft(batch[: len(batch) // 2])
+            elif err.status == 0 or err.status in TEMPORARY:  # do not wait again for each batch
+                with self.changed:
+                    self.sending = [*self.sending, *self.gathered]
+                    parts.append(list(self.gathered))
+                    self.gathered.clear()
+                raise err
+            else:
+                again = self.send_scripts(batch, err) if uploads < MAX_SCRIPT_UPLOADS else None
+                uploads += again is not None
+                parts[0] = refuse(batch, err, faults) if again is None else again
+
+    def post(self, batch):
+        """Queues the tasks of futures with one request."""
+        body = '{"tasks":[%s]}' % ",".join(future.request for future in batch)
+        headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}  # so that no task is queued twice
+        answer = self.queue.nodes.request("POST", "/tasks/batch", body.encode(), headers, divisible=len(batch) > 1)
+        if len(answer.get("ids", ())) != len(batch):
+            raise ClusterError("The answer to POST /tasks/batch is not from a pytasks node.")
+        for future, id in zip(batch, answer["ids"]):
+            future.queued(id)
+        for warning in answer.get("warnings", ()):
+            print("pytasks: %s" % warning, file=sys.stderr)
+        self.queue.watcher.add(batch)
 
     def send_scripts(self, batch, err):
         """If an error says that the cluster lacks scripts, sends them, and returns the futures to send again.
@@ -149,146 +191,54 @@ class Submitter:
                 refused.__suppress_context__ = True  # hides err, because a missing script is normal
                 for future in batch:
                     if script_in(future.request) is script:
-                        future.fail(use_installed(future, refused) if refused.status == 403 else refused)
+                        future.fail(use_installed(future.request, refused) if refused.status == 403 else refused)
                 batch = [future for future in batch if script_in(future.request) is not script]
         return batch
 
     def flush(self):
-        """Waits until every task is in the cluster. Raises a ClusterError if that fails for some."""
+        """Waits until every task is in the cluster or has failed. Returns the futures that it has waited for."""
         with self.changed:
             futures = [*self.sending, *self.gathered]
         self.wait_until(lambda: not self.gathered and not self.sending)
-        lost = [future for future in futures if not future.is_queued() and not future.cancelled()]
-        if lost:
-            errors = [future.exception() for future in lost]  # after this, they are not logged
-            raise ClusterError("%d tasks were not submitted: %s" % (len(lost), errors[0]))
+        return futures
 
 
-def use_installed(future, err):
-    """Returns the error for a task whose code the caller may not send."""
+def use_installed(request, err):
+    """Returns the error for a task whose code the caller may not send. request is the task as JSON."""
     text = (
         "%s Your program has to send its own copy of the code for this call. If the pack is installed, call cluster.%s"
         " instead."
     )
-    better = ClusterError(text % (err, json.loads(future.request)["type"]), err.code, err.status)
+    better = ClusterError(text % (err, _future.type_in(request)), err.code, err.status)
     better.__suppress_context__ = True
     return better
 
 
-def refuse(batch, err, send):
+def refuse(batch, err, faults):
     """Passes an error to the futures that it is about, and returns the futures to send again."""
-    faults = [fault for fault in err.errors or () if isinstance(fault, dict) and "task" in fault]
-    if len(batch) > 1 and not faults and err.status in (409, 413):
-        # One task has an id that is taken, or the tasks are too large together.
-        send(batch[: len(batch) // 2])
-        return batch[len(batch) // 2 :]
+    if len(batch) == 1 and err.status == 413:
+        err = too_large(batch[0].request, err)
     if len(batch) == 1 or not faults:
         refused = dict.fromkeys(range(len(batch)), err)
     else:
         refused = {fault["task"]: type(err)(fault["message"], err.code, err.status, [fault]) for fault in faults}
+    if not any(0 <= index < len(batch) for index in refused):
+        raise err  # sending the same again would not help
     return [future for index, future in enumerate(batch) if index not in refused or future.refuse(refused[index])]
+
+
+def too_large(request, err):
+    """Returns the error for a task whose arguments are too large."""
+    text = (
+        "The call of %s is too large: it has %.1f MiB as JSON. %s Pass large data as a pytasks.File. The flags --max-args"
+        " and --max-body of the nodes set the limits."
+    )
+    return ClusterError(text % (_future.type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)
 
 
 def fail(futures, err):
     for future in futures:
         future.fail(err)
-
-
-class Watcher:
-    """Waits for the results of tasks."""
-
-    def __init__(self, nodes):
-        self.nodes = nodes
-        self.reset()
-
-    def reset(self):
-        self.lock = threading.Lock()
-        self.streams = []
-
-    def add(self, futures):
-        """Waits for the results of futures whose tasks are queued."""
-        with self.lock:
-            stream = min(self.streams, key=lambda stream: len(stream.futures), default=None)
-            if stream is None or stream.futures and len(self.streams) < MAX_STREAMS:
-                stream = Stream(self)
-                self.streams.append(stream)
-            stream.add(futures)  # if it is busy, it asks again, for all of them
-
-
-class Stream:
-    """A thread that waits for the results of some tasks."""
-
-    def __init__(self, watcher):
-        self.watcher = watcher
-        self.changed = threading.Condition(watcher.lock)
-        self.futures = {}  # lists of those without a result, by id; guarded by changed
-        self.response = None  # from which run reads; guarded by changed
-        threading.Thread(target=self.run, name="pytasks results", daemon=True).start()
-
-    def add(self, futures):
-        """Waits for the results of more futures. The caller holds the lock."""
-        full = len(self.futures) >= MAX_IDS
-        for future in futures:  # several may be for the same task
-            self.futures.setdefault(future.id, []).append(future)
-        self.changed.notify()
-        if self.response is not None and not full:
-            self.response.close()  # run asks again, for all of them
-
-    def run(self):
-        while True:
-            with self.changed:
-                while not self.futures:
-                    if not self.changed.wait(IDLE) and not self.futures:
-                        self.watcher.streams.remove(self)
-                        return
-                ids = list(itertools.islice(self.futures, MAX_IDS))
-                if len(ids) < len(self.futures):
-                    for id in ids:  # the others are next
-                        self.futures[id] = self.futures.pop(id)
-            try:
-                self.read(ids)
-            except (OSError, ValueError, AttributeError, http.client.HTTPException):
-                pass  # the connection broke, or add closed it: ask again
-            except BaseException as err:  # nobody else would notice
-                for futures in self.take(ids):
-                    fail(futures, err)
-
-    def read(self, ids):
-        """Asks for results, and passes them on until the answer ends, or until it is the turn of other ids:
-        some of these tasks may take days."""
-        nodes = self.watcher.nodes
-        body = json.dumps({"ids": ids}).encode()
-        response = nodes.open("POST", "/tasks/wait", body, patience=STREAM_PATIENCE)
-        with self.changed:
-            if len(ids) < min(len(self.futures), MAX_IDS):  # add was called in the meantime
-                response.close()
-                return
-            self.response = response
-        left, began = len(ids), time.monotonic()
-        try:
-            for lines in response.lines():
-                tasks = [nodes.decode(line) for line in lines if line]
-                for futures, task in zip(self.take([task.get("id") for task in tasks]), tasks):
-                    if "id" not in task:  # the last line says why the node stops
-                        nodes.avoid(response.address)
-                    for future in futures:
-                        if "status" in task:
-                            future.finish(task)
-                        else:
-                            future.fail(ClusterError(task["message"], task["code"], 404))
-                left -= len(tasks)
-                others_wait = len(self.futures) > left
-                if others_wait and (left < len(ids) // 2 or time.monotonic() - began > TURN):
-                    return
-        finally:
-            with self.changed:
-                self.response = None
-            response.close()
-
-    def take(self, ids):
-        """Removes tasks and returns their futures."""
-        with self.changed:
-            return [self.futures.pop(id, ()) for id in ids]
 
 
 class Queue:
@@ -311,17 +261,40 @@ def start_again():
         queue.watcher.reset()
 
 
-def flush():
-    for queue in list(queues):
-        queue.submitter.flush()
+before_flush: list = []  # functions that start the calls that are still due; they get True if the program has failed
+
+
+def flush(failed, ending=False):
+    """Waits until the cluster has all tasks. Returns a message about the calls that were lost without the program
+    knowing, or ""."""
+    for function in before_flush:
+        function(failed)
+    Submitter.ending = Submitter.ending or ending
+    futures = [queue.submitter.flush() for queue in list(queues)]
+    message = _lost.take()
+    del futures  # only now, so that there is one message instead of one for each
+    return message
+
+
+def flush_at_end_of_task():
+    """Fails a task if a call that it has made is lost. An exception of the task itself says more, so that stays."""
+    failed = sys.exc_info()[1] is not None
+    message = flush(failed)
+    if message and not failed:
+        raise ClusterError(message)
+    if message:
+        _lost.log.error("%s", message)
 
 
 def flush_at_exit():
-    Submitter.ending = True
+    interactive = hasattr(sys, "ps1")  # then an earlier exception has not ended the program
     try:
-        flush()
-    except ClusterError as err:
-        print("pytasks: %s" % err, file=sys.stderr)
+        message = flush(hasattr(sys, "last_value") and not interactive, ending=True)
+    except KeyboardInterrupt:
+        unsent = sum(len(queue.submitter.sending) + len(queue.submitter.gathered) for queue in list(queues))
+        message = "interrupted: up to %d tasks were not submitted" % unsent
+    if message:
+        print("pytasks: %s" % message, file=sys.stderr)
 
 
 def flush_at_end_of_child():
@@ -336,4 +309,4 @@ def flush_at_end_of_child():
 if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=start_again)
 atexit.register(flush_at_exit)
-_runtime.call_ended.append(flush)
+_runtime.call_ended.append(flush_at_end_of_task)

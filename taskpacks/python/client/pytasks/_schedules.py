@@ -35,6 +35,8 @@ class Schedules:
         task = getattr(task, "_task", task)
         if not isinstance(task, InstalledTask):
             raise TypeError("a schedule needs a task that is installed in the cluster, such as cluster.shop.main.cleanup")
+        for option in {**task.step_options, **task.map_options}:
+            raise TypeError("the task of a schedule cannot have the option %s" % option)
         body = {"name": name, "cron": cron, "timezone": timezone, "missed": missed, "overlap": overlap}
         request = '%s,"task":%s}' % (json.dumps(body)[:-1], task.describe((), args or {}))
         return self._request("POST", "", request)

@@ -8,8 +8,10 @@ import threading
 import time
 from urllib.parse import quote
 
+from ._backoff import Backoff
 from ._failures import ClusterError
 from ._http import Response
+from ._json import loads
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
@@ -23,16 +25,21 @@ destination = threading.local()  # destination.nodes get the files in the argume
 class Content:
     """The content of a file as the body of a request, which may be sent several times."""
 
-    def __init__(self, path):
-        self.path = path
+    def __init__(self, path, size):
+        self.path, self.size = path, size
 
     def __iter__(self):
-        with open(self.path, "rb") as file:
-            while True:
-                part = file.read(CHUNK)
-                if not part:
-                    return
-                yield part
+        left = self.size
+        try:
+            with open(self.path, "rb") as file:
+                while left:
+                    part = file.read(min(left, CHUNK))
+                    if not part:  # the node would wait for the rest
+                        raise OSError("it has become shorter")
+                    left -= len(part)
+                    yield part
+        except OSError as err:  # must not look like a broken connection
+            raise ValueError("cannot send the file %s: %s" % (self.path, err.strerror or err)) from None
 
 
 def upload(file):
@@ -49,14 +56,15 @@ def upload(file):
     if file._sent and file._sent[:2] == (nodes, content) and time.monotonic() - file._sent[2] < USE_AGAIN:
         return
     sha256 = hashlib.sha256()
-    for part in Content(file._path):
+    body = Content(file._path, info.st_size)
+    for part in body:
         sha256.update(part)
     digest = sha256.hexdigest()
     if not has(nodes, digest):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(info.st_size)}
         wait = info.st_size // SLOWEST
         path = "/files?name=" + quote(file.name)
-        digest = json.loads(nodes.open("POST", path, Content(file._path), headers, wait, read=Response.finish))["$file"]
+        digest = json.loads(nodes.open("POST", path, body, headers, wait, read=Response.finish))["$file"]
     file.sha256, file.size, file._sent = digest, info.st_size, (nodes, content, time.monotonic())
 
 
@@ -77,8 +85,11 @@ def download(file, to):
     # Whoever may see a task may read its files.
     path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
     part = "%s.%d.part" % (to, threading.get_ident())
+    backoff = Backoff()
     try:
         for attempt in range(ATTEMPTS):
+            if attempt:
+                backoff.pause()
             response = nodes.open("GET", path, wait=(file.size or 0) // SLOWEST)
             if write(response, part) == file.sha256:
                 os.replace(part, to)
@@ -120,7 +131,7 @@ def decode(text, nodes):
             found.append(file)
         return file
 
-    answer = json.loads(text, object_hook=convert)
+    answer = loads(text, object_hook=convert)
     for file in found:
         file._path = None  # only the node's runner.py knows the paths of files on this machine
         file._source = nodes, answer.get("id") if isinstance(answer, dict) else None

@@ -46,22 +46,24 @@ class Remote(Generic[R]):
     def stream(self, *args: Any, **kwargs: Any) -> TaskItems:
         """Runs a generator function on the cluster, and yields its items as they come."""
     def map(
-        self, *iterables: Union[Iterable[Any], Future[Any]], ordered: bool = True, errors: Literal["raise", "return", "skip"] = "raise",
-        unpack: bool = False, window: int = ..., progress: Optional[bool] = None, **same: Any
+        self, *iterables: Union[Iterable[Any], Future[Any]], ordered: Any = True, errors: Any = "raise",
+        unpack: Any = False, window: Any = ..., progress: Any = None, **same: Any
     ) -> Results[R]:
         """Runs the task on the cluster for every item, and yields the results. Other named arguments go to
-        every call."""
+        every call, and so do these if the function has a parameter with that name."""
     def options(
-        self: T, *, priority: int = ..., delay: Time = ..., eta: Union[datetime.datetime, str] = ..., timeout: Time = ...,
+        self: T, *, priority: int = ..., delay: Time = ..., eta: Union[datetime.datetime, Time] = ..., timeout: Time = ...,
         expires: Union[Time, datetime.datetime] = ..., deadline: Union[Time, datetime.datetime] = ...,
         cache: Union[bool, Time] = ...,
         max_attempts: int = ..., retry_on: Union[Failure, Sequence[Failure]] = ..., retry: Mapping[str, Any] = ..., id: str = ...,
         tags: Union[str, Sequence[str]] = ...,
-        where: Mapping[str, str] = ..., cpu: float = ..., memory: Union[int, str] = ..., gpu: int = ..., release: str = ...,
+        where: Mapping[str, str] = ..., cpu: Union[float, str] = ..., memory: Union[int, str] = ..., gpu: int = ..., release: str = ...,
+        limit: Mapping[str, Any] = ...,
+        ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:
         """Returns the task with other options for its calls, such as timeout="5m" or gpu=1. The last four are for
-        steps: see workflow."""
+        steps: see workflow. The five before them are for map."""
 
 class Function(Remote[R], Generic[P, Here, R]):
     """A function with @task."""

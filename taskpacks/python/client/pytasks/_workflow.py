@@ -16,10 +16,12 @@ from typing import Dict, Optional
 from urllib.parse import quote
 
 from . import _runtime
+from ._backoff import Backoff
 from ._failures import ClusterError, explain_type
 from ._function import block
 from ._future import FINAL, SKIPPED
-from ._json import encode
+from ._json import dump, encode, loads
+from ._options import MAP_OPTIONS
 from ._progress import Bar
 from ._queue import use_installed
 from ._script import _scripts as scripts, locate, script_in
@@ -116,8 +118,8 @@ class Workflow:
             raise ValueError("%s is on a different cluster than the steps before it" % task.type)
         self._cluster = task.cluster
         options = task.step_options
-        request = json.loads(task.describe(args, kwargs))
-        refuse_texts(json.dumps(request["args"]), [item, *self.steps.values()])
+        request = loads(task.describe(args, kwargs))
+        refuse_texts(dump(request["args"]), [item, *self.steps.values()])
         wrong = {"id", "delay", "eta"} & request.keys()
         if wrong:
             raise TypeError("steps of a workflow cannot have the option %s" % wrong.pop())
@@ -132,12 +134,12 @@ class Workflow:
         if each is not None:
             request["each"] = each
         if "when" in options:
-            request["if"] = json.loads(encode(condition(options["when"]), "when"))
+            request["if"] = loads(encode(condition(options["when"]), "when"))
         if "on_failure" in options:
             request["on_failure"] = options["on_failure"]
         if "after" in options:
             request["after"] = self._names(options["after"])
-        step = self.steps[name] = Step(self, name, json.dumps(request), line_of_caller())
+        step = self.steps[name] = Step(self, name, dump(request), line_of_caller())
         return step
 
     def _names(self, after):
@@ -150,13 +152,16 @@ class Workflow:
 
     def _map(self, task, iterables, options):
         """Adds a call of map. Its items are either a list in this program, or the result of another step."""
-        for option in ("ordered", "errors", "unpack", "window", "progress"):
-            if option in options:
-                hint = {
-                    "errors": 'write f.options(on_failure="continue").map(...)',
-                    "unpack": 'name the arguments, as in f.map(step, order=item["id"]), with `from pytasks import item`',
-                }
-                raise TypeError("map has no option %s in a workflow: %s" % (option, hint.get(option, "leave it out")))
+        misplaced = dict(task.map_options)
+        if options.keys() & set(MAP_OPTIONS):
+            positional = 0 if '{"$item":' in task.encode(options) else len(iterables)
+            misplaced.update(task.split(options, task.current_signature(), positional))
+        for option in misplaced:
+            hint = {
+                "errors": 'write f.options(on_failure="continue").map(...)',
+                "unpack": 'name the arguments, as in f.map(step, order=item["id"]), with `from pytasks import item`',
+            }
+            raise TypeError("map has no option %s in a workflow: %s" % (option, hint.get(option, "leave it out")))
         if not iterables:
             raise TypeError("map needs a step, or a list of items")
         if not any(isinstance(items, Placeholder) for items in iterables):
@@ -168,7 +173,7 @@ class Workflow:
             each, items = iterables[0], [item]
         if '{"$item":' in task.encode(options):
             items = []
-        return self._add(task, items, options, json.loads(task.encode(each, "items")))
+        return self._add(task, items, options, loads(task.encode(each, "items")))
 
     def _send(self):
         """Sends the workflow. The cluster starts it once, even if the request has to be repeated."""
@@ -197,7 +202,7 @@ class Workflow:
                     try:
                         script.send(nodes)
                     except ClusterError as refused:
-                        raise (use_installed(step, refused) if refused.status == 403 else refused) from None
+                        raise (use_installed(step._request, refused) if refused.status == 403 else refused) from None
                     sent.add(script)
 
     def _faults(self, err):
@@ -251,10 +256,11 @@ class Workflow:
         """Waits until the workflow has ended, and returns its status. On terminals and in notebooks, a progress bar
         shows how far it is."""
         end = float("inf") if timeout is None else time.monotonic() + timeout
-        bar = Bar(self.name, None)
+        bar, backoff = Bar(self.name, None), Backoff()
         with _runtime.waiting():
             while True:
                 pause = max(0, min(end - time.monotonic(), BAR_INTERVAL if bar.shown else POLL))
+                asked = time.monotonic()
                 info = self._ask("?results=0&wait=%dms" % (pause * 1000), pause)
                 count = types.SimpleNamespace(count=0, failed=0)
                 bar.total = 0
@@ -272,6 +278,9 @@ class Workflow:
                     return info["status"]
                 if time.monotonic() >= end:
                     raise concurrent.futures.TimeoutError("the workflow %s has not ended in time" % self.name)
+                self._cluster._queue.nodes.keep_token_valid()
+                if time.monotonic() - asked < pause / 2:  # the node did not wait, for example because it shuts down
+                    backoff.pause()
 
     def result(self, timeout: Optional[float] = None):
         """Waits until the workflow has ended, and returns the result of its last step. If the workflow has failed, it

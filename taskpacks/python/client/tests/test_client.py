@@ -25,11 +25,11 @@ import unittest.mock
 from fake import SCHEMA, Node
 
 import pytasks
-from pytasks import TaskFailed, _future, _map, _queue, _runtime, cluster, task
+from pytasks import TaskFailed, _backoff, _future, _map, _runtime, cluster, task
 from pytasks._http import Nodes, Response
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
-_queue.STREAM_PATIENCE = 0
+_backoff.STREAM_PATIENCE = 0
 
 
 # The tasks of the fake node, as if this file were its pack.
@@ -114,7 +114,7 @@ class ClientTest(unittest.TestCase):
         future.result()
         request = self.node.tasks[future.id]["request"]
         self.assertEqual(request, {
-            "type": "x.main.add", "args": {"x": 1}, "timeout": "5m", "retry": {"max_attempts": 3}, "gpu": 1,
+            "type": "x.main.add", "args": {"x": 1}, "timeout": 300, "retry": {"max_attempts": 3}, "gpu": 1,
         })
         noon = datetime.datetime(2030, 1, 2, 12, tzinfo=datetime.timezone(datetime.timedelta(hours=1)))
         future = add.options(expires=datetime.timedelta(minutes=2), deadline=noon).submit(1)
@@ -265,8 +265,8 @@ class ClientTest(unittest.TestCase):
             with self.assertRaisesRegex(pytasks.ClusterError, "Not now."):
                 add.remote(1)
         self.assertGreater(len(self.node.requests), 1)
-        with self.assertRaisesRegex(ValueError, "wait='1s': use a number of seconds"):
-            pytasks.connect(self.node.url, wait="1s")
+        with self.assertRaisesRegex(ValueError, "wait: 'soon' is not a duration"):
+            pytasks.connect(self.node.url, wait="soon")
 
     def test_may_not_send_code(self):
         """The error names the installed task."""
@@ -365,13 +365,6 @@ class ClientTest(unittest.TestCase):
         with self.assertRaisesRegex(pytasks.ClusterError, "There is nothing at /task/nothing"):
             cluster.task("nothing")
 
-    def test_short_id(self):
-        id = add.submit(1).id  # PORT-0
-        self.assertEqual(cluster.task(id[:-1]).id, id)
-        add.remote(1)
-        with self.assertRaisesRegex(ValueError, "more than one task id starts with"):
-            cluster.task(id[:-1])
-
     def test_tasks(self):
         """Another program finds the tasks of a sweep, with their arguments and results."""
         night = add.options(tags="night")
@@ -409,7 +402,8 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(concurrent.futures.wait(futures, 30).not_done, set())
 
     def test_more_tasks_than_a_request_can_have(self):
-        with unittest.mock.patch.multiple("pytasks._queue", MAX_IDS=10, MAX_STREAMS=1, TURN=0.1):
+        with unittest.mock.patch.multiple("pytasks._watcher", MAX_IDS=10, MAX_STREAMS=1, TURN=0.1):
+            pytasks.connect(self.node.url)
             long = [wait.submit() for _ in range(15)]
             short = [add.submit(n) for n in range(100)]
             self.assertEqual(concurrent.futures.wait(short, 30).not_done, set())

@@ -1,0 +1,157 @@
+"""The options of calls: their names, and how their values become what the API expects.
+
+The client sends durations, sizes and times as numbers or in UTC. So a time without an offset is the caller's local
+time, and every spelling works with every node."""
+
+from __future__ import annotations
+
+import datetime
+import inspect
+import math
+from typing import Any, Callable, Mapping
+
+from ._failures import InvalidCall
+from ._forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
+from ._task import REASONS, failure_names, replacement
+
+OPTIONS = (
+    "priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "max_attempts", "retry_on", "retry", "id",
+    "tags", "where", "cpu", "memory", "gpu", "limit", "release",
+)
+STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows
+MAP_OPTIONS = ("ordered", "errors", "unpack", "window", "progress")  # only for map
+# A smaller number is a duration by mistake: as seconds since 1970, it would be before the year 2001.
+FIRST_ETA = 10**9
+
+
+class InvalidOption(InvalidCall, ValueError):
+    """The value of an option cannot be used."""
+
+
+def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the options after a call of options(**given). A later value replaces an earlier one, but the fields of
+    retry add up. delay and eta replace each other."""
+    later = read(given)
+    merged = dict(earlier)
+    if "delay" in later or "eta" in later:
+        merged.pop("delay", None)
+        merged.pop("eta", None)
+    merged.update(later)
+    if "retry" in earlier and "retry" in later:
+        merged["retry"] = {**earlier["retry"], **later["retry"]}
+    return merged
+
+
+def read(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Checks options, and converts them to the fields of POST /task."""
+    known = OPTIONS + STEP_OPTIONS + MAP_OPTIONS
+    for name in given:
+        if name not in known:
+            raise TypeError("there is no option %s: %s" % (name, replacement(name, known)))
+    options = {name: convert(name, value) for name, value in given.items() if value is not None}
+    for short, field in ("max_attempts", "max_attempts"), ("retry_on", "on"):
+        if short in options:
+            options["retry"] = {**options.get("retry", {}), field: options.pop(short)}
+    if "delay" in options and "eta" in options:
+        raise InvalidOption("the options delay and eta both say when the task starts: use one of them", "invalid_task")
+    start = options.pop("delay", None) or options.pop("eta", None)
+    if start is not None:
+        is_time, seconds = start
+        options["eta" if is_time else "delay"] = seconds
+    return options
+
+
+def convert(name: str, value: Any) -> Any:
+    """Converts the value of an option, or of a field such as retry.max."""
+    try:
+        if isinstance(value, float) and not math.isfinite(value):  # as JSON it would be null, which means the default
+            raise ValueError("%r is not a finite number" % value)
+        if name in ("retry", "limit"):
+            if not isinstance(value, Mapping):
+                raise ValueError("%.80r is not a dict" % (value,))
+            return {key: convert("%s.%s" % (name, key), inner) for key, inner in value.items() if inner is not None}
+        if name not in CONVERTERS:
+            return value
+        if type(value).__name__ in ("timedelta64", "datetime64"):  # in finer units, numpy would return an integer
+            value = value.astype(type(value).__name__ + "[us]").item()
+        return CONVERTERS[name](value)
+    except InvalidOption:
+        raise
+    except ValueError as err:
+        raise InvalidOption("the option %s: %s" % (name, err), "invalid_task") from None
+
+
+def read_eta(value: Any) -> tuple[bool, float]:
+    """Returns True and the seconds since 1970, or False and the seconds from now."""
+    number = as_number(value)
+    if number is None:
+        is_time, seconds = parse_moment(value)
+        if isinstance(value, str) and seconds >= FIRST_ETA:
+            return True, seconds
+        return is_time, max(seconds, 0)  # a task that is overdue starts at once
+    if 0 < number < FIRST_ETA:
+        raise ValueError("%r would be seconds since 1970; to start after so many seconds, use delay" % (value,))
+    return True, number
+
+
+def read_delay(value: Any) -> tuple[bool, float]:
+    """Returns the same as read_eta."""
+    return parse_moment(value) if isinstance(value, datetime.date) else (False, parse_duration(value))
+
+
+def read_moment(value: Any) -> float | str:
+    """Returns the seconds of a duration, or a point in time in RFC 3339."""
+    is_time, seconds = parse_moment(value)
+    return datetime.datetime.fromtimestamp(seconds, datetime.timezone.utc).isoformat() if is_time else seconds
+
+
+def read_cache(value: Any) -> bool | float:
+    try:
+        return parse_duration(value) or False
+    except ValueError as not_a_duration:
+        try:
+            return parse_bool(value)
+        except ValueError:
+            raise ValueError("use True, False, or how old a result may be. %s" % not_a_duration) from None
+
+
+def read_retry_on(failures: Any) -> list[str]:
+    names: list[str] | None = failure_names(failures)
+    if names is None:
+        raise TypeError("retry_on=%r: use a list of exceptions, or of %s" % (failures, ", ".join(REASONS)))
+    return names
+
+
+def read_failures(failures: Any) -> Any:
+    """Converts the field "on" of retry, which also takes the names of exceptions."""
+    if not isinstance(failures, (list, tuple, set)):
+        failures = [failures]
+    return [failure if isinstance(failure, str) else read_retry_on(failure)[0] for failure in failures]
+
+
+CONVERTERS: dict[str, Callable[[Any], Any]] = {
+    "cache": read_cache,
+    "cpu": parse_cpu,
+    "deadline": read_moment,
+    "delay": read_delay,
+    "eta": read_eta,
+    "expires": read_moment,
+    "memory": parse_size,
+    "retry.initial": parse_duration,
+    "retry.max": parse_duration,
+    "retry.on": read_failures,
+    "retry_on": read_retry_on,
+    "tags": lambda tags: [tags] if isinstance(tags, str) else tags,
+    "timeout": parse_duration,
+}
+
+
+def takes(signature: inspect.Signature, name: str, positional: int) -> bool:
+    """Reports whether a function takes an argument with this name after so many positional ones."""
+    parameters = list(signature.parameters.values())
+    for index, parameter in enumerate(parameters):
+        if parameter.name == name and parameter.kind is parameter.KEYWORD_ONLY:
+            return True
+        if parameter.name == name and parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+            return index >= positional
+    return any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
