@@ -283,8 +283,11 @@ func (q *Queue) Delete(ctx context.Context, id string) error {
 
 // Finish reports the outcome of an attempt. It returns ErrStale if the attempt is no longer the
 // task's current one, or the task is finished. While nodes of an older release belong to the
-// cluster, Finish clears WantsRetry and RetryAfterMs, which they do not know.
+// cluster, Finish clears WantsRetry, RetryAfterMs and Failure.Exception, which they do not know.
 func (q *Queue) Finish(ctx context.Context, f *Finish) error {
+	if f.Error.GetException() != "" && q.log.CheckLevel(&Command{Kind: &Command_Finish{f}}) != nil {
+		f.Error.Exception = ""
+	}
 	if f.WantsRetry && q.log.CheckLevel(&Command{Kind: &Command_Finish{f}}) != nil {
 		f.WantsRetry, f.RetryAfterMs = false, 0
 	}
