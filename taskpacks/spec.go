@@ -47,9 +47,10 @@ type Spec struct {
 
 	Schedule *Schedule `json:"schedule,omitempty"` // nil if it runs only when called
 
-	// Code changes whenever the code changes that the task uses. For Python, it is a digest of 12 hexadecimal digits.
-	// If the node cannot tell what a task uses, and for other kinds of packs, it is the release. For compiled packs,
-	// it is the version of the pack.
+	// Code changes whenever code or data changes that may matter to the task. For Python, it is a
+	// digest. If the task may see every byte of its pack, and for other kinds of packs, it is the
+	// release. For compiled packs, the default is the version of the pack, to which a node adds a
+	// digest of its program.
 	Code string `json:"code,omitempty"`
 
 	Resources // what a node must have to run it

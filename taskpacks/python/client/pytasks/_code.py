@@ -1,261 +1,249 @@
-"""Computes a digest of the code of each task in a pack. The digest changes when the function of the task changes, or
-anything in the pack that the function uses. Nodes compute it once, when a pack is installed.
+"""Computes a digest of the code of each task in a pack. Tasks with the same digest give the same answers, so the cache
+and "rerun --changed" compare digests. Nodes compute them when a pack is installed.
 
-This module splits the pack's files into parts, which are the statements at their top level. It starts at the part with
-the function of the task, and follows the names in it to other parts: functions, classes, variables and imports. The
-digest is a hash of all parts that it reaches. Comments, blank lines and docstrings do not count. Some things may
-influence any task, so they count for all tasks: data files, and statements such as random.seed(1) that run when a file
-is imported.
+Everything in the pack counts: each statement, each file, and the names and the order of the imported modules. There
+are four exceptions. Each holds only while the code that counts cannot see the thing (see _sight.py):
 
-Not all functions can be found by their names. For example, a decorator may have put them into a table. So this module
-also looks for functions in the values of variables.
+1. Comments, the layout, the block under if __name__ == "__main__", and package.json. Only code that reads its own
+   source can see them. A task with such code gets no digest, and the node uses the release of the pack instead.
+2. Docstrings, and definitions whose name is nowhere in the code that counts. A definition is a function or a constant
+   at the top level that has no other effect (see _parts.py), in a module that was imported without an error.
+3. Documents at the top of the pack, tests, and the comments in requirements.txt. Only code that opens files sees them.
+4. The options of the task's own @task that say when and where it runs.
 """
 
+from __future__ import annotations
+
 import ast
-import gc
 import hashlib
 import os
 import re
 import sys
 import types
+import warnings
+from typing import Callable, Iterable, Mapping
 
-from ._parts import File, dump, find_uses
+from ._parts import Definitions, fingerprint, statements
+from ._runtime import original
+from ._sight import MODULES, Sight, sight_of
+from ._uses import Uses, has_docstring
 
-DIGITS = 12
-MAX_OBJECTS = 200_000  # in a variable of the pack
-# Files that do not influence tasks.
-IGNORED = re.compile(
-    r"(?i)package\.json|(.*/)?(test_[^/]*\.py|[^/]*\.pyi|py\.typed|(readme|changelog|licen[cs]e|notice|authors)(\.[^/]*)?)"
-)
-# Finds code that can use any other code, because it looks for names at run time. The patterns match the text that dump
-# writes. The last one finds programs that start other Python programs.
-DYNAMIC = re.compile(
-    r"Name\(id='(exec|eval|compile|__import__|globals|import_module|runpy)'\)"
-    r"|attr='(import_module|__subclasses__|iter_modules|walk_packages)'"
-    r"|Attribute\(value=Name\(id='sys'\)attr='modules'\)|value='([^']*\.py|-m)'"
-)
+DIGITS = 16  # nodes do not trust digests of another length: see node/packs/code.go
+MAX_SOURCE = 2 << 20  # bytes of Python code. Larger packs get no digests, because every node reads them when it starts.
+DOCUMENT = re.compile(r"(?i)(readme|changelog|licen[cs]e|notice)(\.md|\.rst)?")
+TEST = re.compile(r"(.*/)?test_[^/]*\.py")
+BINARY_MODULES = (".so", ".pyd", ".pyc")
+ENTRY = "init"  # the node calls this function of a pack by its name
 
 
-class Unknown(Exception):
-    """A task may use any code of the pack, so it gets no digest."""
+class Part:
+    """A statement at the top level of a file, or a piece of one."""
+
+    def __init__(self, path: str, node: ast.AST) -> None:
+        self.path, self.node = path, node
+        self.name = ""  # of a definition, which counts only if the name is used. Other parts always count.
+        self.uses = Uses(node)
+        self.sight = Sight.NAMES
+        self.hashes: dict[bool, bytes] = {}
+
+    def hash(self, with_docs: bool) -> bytes:
+        if with_docs not in self.hashes:
+            self.hashes[with_docs] = fingerprint(self.node, with_docs)
+        return self.hashes[with_docs]
+
+    def defines(self, path: str, line: int) -> bool:
+        """Reports whether this is the decorated function that starts at a line."""
+        decorators = getattr(self.node, "decorator_list", ())
+        return self.path == path and any(decorator.lineno == line for decorator in decorators)
 
 
-def digests(functions, folder, package="", script=""):
-    """Returns the digests of some functions by name. It leaves out functions that may use any code of the pack.
+def digests(
+    functions: Mapping[str, Callable[..., object]], folder: str, package: str = "", script: str = "",
+) -> dict[str, str]:
+    """Returns the digests of some functions by name. It leaves out functions that may see every byte of the pack.
 
-    functions has the functions by name. folder is that of the pack, whose modules are already imported. package is
-    the full name of the package in this folder. script is the path of the pack's script, or ""."""
-    pack = Pack(folder, package, script)
-    data, found = pack.hash_data(), {}
-    for name, fn in functions.items():
-        try:
-            found[name] = pack.hash(pack.reach(fn), data)
-        except (Unknown, RecursionError, SyntaxError, ValueError):
-            pass  # it may use anything, or it uses a file that this version of Python cannot read
-    return found
+    folder is that of the pack, whose modules are already imported. package is the full name of the package in this
+    folder. script is the path of the pack's script, or ""."""
+    files = Files(folder)
+    if files.source_size > MAX_SOURCE or "__main__" in files.modules:
+        return {}
+    try:
+        pack = Pack(files, package, script)
+        found = {name: pack.digest(fn) for name, fn in functions.items()}
+    except RecursionError:  # the code is nested too deeply
+        return {}
+    return {name: digest for name, digest in found.items() if digest}
 
 
-class Pack:
-    """The files of a pack."""
+class Files:
+    """The files of a pack. Paths are relative to its folder, and those of folders end with a slash."""
 
-    def __init__(self, folder, package, script):
-        self.folder, self.script = os.path.join(folder, ""), script
-        self.prefix = tuple(package.split(".")) if package else ()
-        self.roots = [(), tuple(script.split("/")[:-1])]  # the folders of modules
-        self.files = {}  # by path
-        # The variables of the imported modules, by path. These are lists, because a file may be several modules.
-        self.variables = {}
-        for module in list(sys.modules.values()):
+    def __init__(self, folder: str) -> None:
+        self.folder = os.path.join(folder, "")
+        self.paths = sorted(
+            self.path_of(os.path.join(parent, name)) + end
+            for parent, folders, files in os.walk(folder)
+            for names, end in ((folders, "/"), (files, "")) for name in names
+        )
+        self.modules: dict[str, str] = {}  # the paths of the imported modules by name, in the order of their import
+        for name, module in list(sys.modules.items()):
             path = isinstance(module, types.ModuleType) and self.path_of(vars(module).get("__file__"))
-            if path and not IGNORED.fullmatch(path):
-                self.variables.setdefault(path, []).append(vars(module))
-        sources = [self.read(path) for path in self.variables]
-        # Docstrings only count if some code of the pack reads them.
-        self.with_docs = any(b"__doc__" in source or b"getdoc" in source for source in sources)
-        self.effects = {part for path in self.variables for part in self.file(path).effects}
+            if path:
+                self.modules[name] = path
+        self.imported = set(self.modules.values())
+        self.tests = {path for path in self.paths if TEST.fullmatch(path)} - self.imported
+        self.sources = [path for path in self.paths if path.endswith(".py") and path not in self.tests]
+        self.source_size = sum(os.path.getsize(self.folder + path) for path in self.sources)
 
-    def path_of(self, file):
-        """Returns the path of a Python file inside the pack, or None."""
-        if isinstance(file, str) and file.startswith(self.folder) and file.endswith(".py"):
-            return file[len(self.folder):].replace(os.sep, "/")
-        return None
+    def path_of(self, file: object) -> str:
+        """Returns the path of a file inside the pack, or ""."""
+        inside = isinstance(file, str) and file.startswith(self.folder)
+        return str(file)[len(self.folder):].replace(os.sep, "/") if inside else ""
 
-    def read(self, path):
+    def is_outside(self, name: str) -> bool:
+        """Reports whether a module was imported from a file that is not in the pack."""
+        return name not in self.modules and getattr(sys.modules.get(name), "__file__", None) is not None
+
+    def read(self, path: str) -> bytes:
         with open(self.folder + path, "rb") as file:
             return file.read()
 
-    def file(self, path):
-        if path not in self.files:
-            self.files[path] = File(path, self.read(path))
-        return self.files[path]
+    def parse(self, path: str) -> ast.Module | None:
+        """Returns the syntax tree of a file, or None if this version of Python cannot import it."""
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore")
+                source = self.read(path)
+                if path not in self.imported:  # the compiler finds errors that the parser does not
+                    compile(source, path, "exec", dont_inherit=True)
+                return ast.parse(source)
+        except (SyntaxError, ValueError):
+            return None
 
-    # Modules are tuples: ("a", "b") is a/b.py or the package a/b.
+    def hash(self, parsed: Iterable[str]) -> tuple[bytes, bytes]:
+        """Returns two hashes of everything but the text of the parsed files: for code that cannot open files, and for
+        code that can."""
+        closed, opened = (hashlib.sha256(ascii(list(self.modules.items())).encode()) for _ in range(2))
+        skipped = set(parsed)
+        for path in self.paths:
+            if path == "package.json":
+                continue
+            entry = ascii((path, os.stat(self.folder + path).st_mode & 0o100)).encode()
+            content = b"" if path in skipped or path.endswith("/") else self.hash_file(path)
+            opened.update(entry + content)
+            if path == "requirements.txt":
+                lines = (re.sub(rb"(^|\s)#.*", b"", line).strip() for line in self.read(path).splitlines())
+                content = hashlib.sha256(b"\n".join(filter(None, lines))).digest()
+            if not DOCUMENT.fullmatch(path) and path not in self.tests:
+                closed.update(entry + content)
+        return closed.digest(), opened.digest()
 
-    def file_of(self, module):
-        """Returns the File of a module, or None."""
-        for path in "/".join(module) + ".py", "/".join((*module, "__init__.py")):
-            if os.path.isfile(self.folder + path):
-                return self.file(path)
-        return None
+    def hash_file(self, path: str) -> bytes:
+        result = hashlib.sha256()
+        with open(self.folder + path, "rb") as file:
+            for block in iter(lambda: file.read(1 << 20), b""):
+                result.update(block)
+        return result.digest()
 
-    def exists(self, module):
-        return self.file_of(module) is not None or os.path.isdir(self.folder + "/".join(module))
 
-    def find_module(self, package, level, name):
-        """Returns the module that an import in a package means, or None if the pack does not have it."""
-        names = tuple(filter(None, name.split(".")))
-        if level:
-            module = package[:len(package) - level + 1] + names
-            return module if self.exists(module) else None
-        if self.prefix and names[:len(self.prefix)] == self.prefix:
-            names = names[len(self.prefix):]
-            return names if self.exists(names) else None
-        return next((root + names for root in self.roots if self.exists(root + names[:1])), None)
+class Pack:
+    """The code of a pack, in parts."""
 
-    # ---- From one part to the next ----
+    def __init__(self, files: Files, package: str, script: str) -> None:
+        self.files = files
+        trees = {path: tree for path, tree in ((path, files.parse(path)) for path in files.sources) if tree}
+        self.closed_hash, self.opened_hash = files.hash(trees)
+        self.docs = ascii([ast.get_docstring(tree, clean=False) for tree in trees.values()]).encode()
+        # We know nothing about the code in the other Python files, so using their names switches everything off.
+        self.unread = {stem(path) for path in files.paths if path.endswith(".py") and path not in trees}
+        whole = [
+            Part(path, node) for path, tree in trees.items() for node in statements(tree.body[has_docstring(tree):])
+        ]
+        names = Names(files, package, script, [part.uses for part in whole])
+        self.definitions = Definitions(names.imported, names.assigned)
+        self.parts: list[Part] = []
+        self.by_name: dict[str, list[Part]] = {}
+        for part in whole:
+            if part.path in files.imported and isinstance(part.node, ast.stmt):
+                part.name, effects = self.definitions.split(part.node)
+                self.parts += [Part(part.path, effect) for effect in effects]
+            self.parts.append(part)
+        has_lookups = "__getattr__" in names.assigned  # a module with this function notices what others import from it
+        for part in self.parts:
+            part.sight = sight_of(part.uses, names.imported, names.modules)
+            if not self.unread.isdisjoint(part.uses.names):
+                part.sight = Sight.SOURCE
+            # This import has worked, and whoever uses what it imports has the same names in their own code.
+            if isinstance(part.node, ast.ImportFrom) and part.path in files.imported and not has_lookups:
+                part.uses.names -= {alias.name for alias in part.node.names}.difference(
+                    alias.name for alias in part.node.names if alias.asname
+                )
+            self.by_name.setdefault(part.name, []).append(part)
+        self.always = self.reach({"", ENTRY}, set())
+        self.has_binaries = any(path.endswith(BINARY_MODULES) for path in files.paths)
 
-    def reach(self, fn):
-        """Returns all parts that a function uses."""
-        todo = self.parts_in(fn)
-        for path, scopes in self.variables.items():  # the function may be in a variable: f = task(make(3))
-            names = {name for scope in scopes for name, value in list(scope.items()) if value is fn}
-            todo.update(part for name in names for part in self.file(path).by_name.get(name, ()) if part.target is None)
-        if not todo:
-            raise Unknown
-        todo |= self.effects
-        reached: set = set()
+    def reach(self, names: set[str], known: set[str]) -> set[str]:
+        """Returns the names of the definitions that some names lead to, with known, which it does not follow again."""
+        reached, todo = set(known), list(names)
         while todo:
-            part = todo.pop()
-            if part not in reached:
-                reached.add(part)
-                todo |= self.next(part)
+            name = todo.pop()
+            if name not in reached and name in self.by_name:
+                reached.add(name)
+                todo += [used for part in self.by_name[name] for used in part.uses.names]
         return reached
 
-    def next(self, part):
-        """Returns the parts that a part uses."""
-        if DYNAMIC.search(self.text(part)):
-            raise Unknown
-        if part.next is None:
-            part.next = set(part.file.effects)
-            uses: set = set()
-            for node in self.nodes(part):
-                if isinstance(node, ast.AST):
-                    find_uses(node, frozenset(), uses)
-            seen: set = set()
-            for use in uses:
-                if isinstance(use, tuple):
-                    part.next.update(self.find(part.file.module, use, seen))
-                    continue
-                for alias in use.names:  # an import inside a function
-                    level, name = getattr(use, "level", 0), getattr(use, "module", alias.name) or ""
-                    inside = (alias.name,) if isinstance(use, ast.ImportFrom) and alias.name != "*" else ()
-                    part.next.update(self.find(self.find_module(part.file.package, level, name), inside, seen))
-            if part.target is None:
-                for scope in self.variables.get(part.file.path, ()):
-                    for name in part.names:
-                        part.next.update(self.parts_in(scope.get(name)))
-        return part.next
+    def digest(self, fn: Callable[..., object]) -> str:
+        """Returns the digest of a task's function, or "" if it may see every byte of the pack."""
+        code = getattr(original(fn), "__code__", None)
+        if not isinstance(code, types.CodeType):
+            return ""
+        # If the function is not a definition, a statement that always counts has created it.
+        reached = self.reach({code.co_name}, self.always)
+        parts = [part for part in self.parts if part.name in reached]
+        sight = max((part.sight for part in parts), default=Sight.SOURCE)
+        if sight == Sight.CODE or self.has_binaries:
+            parts = self.parts
+            sight = max([Sight.CODE] + [part.sight for part in parts])
+        if sight == Sight.SOURCE:
+            return ""
 
-    def find(self, module, names, seen):
-        """Yields the parts that define a name in a module. names are the name and the attributes after it, such as
-        ("path", "join"). If names is empty, it yields all parts of the module, and those that they import."""
-        if module is None or (module, names) in seen:
-            return
-        seen.add((module, names))
-        file = self.file_of(module)
-        if file is None and not names:
-            return
-        if names:
-            parts = file.by_name.get(names[0], []) if file else []
-            if not parts and self.exists((*module, names[0])):
-                yield from self.find((*module, names[0]), names[1:], seen)
-                return
-            parts = parts or (file.by_name.get("__getattr__", []) if file else [])
-        else:
-            parts = file.parts
+        with_docs, own_path = sight == Sight.CODE, self.files.path_of(code.co_filename)
+        result = hashlib.sha256(self.closed_hash if sight == Sight.NAMES else self.opened_hash)
+        result.update(self.docs if with_docs else b"")
         for part in parts:
-            yield part
-            if part.target is not None:
-                level, name, inside = part.target
-                target = self.find_module(file.package, level, name)
-                yield from self.find(target, tuple(filter(None, [inside])) + names[1:], seen)
-        if file and not parts or not names:
-            for level, name in file.stars:
-                yield from self.find(self.find_module(file.package, level, name), names, seen)
-
-    def parts_in(self, value):
-        """Returns the parts with the functions and classes that a value contains."""
-        found, seen, todo = set(), {}, [value]
-        while todo:
-            item = todo.pop()
-            if id(item) in seen or not gc.is_tracked(item):  # numbers and texts are not tracked
-                continue
-            seen[id(item)] = item  # as long as it is here, no other object gets its id
-            if len(seen) > MAX_OBJECTS:
-                raise Unknown
-            if isinstance(item, types.ModuleType) or str(type(item).__module__).partition(".")[0] == "pytasks":
-                continue
-            if isinstance(item, types.FunctionType):
-                path, line = self.path_of(item.__code__.co_filename), item.__code__.co_firstlineno
-                if path:
-                    found.update(part for part in self.file(path).parts if line in part.lines)
-                todo += [item.__closure__, item.__defaults__, item.__kwdefaults__, vars(item)]
-            elif isinstance(item, type):
-                path = self.path_of(getattr(sys.modules.get(item.__module__), "__file__", None))
-                if path:
-                    found.update(self.file(path).by_name.get(item.__qualname__.partition(".")[0], ()))
-                    todo += vars(item).values()
-            elif not (isinstance(item, dict) and "__builtins__" in item):  # such a dict has the variables of a module
-                todo += gc.get_referents(item)
-        return found
-
-    # ---- Hashes ----
-
-    def nodes(self, part):
-        """Returns the nodes of a part without the decorator @task: its options do not change what the function does."""
-        *conditions, node = part.nodes
-        own = [decorator for decorator in getattr(node, "decorator_list", ()) if self.is_task(part.file, decorator)]
-        if own:
-            node = type(node)(**{field: getattr(node, field, None) for field in node._fields})
-            node.decorator_list = [decorator for decorator in node.decorator_list if decorator not in own]
-        return [*conditions, node]
-
-    def is_task(self, file, decorator):
-        uses: set = set()
-        find_uses(getattr(decorator, "func", decorator), frozenset(), uses)
-        names = [use[0] for use in uses if use[-1:] == ("task",) or len(use) == 1]
-        return any((part.target or ("", ""))[1] == "pytasks" for name in names for part in file.by_name.get(name, ()))
-
-    def text(self, part):
-        if part.text is None:
-            out: list = []
-            for node in self.nodes(part):
-                dump(node, self.with_docs, out)
-            part.text = "".join(out)
-        return part.text
-
-    def hash(self, parts, data):
-        """Returns the digest of a function that uses these parts, and data."""
-        result = hashlib.sha256(data)
-        for path, _, text in sorted((self.shown(part.file.path), part.index, self.text(part)) for part in parts):
-            result.update(("%s %d\n%s" % (path, len(text), text)).encode())
+            result.update(ascii(part.path).encode())
+            if part.defines(own_path, code.co_firstlineno) and isinstance(part.node, ast.stmt):
+                result.update(fingerprint(self.definitions.without_options(part.node), with_docs))
+            else:
+                result.update(part.hash(with_docs))
         return result.hexdigest()[:DIGITS]
 
-    def shown(self, path):
-        """Returns a path as it would be if the script was installed as a pack."""
-        return "main.py" if path == self.script else path
 
-    def hash_data(self):
-        """Returns a hash of all files that are not Python code."""
-        result = hashlib.sha256()
-        for folder, folders, names in os.walk(self.folder):
-            folders[:] = sorted(name for name in folders if name != "__pycache__")
-            for name in sorted(names):
-                path = os.path.join(folder, name)[len(self.folder):].replace(os.sep, "/")
-                if not path.endswith((".py", ".pyc")) and not IGNORED.fullmatch(path):
-                    content = self.read(path)
-                    if path == "requirements.txt":  # comments and the order of the lines do not count
-                        lines = (re.sub(rb"(^|\s)#.*", b"", line).strip() for line in content.splitlines())
-                        content = b"\n".join(sorted(filter(None, lines)))
-                    result.update(("%s %d\n" % (path, len(content))).encode() + content)
-        return result.digest()
+class Names:
+    """What the names in a pack may stand for, in any of its files."""
+
+    def __init__(self, files: Files, package: str, script: str, uses: list[Uses]) -> None:
+        self.imported: dict[str, set[str]] = {}  # the things from outside the pack, such as {"np": {"numpy"}}
+        self.assigned: set[str] = set()  # the names of the pack's own things
+        self.modules: set[str] = set()  # the names of its own modules
+
+        code = [path[:-len(".py")].split("/") for path in files.paths if path.endswith(".py")]
+        beside = script.split("/")[:-1]
+        tops = {path[0] for path in code} | {path[len(beside)] for path in code if path[:-1][:len(beside)] == beside}
+        own = {name for path in code for name in path} | set(package.split("."))
+        for use in uses:
+            self.assigned |= use.assigned
+            for name, source in use.imports:
+                top, last = source.partition(".")[0], source.rpartition(".")[2]
+                inside = not top or top in tops or (source + ".").startswith(package + ".")
+                if inside and last in own:
+                    self.modules.add(name)
+                if inside and (last in own or name != last):
+                    self.assigned.add(name)
+                if not inside or top in MODULES or files.is_outside(top):  # the pack's file may lose against these
+                    self.imported.setdefault(name, set()).add(source)
+
+
+def stem(path: str) -> str:
+    """Returns the last part of the name of the module in a file."""
+    return re.sub(r"(/__init__)?\.py$", "", path).rpartition("/")[2]

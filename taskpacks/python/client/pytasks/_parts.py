@@ -1,88 +1,22 @@
-"""Splits Python files into parts, and finds out which names a part uses. See _code.py."""
+"""Splits Python files into parts, and finds the parts that only define a name. See _code.py."""
+
+from __future__ import annotations
 
 import ast
+import copy
+import hashlib
+from typing import AbstractSet, Iterator, Mapping
 
-FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
-COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
+from ._uses import has_docstring, split_attributes
 
-
-class Part:
-    """A statement at the top level of a file, or one name of an import."""
-
-    def __init__(self, file, nodes, names=(), target=None):
-        self.file, self.names = file, names
-        self.nodes = nodes  # the statement is the last; before it come the conditions under which it runs
-        self.target = target  # for imports: the number of dots, the module, and the name in it or None
-        self.index = len(file.parts)
-        lines = [getattr(node, "lineno", 0) for node in [nodes[-1], *getattr(nodes[-1], "decorator_list", ())]]
-        self.lines = range(min(lines), getattr(nodes[-1], "end_lineno", 0) + 1)
-        self.text = None  # set by Pack.text in _code.py
-        self.next = None  # the parts that it uses, set by Pack.next
+# The options of @task that decide when and where a function runs, but not what it gets.
+RUN_OPTIONS = frozenset((
+    "timeout", "max_attempts", "protected", "cpu", "memory", "gpu", "where", "retry_on", "expires", "deadline",
+    "schedule", "cache", "version",
+))
 
 
-class File:
-    """A Python file of the pack."""
-
-    def __init__(self, path, source):
-        self.path = path
-        self.module = tuple(path[:-len(".py")].split("/"))
-        self.package = self.module[:-1]
-        if self.module[-1] == "__init__":
-            self.module = self.package
-        self.parts = []
-        self.by_name = {}  # lists of parts
-        self.effects = []  # the parts that may influence everything
-        self.stars = []  # the modules of "from module import *", with their levels
-        tree = ast.parse(source)
-        if ast.get_docstring(tree, clean=False) is not None:
-            self.add(Part(self, tree.body[:1], ["__doc__"]))
-        self.split(tree.body, [])
-
-    def add(self, part):
-        self.parts.append(part)
-        for name in part.names:
-            self.by_name.setdefault(name, []).append(part)
-
-    def split(self, body, conditions):
-        """Adds the parts of a block."""
-        for node in body:
-            if isinstance(node, ast.If) and is_main_check(node.test):
-                self.split(node.orelse, conditions)  # the cluster does not run the rest
-            elif isinstance(node, ast.If):
-                self.split(node.body, [*conditions, node.test])
-                self.split(node.orelse, [*conditions, "else", node.test])
-            elif type(node).__name__ in ("Try", "TryStar"):
-                self.split(node.body, [*conditions, "try"])
-                for handler in node.handlers:
-                    self.split(handler.body, [*conditions, "except", *filter(None, [handler.type])])
-                self.split(node.orelse + node.finalbody, [*conditions, "tried"])
-            elif isinstance(node, (ast.Import, ast.ImportFrom)):
-                self.split_import(node, conditions)
-            elif isinstance(node, ast.Pass) or isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
-                pass
-            else:
-                part = Part(self, [*conditions, node], defined_names(node))
-                self.add(part)
-                if not is_definition(node):
-                    self.effects.append(part)
-
-    def split_import(self, node, conditions):
-        for alias in node.names:
-            module, level = getattr(node, "module", None) or "", getattr(node, "level", 0)
-            if alias.name == "*":
-                self.stars.append((level, module))
-            if isinstance(node, ast.ImportFrom):
-                text = "from %s%s import %s" % ("." * level, module, alias.name)
-                name, target = alias.name, (level, module, alias.name)
-            elif alias.asname:
-                text, name, target = "import %s" % alias.name, "", (0, alias.name, None)
-            else:  # "import a.b" defines a
-                name = alias.name.partition(".")[0]
-                text, target = "import %s" % alias.name, (0, name, None)
-            self.add(Part(self, [*conditions, text], [alias.asname or name], target))
-
-
-def is_main_check(test):
+def is_main_check(test: ast.expr) -> bool:
     """Reports whether a condition is __name__ == "__main__". The code below it runs only on the user's machine. It
     is not analysed, and what it imports is not sent, because that may contain passwords."""
     return (
@@ -91,107 +25,121 @@ def is_main_check(test):
     )
 
 
-def is_definition(node):
-    """Reports whether a statement only defines names. Others may change something that all tasks use."""
-    if isinstance(node, (ast.Assign, ast.AnnAssign)):
-        targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-        return all(isinstance(inner, (ast.Name, ast.Tuple, ast.List, ast.Starred, ast.expr_context))
-                   for target in targets for inner in ast.walk(target))
-    return isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)) or type(node).__name__ == "TypeAlias"
+def statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yields the statements at the top level of a file that run on the cluster."""
+    for node in body:
+        if isinstance(node, ast.If) and is_main_check(node.test):
+            yield from statements(node.orelse)
+        else:
+            yield node
 
 
-def defined_names(node):
-    """Returns the global names that a statement defines, also those that a function defines when it runs."""
-    names = {name for inner in ast.walk(node) if isinstance(inner, ast.Global) for name in inner.names}
-    return names | local_names([node])
+class Definitions:
+    """Finds the statements that do nothing but give a value to a name."""
 
+    def __init__(self, imported: Mapping[str, AbstractSet[str]], assigned: AbstractSet[str]) -> None:
+        """imported is as in _sight.sight_of. assigned has the names to which the pack gives its own values."""
+        self.imported, self.assigned = imported, assigned
 
-# ---- Names ----
+    def split(self, node: ast.stmt) -> tuple[str, list[ast.AST]]:
+        """Returns the name that a statement defines, and the code in it that may have other effects when the file is
+        imported, such as a call in a default value. The name is "" if the whole statement may have effects."""
+        name = ""
+        effects: list[ast.AST] = []
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)) and all(map(self.is_task, node.decorator_list)):
+            calls = [call for call in node.decorator_list if isinstance(call, ast.Call)]
+            values = [keyword.value if keyword.arg else keyword for call in calls for keyword in call.keywords]
+            values += filter(None, node.args.defaults + node.args.kw_defaults)
+            hints = [getattr(arg, "annotation") for arg in ast.iter_child_nodes(node.args) if isinstance(arg, ast.arg)]
+            name, effects = node.name, [value for value in values if not self.is_inert(value)]
+            effects += [hint for hint in (*hints, node.returns) if hint and not self.is_inert(hint, is_hint=True)]
+        elif isinstance(node, ast.Assign) and len(node.targets) == 1 and self.is_inert(node.value):
+            name = getattr(node.targets[0], "id", "")
+        elif isinstance(node, ast.AnnAssign) and node.value and self.is_inert(node.value):
+            name = getattr(node.target, "id", "") if self.is_inert(node.annotation, is_hint=True) else ""
+        # Python itself uses names such as __getattr__, and in a class C, it reads __x as _C__x.
+        return ("", []) if not name or "__" in name else (name, effects)
 
-
-def local_names(nodes):
-    """Returns the names that some nodes define in their scope."""
-    found, others, todo = set(), set(), list(nodes)
-    while todo:
-        node = todo.pop()
-        if isinstance(node, ast.alias):
-            found.add(node.asname or node.name.partition(".")[0])
-        elif isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load):
-            found.add(node.id)
-        elif isinstance(node, ast.Global):
-            others.update(node.names)
-        else:  # functions, classes, exceptions, and the patterns of match
-            names = getattr(node, "name", None), getattr(node, "rest", None)
-            found.update(name for name in names if isinstance(name, str))
-        if not isinstance(node, FUNCTIONS + COMPREHENSIONS + (ast.ClassDef,)):
-            todo.extend(ast.iter_child_nodes(node))
-    return found - others
-
-
-def find_uses(node, local, found):
-    """Adds the global names that a node uses to found, with the attributes after them: os.path.join is ("os", "path",
-    "join"). For an import inside a function, it adds the node. local are the names of the functions around the node."""
-    visit = ast.iter_child_nodes(node)
-    if isinstance(node, (ast.Name, ast.Attribute)):
-        attributes = ()
-        while isinstance(node, ast.Attribute):
-            node, attributes = node.value, (node.attr, *attributes)
+    def is_inert(self, node: ast.AST, is_hint: bool = False) -> bool:
+        """Reports whether computing a value runs no code of the pack, and changes nothing."""
+        inside = [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr_context)]
         if isinstance(node, ast.Name):
-            if node.id not in local:
-                found.add((node.id, *attributes))
-            return
-        visit = [node]
-    elif isinstance(node, (ast.Import, ast.ImportFrom)):
-        found.add(node)
-    elif isinstance(node, FUNCTIONS):
-        body = node.body if isinstance(node.body, list) else [node.body]
-        arguments = [argument for argument in ast.walk(node.args) if isinstance(argument, ast.arg)]
-        inner = local | local_names(body) | {argument.arg for argument in arguments}
-        for statement in body:
-            find_uses(statement, inner, found)
-        visit = [node.args, *getattr(node, "decorator_list", ()), *filter(None, [getattr(node, "returns", None)])]
-    elif isinstance(node, COMPREHENSIONS):
-        find_uses(node.generators[0].iter, local, found)
-        local = local | local_names([generator.target for generator in node.generators])
-    for annotation in filter(None, (getattr(node, "annotation", None), getattr(node, "returns", None))):
-        for inner in ast.walk(annotation):
-            if isinstance(getattr(inner, "value", None), str):
-                try:
-                    find_uses(ast.parse(inner.value, mode="eval").body, local, found)
-                except SyntaxError:
-                    pass  # such as Literal["two words"]
-    for inner in visit:
-        find_uses(inner, local, found)
+            return True
+        if isinstance(node, (ast.Tuple, ast.List)) or type(node).__name__ == "Index":  # Python 3.8 has Index
+            return all(self.is_inert(child, is_hint) for child in inside)
+        if isinstance(node, ast.Dict):
+            return all(key and is_constant(key) for key in node.keys) and all(map(self.is_inert, node.values))
+        if isinstance(node, ast.Attribute):
+            return self.is_foreign(node)
+        if is_hint and isinstance(node, ast.Subscript):
+            return self.is_foreign(node.value) and self.is_inert(node.slice, is_hint)
+        if is_hint and isinstance(node, ast.BinOp) and isinstance(node.op, ast.BitOr):
+            sides = (node.left, node.right)
+            return not {"__or__", "__ror__"} & self.assigned and all(self.is_inert(side, is_hint) for side in sides)
+        return is_constant(node)
+
+    def is_foreign(self, node: ast.expr) -> bool:
+        """Reports whether a name such as list or typing.List certainly is not from the pack."""
+        chain = chain_of(node)
+        return bool(chain) and self.assigned.isdisjoint(chain)
+
+    def is_task(self, decorator: ast.expr) -> bool:
+        """Reports whether a decorator certainly is @task or @task(option=...)."""
+        if isinstance(decorator, ast.Call) and not decorator.args:
+            decorator = decorator.func
+        if not self.is_foreign(decorator):
+            return False
+        first, *rest = chain_of(decorator)
+        return {".".join((source, *rest)) for source in self.imported.get(first, ())} == {"pytasks.task"}
+
+    def without_options(self, node: ast.stmt) -> ast.stmt:
+        """Returns a function without the options of @task that cannot change its answer."""
+        if not isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+            return node
+        node = copy.copy(node)
+        node.decorator_list = list(node.decorator_list)
+        for i, call in enumerate(node.decorator_list):
+            if isinstance(call, ast.Call) and self.is_task(call):
+                kept = [item for item in call.keywords if item.arg not in RUN_OPTIONS or not self.is_inert(item.value)]
+                node.decorator_list[i] = ast.Call(call.func, [], kept) if kept else call.func
+        return node
 
 
-# ---- Text ----
+def chain_of(node: ast.expr) -> tuple[str, ...]:
+    """Returns ("a", "b") for a.b, and () for anything that is not a name with attributes."""
+    node, chain = split_attributes(node)
+    return (node.id, *chain) if isinstance(node, ast.Name) else ()
 
 
-def dump(node, with_docs, out):
-    """Appends a text for a node to out. It is the same in all versions of Python."""
+def is_constant(node: ast.AST) -> bool:
+    """Reports whether a value is made of nothing but literals, such as -1 or 60 * 60."""
+    kinds = (ast.Constant, ast.UnaryOp, ast.BinOp, ast.Tuple, ast.Set, ast.unaryop, ast.operator, ast.expr_context)
+    return all(isinstance(inner, kinds) for inner in ast.walk(node))
+
+
+def fingerprint(node: ast.AST, with_docs: bool) -> bytes:
+    """Returns a hash of the syntax tree of a node. It is the same in all versions of Python."""
+    out: list[str] = []
+    dump(node, with_docs, out)
+    return hashlib.sha256("".join(out).encode()).digest()
+
+
+def dump(node: object, with_docs: bool, out: list[str]) -> None:
     if isinstance(node, list):
         out.append("[")
         for item in node:
             dump(item, with_docs, out)
         out.append("]")
     elif not isinstance(node, ast.AST):
-        out.append(ascii(node))
+        out.append(ascii(node) + ",")
     elif type(node).__name__ == "Index":  # Python 3.8
-        dump(node.value, with_docs, out)
+        dump(getattr(node, "value"), with_docs, out)
     else:
         out.append(type(node).__name__.replace("ExtSlice", "Tuple") + "(")
-        for field in node._fields:
-            value = getattr(node, field, None)
-            if field == "body" and not with_docs and is_plain(node) and ast.get_docstring(node, clean=False) is not None:
+        for field, value in ast.iter_fields(node):
+            if field == "body" and not with_docs and has_docstring(node):
                 value = value[1:]
             if value is not None and value != [] and field not in ("ctx", "kind", "type_comment"):
                 out.append(field.replace("dims", "elts") + "=")
                 dump(value, with_docs, out)
         out.append(")")
-
-
-def is_plain(node):
-    """Reports whether a node is a function or class whose documentation no decorator or base class can read."""
-    return isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)) and not (
-        node.decorator_list or getattr(node, "bases", None) or getattr(node, "keywords", None)
-    )

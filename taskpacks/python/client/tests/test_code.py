@@ -6,7 +6,7 @@ import sys
 import tempfile
 import unittest
 
-from pytasks._code import digests
+from pytasks._code import MAX_SOURCE, digests
 
 PACK = {
     "main.py": '''
@@ -25,14 +25,15 @@ from helpers import LIMIT, Order, helper as h
 from helpers import *
 
 try:
-    import numpy
+    import zlib
 except ImportError:
-    numpy = None
-if numpy:
+    zlib = None
+if zlib:
     ROUND = 1
 else:
     ROUND = 2
 READERS = {}
+PRICES = [2.5]
 SIZE = 10 * ROUND
 
 
@@ -121,7 +122,11 @@ def module(): return tables.first(), m.pi
 
 
 @task
-def whole_module(name: str): return getattr(tables, name)()
+def opens(name: str): return open(name).read()
+
+
+@task
+def counts(): return len(PRICES)
 
 
 @task
@@ -161,6 +166,7 @@ class Order:
     "shop/__init__.py": "",
     "shop/rates.py": "RATE = 14\nrate = 15\n",
     "data/rates.csv": "1,2\n",
+    "data/README.md": "The rates.",
     "requirements.txt": "numpy\n",
     "package.json": '{"version": "1"}',
     "README.md": "A shop.",
@@ -171,45 +177,49 @@ EDITS = [  # a file, a text in it, what replaces it, and the tasks whose code ch
     ("main.py", "return 4", "return 40", ""),
     ("main.py", "return [ceil", "# a comment\n\n    return [ceil", ""),
     ("main.py", '"""Returns x."""', '"""Returns the number."""', ""),
-    ("main.py", "timeout=60", "timeout=61, max_attempts=2", ""),
-    ("main.py", "ceil, floor", "ceil, floor, sqrt", ""),
-    ("main.py", "def unused", "def another(): pass\ndef unused", ""),
     ("main.py", "Charges orders", "Charges many orders", ""),
+    ("main.py", "def unused", "def another(a: list = (1, -2), b: m.e = LIMIT): pass\ndef unused", ""),
+    ("main.py", "def unused", "@task(cache=True)\ndef another(): return eval('1')\ndef unused", ""),
+    ("main.py", "def unused", "OTHER = {'a': [60 * 60]}\ndef unused", ""),
+    ("main.py", "def unused", "if __name__ == '__main__':\n    print(globals())\ndef unused", ""),
+    ("main.py", "timeout=60", "timeout=61, max_attempts=2", "calls"),
+    ("main.py", "timeout=60", "timeout=60, secrets=['KEY']", "plain calls"),
     ("main.py", "return [ceil", "return 1 + [ceil", "plain calls"),
     ("main.py", "(x: int) -> int", "(x: float) -> int", "plain calls"),
-    ("main.py", "return fn(*args)", "return 2 * fn(*args)", "decorated"),
-    ("main.py", "return 6", "return 60", "decorated"),
-    ("main.py", "return 1\n", "return 10\n", "reads"),
-    ("main.py", "return 2\n", "return 20\n", "shows"),
-    ("main.py", "return 3\n", "return 30\n", "shows"),
-    ("main.py", "return 5\n", "return 50\n", "kinds"),
-    ("main.py", "ROUND = 1", "ROUND = 3", "sizes"),
-    ("main.py", "SIZE = 10", "SIZE = 11", "sizes"),
-    ("main.py", 'make("east")', 'make("west")', "east"),
-    ("main.py", "return zone", "return zone * 2", "east"),
-    ("main.py", "helper as h", "second as h", "uses_helper"),
-    ("main.py", "math as m", "cmath as m", "module"),
-    ("main.py", "READERS = {}", "READERS = {}\nrandom.seed(1)", ALL),
-    ("helpers.py", "return second(x)", "return second(-x)", "uses_helper"),
-    ("helpers.py", "START + x", "START - x", "uses_helper"),
+    ("main.py", "return len(PRICES)", "return -len(PRICES)", "counts"),
+    ("main.py", "[2.5]", "[3.5]", "counts"),
+    ("helpers.py", "return second(x)", "return second(-x)", ALL),  # it is imported under another name
     ("helpers.py", "LIMIT = 7", "LIMIT = 70", "limited"),
-    ("helpers.py", "price: float", "price: float = 0", "typed"),
     ("helpers.py", "return 8", "return 80", "in_package"),
-    ("deep.py", "9", "90", "uses_helper lazy"),
-    ("deep.py", "9", "9\nprint(1)", ALL),
-    ("tables.py", "return 10", "return 100", "module whole_module"),
-    ("tables.py", "return 11", "return 110", "whole_module"),
-    ("later.py", "return START", "return -START", "lazy"),
-    ("later.py", "return 13", "return 130", ""),
-    ("main.py", "return 4", "import later", ""),
+    ("tables.py", "return 10", "return 100", "module"),
+    ("tables.py", "return 11", "return 110", ""),
     ("shop/rates.py", "RATE = 14", "RATE = 140", "in_package"),
     ("shop/rates.py", "rate = 15", "rate = 150", ""),
-    ("data/rates.csv", "1,2", "1,3", ALL),
-    ("requirements.txt", "numpy", "numpy==2", ALL),
-    ("requirements.txt", "numpy", "# for speed\nnumpy  # fast", ""),
+    ("later.py", "def rest", "# a comment\ndef rest", ""),
+    ("requirements.txt", "numpy", "# for speed\nnumpy  # fast", "opens"),
+    ("README.md", "shop", "large shop", "opens"),
+    ("test_main.py", "main", "main, sys", "opens"),
     ("package.json", '"1"', '"2"', ""),
-    ("README.md", "shop", "large shop", ""),
-    ("test_main.py", "main", "main, sys", ""),
+
+    # Whatever runs during the import counts for all tasks.
+    ("main.py", "def unused", "def another(a=timed(len)): pass\ndef unused", ALL),
+    ("main.py", "def unused", "def another(a: READERS['csv']): pass\ndef unused", ALL),
+    ("main.py", "timeout=60", "timeout=len('a')", ALL),
+    ("main.py", "ceil, floor", "ceil, floor, sqrt", ALL),
+    ("main.py", "import shop.rates\nimport tables", "import tables\nimport shop.rates", ALL),
+    ("main.py", "return fn(*args)", "return 2 * fn(*args)", ALL),
+    ("main.py", "return 1\n", "return 10\n", ALL),
+    ("main.py", "return 3\n", "return 30\n", ALL),
+    ("main.py", "return 5\n", "return 50\n", ALL),
+    ("main.py", "ROUND = 1", "ROUND = 3", ALL),
+    ("main.py", 'make("east")', 'make("west")', ALL),
+    ("main.py", "READERS = {}", "READERS = {}\nrandom.seed(1)", ALL),
+    ("helpers.py", "price: float", "price: float = 0", ALL),
+    # So does a module that has not been imported yet, because any statement in it may fail.
+    ("later.py", "return 13", "return 130", ALL),
+    ("data/rates.csv", "1,2", "1,3", ALL),
+    ("data/README.md", "rates", "prices", ALL),
+    ("requirements.txt", "numpy", "numpy==2", ALL),
 ]
 
 
@@ -238,7 +248,7 @@ class CodeTest(unittest.TestCase):
     def test_edits(self):
         first = codes(PACK)
         self.assertEqual(codes(PACK), first)
-        self.assertEqual(len(first), 15)
+        self.assertEqual(len(first), 16)
         for path, old, new, want in EDITS:
             with self.subTest(path=path, old=old, new=new):
                 self.assertIn(old, PACK[path])
@@ -246,24 +256,39 @@ class CodeTest(unittest.TestCase):
                 got = {name for name in first if edited[name] != first[name]}
                 self.assertEqual(got, set(first) if want == ALL else set(want.split()))
 
-
     def test_everywhere_the_same(self):
         """The digest does not depend on the version of Python, the process or the folder."""
         text = (
             "from pytasks import task\n@task\ndef f(x: 'int' = 1, *, y=2.5):\n    for a, *b in [(1, 2)]: pass\n"
             "    return f'{x!r:>{y}} {x}' 'a' u'\\xe4\\u1234', b'c', {1, 2}, {'d': 1j}, x[1:2, ::3], x[-1], lambda z: (yield), ..., None\n"
         )
-        self.assertEqual(codes({"main.py": text}), {"f": "7392bbb2a8fd"})
+        self.assertEqual(codes({"main.py": text}), {"f": "8e7fb02fbb28b172"})
 
     def test_unknown(self):
         """If a function may use anything in the pack, it has no digest, and the node takes the release."""
         for line in (
             "return eval('a')", "return globals()['a']", "import importlib; return importlib.import_module('a')",
             "return sys.modules['a']", "return Exception.__subclasses__()", "import old",
-            "return run(['python', 'old.py'])",
+            "return run(['python', 'old.py'])", "return __file__", "return getattr(f, sys.version)",
+            "return getattr(f, '__code__')", "return '{0.__globals__}'.format(f)", "s = sys; return s.modules",
+            "import os; return os.sys.path", "import os; return os.system('a')", "from inspect import stack as s; s()",
+            "import traceback; return traceback.format_exc()", "return f().tb_lineno", "return vars(f)",
         ):
-            text = "import sys\nfrom pytasks import task\n@task\ndef f(): %s\n@task\ndef g(): return sys.path, f.eval()\n" % line
-            self.assertEqual(list(codes({"main.py": text.replace(", f.eval()", ""), "old.py": "print 1"})), ["g"], line)
+            text = "import sys\nfrom pytasks import task\n@task\ndef f(): %s\n@task\ndef g(): return sys.platform\n" % line
+            self.assertEqual(list(codes({"main.py": text, "old.py": "print 1"})), ["g"], line)
+
+    def test_library(self):
+        """A library that we do not know may find any function or docstring, but it does not depend on comments."""
+        text = "import pickle\nfrom pytasks import task\n@task\ndef f(x): return pickle.loads(x)\n@task\ndef g(): pass\n"
+        first = codes({"main.py": text})
+        for more, want in ("# a comment", ["f", "g"]), ("def h(): pass", ["g"]):
+            second = codes({"main.py": text + more})
+            self.assertEqual([name for name in first if first[name] == second[name]], want, more)
+
+    def test_large(self):
+        text = "from pytasks import task\n@task\ndef f(): pass\n#"
+        self.assertEqual(list(codes({"main.py": text.ljust(MAX_SOURCE)})), ["f"])
+        self.assertEqual(codes({"main.py": text.ljust(MAX_SOURCE + 1)}), {})
 
     def test_documentation(self):
         """Documentation counts if code can read it."""
