@@ -28,7 +28,7 @@ func pythons(t *testing.T) (found []string) {
 // TestClient runs the tests in Python. They need no cluster.
 func TestClient(t *testing.T) {
 	for _, python := range pythons(t) {
-		for _, file := range []string{"test_client.py", "test_code.py", "test_scripts.py", "test_workflows.py"} {
+		for _, file := range []string{"test_client.py", "test_code.py", "test_edits.py", "test_scripts.py", "test_workflows.py"} {
 			t.Run(python+" "+file, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
