@@ -4,18 +4,17 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"pytasks/taskpacks/forms"
 )
 
-// rateUnits has the periods that can be written as a word. Text uses their first name.
+// rateUnits has the periods that Text writes as a letter.
 var rateUnits = []struct {
-	ms    int64
-	names []string
-}{
-	{1000, []string{"s", "sec", "second"}},
-	{60_000, []string{"m", "min", "minute"}},
-	{3_600_000, []string{"h", "hour"}},
-	{86_400_000, []string{"d", "day"}},
-}
+	ms   int64
+	name string
+}{{1000, "s"}, {60_000, "m"}, {3_600_000, "h"}, {86_400_000, "d"}}
 
 // ParseRate parses a rate: a number of tasks and a period, such as 10/m or 5/30s.
 func ParseRate(text string) (*Rate, bool) {
@@ -26,15 +25,11 @@ func ParseRate(text string) (*Rate, bool) {
 	}
 	r := &Rate{Tasks: uint32(tasks)}
 	period = strings.TrimSpace(period)
-	if d, err := time.ParseDuration(period); err == nil {
-		r.PerMs = d.Milliseconds()
+	if first, _ := utf8.DecodeRuneInString(period); unicode.IsLetter(first) && unicode.ToUpper(first) != 'P' {
+		period = "1" + period // a unit alone, unlike PT1M
 	}
-	for _, u := range rateUnits {
-		for _, name := range u.names {
-			if period == name {
-				r.PerMs = u.ms
-			}
-		}
+	if d, err := forms.Duration(period); err == nil {
+		r.PerMs = d.Milliseconds()
 	}
 	return r, r.valid()
 }
@@ -44,7 +39,7 @@ func (r *Rate) Text() string {
 	tasks := strconv.FormatUint(uint64(r.Tasks), 10)
 	for _, u := range rateUnits {
 		if r.PerMs == u.ms {
-			return tasks + "/" + u.names[0]
+			return tasks + "/" + u.name
 		}
 	}
 	return tasks + "/" + (time.Duration(r.PerMs) * time.Millisecond).String()

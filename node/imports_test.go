@@ -18,8 +18,8 @@ func TestImportOrder(t *testing.T) {
 		"node":      {"httpapi", "scheduler", "cluster", "fsm", "taskpacks"},
 		"httpapi":   {"fsm", "taskpacks"},
 		"scheduler": {"fsm"},
-		"fsm":       {"cluster/disk", "taskpacks/rawjson", "taskpacks/typo"},
-		"cluster":   {},
+		"fsm":       {"cluster/disk", "taskpacks/forms", "taskpacks/rawjson", "taskpacks/typo"},
+		"cluster":   {"taskpacks/textfile"},
 		"taskpacks": {},
 	}
 	for _, p := range modulePackages(t) {

@@ -18,6 +18,9 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/textfile"
 )
 
 // ManifestFile is the file in a pack's folder that describes the pack. It is optional for Python
@@ -64,6 +67,24 @@ type Manifest struct {
 	// Tasks are the tasks of a command or WASM pack by their short names: "sum" is the func
 	// "<pack>.main.sum". Python packs define their tasks in code.
 	Tasks map[string]TaskManifest `json:"tasks,omitempty"`
+
+	// See CheckInstall.
+	rewritten bool
+	garbled   error
+}
+
+// CheckInstall returns an error if a cluster should not accept a new pack with this manifest. Each node
+// reads the manifest from the pack's archive, and nodes below cluster level 3 know fewer encodings and
+// spellings. ReadManifest does not make these checks, so that installed packs always load.
+func (m *Manifest) CheckInstall(hasLevel3 bool) error {
+	if m.garbled != nil {
+		return fmt.Errorf("%s: %w", ManifestFile, m.garbled)
+	}
+	if m.rewritten && !hasLevel3 {
+		return fmt.Errorf("%s: older nodes cannot read this file; finish the upgrade of the cluster, or save it as "+
+			`UTF-8 without a byte order mark, with options such as "24h", "512MiB", 0.5 and true`, ManifestFile)
+	}
+	return nil
 }
 
 // TaskManifest describes one task in a Manifest.
@@ -87,8 +108,8 @@ type TaskManifest struct {
 	// "text", and otherwise "Any".
 	Returns     string `json:"returns,omitempty"`
 	Protected   bool   `json:"protected,omitempty"`
-	Timeout     string `json:"timeout,omitempty"`  // a Go duration; default: the node's
-	Expires     string `json:"expires,omitempty"`  // see Spec; a Go duration
+	Timeout     string `json:"timeout,omitempty"`  // see forms.Duration; default: the node's
+	Expires     string `json:"expires,omitempty"`  // see Spec; a duration
 	Deadline    string `json:"deadline,omitempty"` // the same
 	MaxAttempts int    `json:"max_attempts,omitempty"`
 	// RetryOn lists the only failures after which the task is tried again, by their reasons: see RetryReasons.
@@ -122,10 +143,8 @@ func ReadManifest(dir, name, fallback string) (*Manifest, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read %s: %w", ManifestFile, err)
 	}
-	if len(bytes.TrimSpace(text)) > 0 {
-		if err := m.read(text); err != nil {
-			return nil, fmt.Errorf("%s: %w", ManifestFile, err)
-		}
+	if err := m.read(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", ManifestFile, err)
 	}
 	switch {
 	case name != "":
@@ -143,7 +162,23 @@ func ReadManifest(dir, name, fallback string) (*Manifest, error) {
 
 // read parses a manifest. It ignores unknown fields, because other programs may use them, but not
 // inside the tasks, where an unknown field is a mistake.
-func (m *Manifest) read(text []byte) error {
+func (m *Manifest) read(file []byte) error {
+	text, err := textfile.Decode(file)
+	if err != nil {
+		if !json.Valid(file) {
+			return err
+		}
+		text, m.garbled = file, err
+	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		m.rewritten = !bytes.Equal(text, file)
+		return nil
+	}
+	if err := textfile.CheckJSON(text); err != nil {
+		return err
+	}
+	text = normalManifest(text)
+	m.rewritten = !bytes.Equal(text, file)
 	if err := json.Unmarshal(text, m); err != nil {
 		return jsonError(text, err)
 	}
@@ -166,9 +201,6 @@ func jsonError(text []byte, err error) error {
 	if wrong := (*json.UnmarshalTypeError)(nil); errors.As(err, &wrong) {
 		return fmt.Errorf("line %d: %q must be a %s, not %s",
 			lineOf(text, wrong.Offset), wrong.Field, jsonKind(wrong.Type), wrong.Value)
-	}
-	if broken := (*json.SyntaxError)(nil); errors.As(err, &broken) {
-		return fmt.Errorf("line %d: %w", lineOf(text, broken.Offset), err)
 	}
 	return err
 }
@@ -247,7 +279,10 @@ func (t *TaskManifest) spec(name string) (Spec, error) {
 		if option.text == "" {
 			continue
 		}
-		d, err := time.ParseDuration(option.text)
+		d, err := forms.Duration(option.text)
+		if err != nil && !errors.Is(err, forms.ErrNotDuration) {
+			return spec, fmt.Errorf("%s %q %w", option.name, option.text, err)
+		}
 		if err != nil || d <= 0 {
 			return spec, fmt.Errorf("%s %q: use a duration such as \"30s\" or \"5m\", or leave it out", option.name, option.text)
 		}

@@ -2,11 +2,10 @@ package taskpacks
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"regexp"
-	"strconv"
-	"strings"
+
+	"pytasks/taskpacks/forms"
 )
 
 // Resources are what a node must have to run a task.
@@ -85,24 +84,6 @@ func SizeUnits() []SizeUnit {
 	}
 }
 
-// ParseSize parses a size such as 1048576, 512MiB or 1.5GB, and returns the bytes. The error continues
-// a message that starts with the text.
-func ParseSize(text string) (int64, error) {
-	number, unit := strings.ReplaceAll(strings.TrimSpace(text), "_", ""), int64(1)
-	for _, u := range SizeUnits() {
-		if head, ok := strings.CutSuffix(strings.ToLower(number), strings.ToLower(u.Name)); ok {
-			number, unit = strings.TrimSpace(head), u.Bytes
-			break
-		}
-	}
-	if n, err := strconv.ParseInt(number, 10, 64); err == nil && n*unit/unit == n {
-		return n * unit, nil
-	}
-	whole, fraction, _ := strings.Cut(number, ".")
-	if _, err := strconv.ParseUint(whole+fraction, 10, 64); err == nil && whole != "" && fraction != "" && unit > 1 {
-		if n, _ := strconv.ParseFloat(number, 64); n*float64(unit) < 1<<62 {
-			return int64(n*float64(unit) + 0.5), nil
-		}
-	}
-	return 0, errors.New("is not a size; use 512MiB, 4GiB or a number of bytes")
-}
+// ParseSize parses a size such as 1048576, 512MiB or 1.5GB, and returns the bytes. It is forms.Size. The
+// error continues a message that starts with the text.
+func ParseSize(text string) (int64, error) { return forms.Size(text) }

@@ -3,7 +3,10 @@
 package cron
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +15,7 @@ import (
 	"github.com/netresearch/go-cron"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 )
 
 // minInterval is the shortest interval of "@every".
@@ -29,15 +33,23 @@ type Times struct {
 }
 
 // Parse reads five fields such as "30 2 * * *", a name such as "@daily", or "@every 10m". The timezone is
-// a name such as "Europe/Berlin"; "" means UTC. The error tells a user what to write instead.
+// a name such as "Europe/Berlin"; "" means UTC. As in a crontab, the expression can also begin with
+// CRON_TZ=NAME or TZ=NAME. The error tells a user what to write instead.
 func Parse(expression, timezone string) (*Times, error) {
-	zone, err := zoneOf(timezone)
+	expression, named := cutZone(expression)
+	if named != "" && timezone != "" && named != timezone {
+		return nil, fmt.Errorf("it names the time zone %.80q, but the timezone is %.80q; keep one of them", named, timezone)
+	}
+	zone, err := zoneOf(cmp.Or(named, timezone))
 	if err != nil {
 		return nil, err
 	}
 	expression = Clean(expression)
 	if text, ok := strings.CutPrefix(expression, "@every "); ok {
-		d, err := time.ParseDuration(text)
+		d, err := forms.Duration(text)
+		if err != nil && !errors.Is(err, forms.ErrNotDuration) {
+			return nil, fmt.Errorf("%.80q %w", text, err)
+		}
 		if err != nil || d < minInterval || d%time.Millisecond != 0 {
 			return nil, fmt.Errorf(`%.80q is not an interval; write "@every 90s", "@every 10m" or "@every 12h"`, expression)
 		}
@@ -66,6 +78,32 @@ func zoneOf(timezone string) (*time.Location, error) {
 		return nil, fmt.Errorf(`there is no time zone %.80q; write a name such as "Europe/Berlin"`, timezone)
 	}
 	return zone, nil
+}
+
+// zonePrefix matches the setting of a crontab that names its time zone.
+var zonePrefix = regexp.MustCompile(`^\s*(?:CRON_)?TZ\s*=\s*["']?([^\s"']+)["']?\s`)
+
+// cutZone returns an expression without CRON_TZ=NAME, and the name.
+func cutZone(expression string) (rest, timezone string) {
+	if m := zonePrefix.FindStringSubmatch(expression); m != nil {
+		return expression[len(m[0]):], m[1]
+	}
+	return expression, ""
+}
+
+// Normalize rewrites a valid schedule so that nodes of every release can read it from the log: the time
+// zone is in its own field, and an interval is a Go duration. It does not change an invalid schedule.
+func Normalize(s *taskpacks.Schedule) {
+	t, err := Parse(s.Cron, s.Timezone)
+	if err != nil {
+		return
+	}
+	if rest, named := cutZone(s.Cron); named != "" {
+		s.Cron, s.Timezone = Clean(rest), named
+	}
+	if _, notGo := time.ParseDuration(strings.TrimPrefix(Clean(s.Cron), "@every ")); t.IsInterval() && notGo != nil {
+		s.Cron = "@every " + forms.FormatDuration(t.interval)
+	}
 }
 
 // Clean returns an expression with single spaces, and with names such as @daily in lower case.
@@ -107,11 +145,19 @@ var fields = [...]struct{ name, want string }{
 	{"day of the week", "0 (Sunday) to 6 (Saturday), or SUN to SAT"},
 }
 
+// commandWord matches a word of a crontab line that cannot be a field: a path, or a name that is longer than MON.
+var commandWord = regexp.MustCompile(`^[/.~$]|^[A-Za-z_]{4}|^(cd|sh)$`)
+
 // checkFields returns an error that names the field that is wrong. The library's errors do not.
 func checkFields(got []string) error {
 	if len(got) != len(fields) {
 		hint := ""
-		if len(got) == len(fields)+1 {
+		switch {
+		case len(got) > 0 && strings.Contains(got[0], "="):
+			hint = "; of the settings of a crontab, only the timezone works: CRON_TZ=Europe/Berlin 30 2 * * *"
+		case len(got) > len(fields) && commandWord.MatchString(got[len(fields)]):
+			hint = "; leave out the command of the crontab line"
+		case len(got) == len(fields)+1:
 			hint = "; without seconds: for those, write @every 10s"
 		}
 		return fmt.Errorf(`it has %d fields, but needs 5: minute, hour, day of the month, month and day of the week, `+

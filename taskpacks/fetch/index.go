@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
@@ -43,6 +44,10 @@ type Entry struct {
 func ParseIndex(data []byte) (Index, error) {
 	if len(data) > maxIndex {
 		return nil, fmt.Errorf("the index has %d bytes, but the limit is %d", len(data), maxIndex)
+	}
+	data = textfile.DecodeASCII(data) // only the authors can have other characters
+	if err := textfile.CheckJSON(data); err != nil {
+		return nil, fmt.Errorf("the index is not a JSON object of packs: %w", err)
 	}
 	var index Index
 	if err := json.Unmarshal(data, &index); err != nil {

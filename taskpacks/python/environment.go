@@ -1,7 +1,6 @@
 package python
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -20,6 +19,7 @@ import (
 
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/textfile"
 )
 
 const (
@@ -351,7 +351,7 @@ func namesFile(line string) bool {
 
 // requirements returns the lines of a requirements file, without comments and empty lines.
 func requirements(path string) ([]string, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadASCII(path) // "pip freeze >" in PowerShell writes UTF-16
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -359,7 +359,7 @@ func requirements(path string) ([]string, error) {
 		return nil, fmt.Errorf("read the requirements: %w", err)
 	}
 	var lines []string
-	for line := range strings.Lines(string(bytes.TrimPrefix(text, []byte("\ufeff")))) {
+	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
 		if i := strings.Index(line, " #"); i >= 0 {
 			line = strings.TrimSpace(line[:i])

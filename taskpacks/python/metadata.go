@@ -1,8 +1,8 @@
 package python
 
 import (
+	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -11,6 +11,7 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/textfile"
 )
 
 // metadata is what a script says about itself in a comment, as PEP 723 defines it:
@@ -24,29 +25,76 @@ type metadata struct {
 	RequiresPython string   `toml:"requires-python"`
 }
 
-var metadataBlock = regexp.MustCompile(`(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$`)
+const (
+	headerStart, headerEnd = "# /// script", "# ///"
+	maxHeaderEnds          = 100 // how many lines of a header may look like its end
+)
 
-// readMetadata returns the metadata of a script. It is empty if the script has none.
+// readMetadata returns the metadata of a script. It is empty if the script has none. The client's
+// _header.py finds the same block.
 func readMetadata(file string) (m metadata, err error) {
-	source, err := os.ReadFile(file)
+	source, err := textfile.ReadASCII(file) // Python also runs files in other encodings than UTF-8
 	if err != nil {
 		return m, fmt.Errorf("read the script: %w", err)
 	}
-	blocks := metadataBlock.FindAllSubmatch(source, 2)
-	switch len(blocks) {
-	case 0:
-		return m, nil
-	case 2:
-		return m, fmt.Errorf("%s has two blocks that begin with # /// script; join them", filepath.Base(file))
-	}
-	var text strings.Builder
-	for line := range strings.Lines(string(blocks[0][1])) {
-		text.WriteString(strings.TrimPrefix(strings.TrimPrefix(line, "#"), " "))
-	}
-	if _, err := toml.Decode(text.String(), &m); err != nil {
-		return m, fmt.Errorf("%s: the block that begins with # /// script is not valid: %w", filepath.Base(file), err)
+	if m, err = parseMetadata(string(source)); err != nil {
+		return m, fmt.Errorf("%s: %w", filepath.Base(file), err)
 	}
 	return m, nil
+}
+
+func parseMetadata(source string) (m metadata, err error) {
+	source = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.ToValidUTF8(source, "?"))
+	lines, found := strings.Split(source, "\n"), false
+	for start := 0; start < len(lines); start++ {
+		if strings.TrimRight(lines[start], " \t") != headerStart {
+			continue
+		}
+		block, end, err := readBlock(lines, start)
+		switch {
+		case err != nil:
+			return m, err
+		case block != nil && found:
+			return m, fmt.Errorf("line %d: the script has two blocks that begin with %s; join them", start+1, headerStart)
+		case block != nil:
+			m, found = *block, true
+		}
+		start = end
+	}
+	return m, nil
+}
+
+// readBlock reads the block that begins at lines[start], and returns the index of its last line. The
+// block is nil if it has no end.
+func readBlock(lines []string, start int) (block *metadata, end int, problem error) {
+	var text strings.Builder
+	ends := 0
+	for end = start + 1; end < len(lines) && (lines[end] == "#" || strings.HasPrefix(lines[end], "# ")); end++ {
+		// A string of several lines may contain what looks like the end.
+		if strings.TrimRight(lines[end], " \t") == headerEnd && ends < maxHeaderEnds {
+			block, ends = new(metadata), ends+1
+			_, err := toml.Decode(text.String(), block)
+			if err == nil {
+				return block, end, nil
+			}
+			problem = cmp.Or(problem, headerError(err, start+1))
+		}
+		text.WriteString(lines[end][min(2, len(lines[end])):] + "\n")
+	}
+	return nil, end - 1, problem
+}
+
+// tomlLine matches the line number at the start of the library's errors.
+var tomlLine = regexp.MustCompile(`^toml: line (\d+):? ?`)
+
+// headerError changes the line in a TOML error to that of the script. The header begins at line first.
+func headerError(err error, first int) error {
+	cause, line := err.Error(), 0
+	if m := tomlLine.FindStringSubmatch(cause); m != nil {
+		line, _ = strconv.Atoi(m[1])
+		cause = cause[len(m[0]):]
+	}
+	return fmt.Errorf("line %d: the block that begins with %s is not valid: %s", first+line, headerStart, cause)
 }
 
 // applyMetadata does what the metadata of a script says: it checks the version of Python, and writes the

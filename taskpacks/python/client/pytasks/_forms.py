@@ -54,7 +54,7 @@ BOOLEANS = {
 def parse_duration(value: object) -> float:
     """Returns the seconds of a number, a timedelta, or a text such as "1h30m", "PT90M" or "01:30:00"."""
     if isinstance(value, str):
-        sign, text = split_sign(value, NOT_A_DURATION)
+        sign, text = split_sign(value.replace("_", ""), NOT_A_DURATION)
         seconds: float | None = sign * nanoseconds_in(text, value) / SECOND
     else:
         seconds = as_number(value.total_seconds() if hasattr(value, "total_seconds") else value)

@@ -1,0 +1,74 @@
+// Package forms parses durations, sizes, times and booleans as people type them. Every flag, option
+// and setting uses it. taskpacks/INPUTS.md has the grammars. The Python package has the same ones in
+// _forms.py, and both are tested against testdata/forms.json.
+//
+// Errors continue a message that starts with the text: "10:30" is ambiguous; write 10h30m or 10m30s.
+// Durations and sizes may be zero or negative, so callers check the range.
+package forms
+
+import (
+	"errors"
+	"math/big"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// maxLength limits a text, in bytes.
+const maxLength = 200
+
+// number is the pattern of a decimal number without a sign.
+const number = `(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?`
+
+var (
+	onlyNumber = regexp.MustCompile(`^` + number + `$`)
+	cpuText    = regexp.MustCompile(`^(` + number + `)(m?)$`)
+)
+
+// Bool parses true, yes, on, t, y and 1, and their opposites, in upper or lower case.
+func Bool(text string) (bool, error) {
+	switch strings.ToLower(strings.TrimSpace(text)) {
+	case "true", "t", "yes", "y", "on", "1":
+		return true, nil
+	case "false", "f", "no", "n", "off", "0":
+		return false, nil
+	}
+	return false, errors.New("is neither true nor false")
+}
+
+// CPU parses a number of CPUs, such as 0.5 or, in thousandths, 500m.
+func CPU(text string) (float64, error) {
+	sign, digits := cutSign(text)
+	if m := cpuText.FindStringSubmatch(digits); m != nil {
+		if n, err := strconv.ParseFloat(m[1], 64); err == nil {
+			if m[2] != "" {
+				n /= 1000
+			}
+			return float64(sign) * n, nil
+		}
+	}
+	return 0, errors.New("is not a number of CPUs; use 2, 0.5 or 500m")
+}
+
+// cutSign returns 1 or -1, and the text without its sign and the space around it. If the text is too
+// long, the rest is empty, which no grammar accepts.
+func cutSign(text string) (sign int64, rest string) {
+	switch text = strings.TrimSpace(text); {
+	case text == "" || len(text) > maxLength:
+		return 1, ""
+	case text[0] == '-':
+		return -1, text[1:]
+	}
+	return 1, strings.TrimPrefix(text, "+")
+}
+
+// scale returns a number times a unit, rounded half up. Floats would not be exact. An empty number
+// is 0.
+func scale(digits string, unit int64) *big.Int {
+	r, ok := new(big.Rat).SetString(digits)
+	if !ok {
+		return new(big.Int)
+	}
+	r.Mul(r, new(big.Rat).SetInt64(unit)).Add(r, big.NewRat(1, 2))
+	return new(big.Int).Quo(r.Num(), r.Denom())
+}
