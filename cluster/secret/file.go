@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"syscall"
+
+	"pytasks/taskpacks/textfile"
 )
 
 // maxFile is the maximum size of a file with secrets, in bytes.
@@ -57,7 +59,7 @@ func private(info fs.FileInfo, uid int) bool {
 	return others == 0
 }
 
-// readPrivate reads a file and returns an error unless it is private.
+// readPrivate reads a text file and returns an error unless it is private.
 func readPrivate(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -81,7 +83,7 @@ func readPrivate(path string) ([]byte, error) {
 	if _, err := f.ReadAt(text, 0); err != nil && len(text) > 0 {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
-	return text, nil
+	return textfile.DecodeASCII(text), nil
 }
 
 // RingFile is the file in a node's data directory that holds a SavedRing as JSON.

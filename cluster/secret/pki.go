@@ -4,9 +4,10 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"sync"
 	"time"
+
+	"pytasks/taskpacks/textfile"
 )
 
 // FileIdentity is an identity with certificates of the operator's own certificate authority.
@@ -28,7 +29,7 @@ func NewFileIdentity(caFile, certFile, keyFile string) (*FileIdentity, error) {
 
 // Reload reads the files again. If it fails, the old certificates stay in use.
 func (i *FileIdentity) Reload() error {
-	ca, err := os.ReadFile(i.caFile)
+	ca, err := textfile.ReadASCII(i.caFile)
 	if err != nil {
 		return fmt.Errorf("read the certificate authority: %w", err)
 	}
@@ -36,7 +37,7 @@ func (i *FileIdentity) Reload() error {
 	if !roots.AppendCertsFromPEM(ca) {
 		return fmt.Errorf("%s contains no PEM certificate", i.caFile)
 	}
-	cert, err := os.ReadFile(i.certFile)
+	cert, err := textfile.ReadASCII(i.certFile)
 	if err != nil {
 		return fmt.Errorf("read the node's certificate: %w", err)
 	}

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"time"
 
 	"pytasks/node/config"
+	"pytasks/taskpacks/textfile"
 )
 
 // credentials tell a Client where to find a token.
@@ -52,7 +52,7 @@ func (c *Client) FindToken(ctx context.Context, base string) string {
 	if token, ok := found.loggedIn[base]; ok {
 		return token
 	}
-	password, err := os.ReadFile(filepath.Join(found.dataDir, config.PasswordFile))
+	password, err := textfile.Read(filepath.Join(found.dataDir, config.PasswordFile))
 	if err != nil {
 		return ""
 	}

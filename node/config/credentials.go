@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
 	"syscall"
 
 	"pytasks/cluster/secret"
+	"pytasks/taskpacks/textfile"
 )
 
 // Credentials are the secrets and keys of a node. They are never printed.
@@ -21,7 +21,7 @@ type Credentials struct {
 // LoadCredentials reads the secrets and keys from the files in the options, or else from the
 // environment.
 func (c *Config) LoadCredentials(getenv func(string) string) (err error) {
-	switch text := strings.TrimSpace(getenv("PYTASKS_SECRET")); {
+	switch text := textfile.Trim(getenv("PYTASKS_SECRET")); {
 	case c.SecretFile != "":
 		if c.Secrets, err = secret.ReadFile(c.SecretFile); err != nil {
 			return fmt.Errorf("--secret-file: %w", err)
@@ -43,14 +43,14 @@ func (c *Config) LoadCredentials(getenv func(string) string) (err error) {
 // readKey returns the key in a file, or else the text from the environment, which can be empty.
 func readKey(flag, file, text string, private bool) ([]byte, error) {
 	if file == "" {
-		return bytes.TrimSpace([]byte(text)), nil
+		return bytes.TrimSpace(textfile.DecodeASCII([]byte(text))), nil
 	}
 	if private {
 		if err := CheckPrivate(file); err != nil {
 			return nil, fmt.Errorf("%s: %w", flag, err)
 		}
 	}
-	pem, err := os.ReadFile(file)
+	pem, err := textfile.ReadASCII(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", flag, err)
 	}

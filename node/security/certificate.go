@@ -1,11 +1,13 @@
 package security
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"sync/atomic"
 
 	"pytasks/node/config"
+	"pytasks/taskpacks/textfile"
 )
 
 // Certificate is the HTTPS certificate of the API. Reload replaces it without a restart.
@@ -25,7 +27,10 @@ func (c *Certificate) Reload() error {
 	if err := config.CheckPrivate(c.keyFile); err != nil {
 		return fmt.Errorf("--http-tls-key: %w", err)
 	}
-	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+	cert, certErr := textfile.ReadASCII(c.certFile)
+	key, keyErr := textfile.ReadASCII(c.keyFile)
+	pair, err := tls.X509KeyPair(cert, key)
+	err = cmp.Or(certErr, keyErr, err)
 	if err != nil {
 		return fmt.Errorf("read the HTTPS certificate: %w", err)
 	}
