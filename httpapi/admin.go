@@ -12,6 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/taskpacks/forms"
 )
 
 // Keys are the signing keys of tokens.
@@ -171,7 +172,7 @@ func (c *call) auditFilter() (f auditFilter, err error) {
 		}
 	}
 	if text := c.query.Get("changes"); text != "" {
-		if f.changes, err = strconv.ParseBool(text); err != nil {
+		if f.changes, err = forms.Bool(text); err != nil {
 			return f, errors.New("changes must be true or false")
 		}
 	}

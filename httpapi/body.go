@@ -3,7 +3,6 @@ package httpapi
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,11 +12,10 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
 
 	"pytasks/fsm"
 	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/textfile"
 )
 
 const (
@@ -290,9 +288,9 @@ func (c *call) decodeJSON(body []byte, depth int) ([]byte, error) {
 	if err := checkContentType(c.r.Header.Get("Content-Type")); err != nil {
 		return nil, err
 	}
-	text, err := decodeText(body)
+	text, err := textfile.Decode(body)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("the body: %w", err)
 	}
 	if rawjson.Depth(text) > depth {
 		return nil, errTooDeep
@@ -300,7 +298,7 @@ func (c *call) decodeJSON(body []byte, depth int) ([]byte, error) {
 	if !json.Valid(text) {
 		err := json.Unmarshal(text, new(json.RawMessage)) // for the reason
 		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
-			err = fmt.Errorf("%w (byte %d)", err, syntax.Offset)
+			err = fmt.Errorf("%w (byte %d)", textfile.ErrorAt(text, syntax.Offset-1, err), syntax.Offset)
 		}
 		return nil, fmt.Errorf("the body is not valid JSON: %w", err)
 	}
@@ -332,46 +330,4 @@ func checkContentType(header string) error {
 		return nil
 	}
 	return &contentTypeError{got: header}
-}
-
-// decodeText converts a body to UTF-8. It recognizes UTF-16 by the byte-order mark, or by the zero
-// byte in the first character, which is ASCII in all JSON.
-func decodeText(body []byte) ([]byte, error) {
-	switch {
-	case bytes.HasPrefix(body, []byte{0xEF, 0xBB, 0xBF}):
-		body = body[3:]
-	case bytes.HasPrefix(body, []byte{0xFE, 0xFF}):
-		return decodeUTF16(binary.BigEndian, body[2:])
-	case bytes.HasPrefix(body, []byte{0xFF, 0xFE}):
-		return decodeUTF16(binary.LittleEndian, body[2:])
-	case len(body) >= 2 && body[0] == 0:
-		return decodeUTF16(binary.BigEndian, body)
-	case len(body) >= 2 && body[1] == 0:
-		return decodeUTF16(binary.LittleEndian, body)
-	}
-	if !utf8.Valid(body) {
-		return nil, errors.New("the body is not valid UTF-8")
-	}
-	return body, nil
-}
-
-func decodeUTF16(order binary.ByteOrder, body []byte) ([]byte, error) {
-	invalid := errors.New("the body is not valid UTF-16")
-	if len(body)%2 != 0 {
-		return nil, invalid
-	}
-	text := make([]byte, 0, len(body))
-	for i := 0; i < len(body); i += 2 {
-		r := rune(order.Uint16(body[i:]))
-		if utf16.IsSurrogate(r) {
-			if i += 2; i == len(body) {
-				return nil, invalid
-			}
-			if r = utf16.DecodeRune(r, rune(order.Uint16(body[i:]))); r == utf8.RuneError {
-				return nil, invalid
-			}
-		}
-		text = utf8.AppendRune(text, r)
-	}
-	return text, nil
 }

@@ -17,6 +17,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/openapi"
+	"pytasks/taskpacks/forms"
 )
 
 const (
@@ -224,7 +225,7 @@ func (c *call) queryFlag(name string) (value, ok bool) {
 	if text == "" {
 		return false, true
 	}
-	value, err := strconv.ParseBool(text)
+	value, err := forms.Bool(text)
 	if err != nil {
 		c.badQuery(name + " must be true or false")
 	}

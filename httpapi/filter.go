@@ -3,6 +3,7 @@ package httpapi
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/taskpacks/forms"
 )
 
 // filter reads the query parameters that select tasks. limit is the default length of a page.
@@ -35,7 +37,7 @@ func (c *call) filter(limit int) (f fsm.Filter, consistency Consistency, err err
 		f.Limit = n
 	}
 	if v := q.Get("retried"); v != "" {
-		retried, err := strconv.ParseBool(v)
+		retried, err := forms.Bool(v)
 		if err != nil {
 			return f, "", errors.New("retried must be true or false")
 		}
@@ -58,16 +60,28 @@ func (c *call) filter(limit int) (f fsm.Filter, consistency Consistency, err err
 }
 
 func errNotPast(name string) error {
-	return errors.New(name + " must be a time, such as 2030-01-02T15:04:05Z, or how long ago it was, such as 1h")
+	return errors.New(name + " must be a time, such as 2030-01-02T15:04:05Z, or how long ago it was, such as 1h. " +
+		"A time needs its date, and Z or an offset.")
 }
 
-// parsePast reads a time in RFC 3339 format, or how long ago it was, such as 1h.
+// parsePast reads a time from a query, or how long ago it was, such as 1h.
 func parsePast(text string, now time.Time) (time.Time, bool) {
-	if t, err := time.Parse(time.RFC3339, text); err == nil {
-		return t, true
+	m, err := forms.ParseMoment(restorePlus(text), nil)
+	if m.IsTime {
+		return m.Time, err == nil
 	}
-	d, ok := parseDuration(text)
-	return now.Add(-d), ok && d >= 0
+	return now.Add(-m.Duration), err == nil && m.Duration >= 0
+}
+
+// lostPlus matches a time whose offset has a space instead of its plus sign.
+var lostPlus = regexp.MustCompile(`^(\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*) (\d\d:?\d\d)$`)
+
+// restorePlus repairs a time that was pasted into a query, where + means a space.
+func restorePlus(text string) string {
+	if !strings.Contains(text, " ") {
+		return text
+	}
+	return lostPlus.ReplaceAllString(text, "$1+$2")
 }
 
 // restrict limits a filter to the caller's own tasks, unless they have the scope tasks:read. It

@@ -131,81 +131,12 @@ func newRetry(attempts int) *fsm.Retry {
 	}
 }
 
-// duration reads seconds or a Go duration and returns milliseconds.
-func (p *optionParser) duration(option string, value []byte, least time.Duration) int64 {
-	text, ok := rawjson.Text(value)
-	if !ok {
-		text = value
-	}
-	d, ok := parseDuration(string(text))
-	if !ok || d < least || d > maxDuration {
-		p.refuse(option, value, fmt.Sprintf(
-			`a time from %v to %dh, in seconds (1.5) or with a unit ("1.5s")`, least, maxDuration/time.Hour))
-		return 0
-	}
-	return d.Round(time.Millisecond).Milliseconds()
-}
-
-// parseDuration reads seconds, such as 1.5, days, such as 7d, or a Go duration, such as 1.5s.
-func parseDuration(text string) (time.Duration, bool) {
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
-		if !(seconds >= 0 && seconds <= (2*maxDuration).Seconds()) { // also refuses NaN, which ParseFloat accepts
-			return 0, false
-		}
-		return time.Duration(seconds * float64(time.Second)), true
-	}
-	if days, ok := strings.CutSuffix(text, "d"); ok { // time.ParseDuration has no days
-		n, err := strconv.ParseFloat(days, 64)
-		if err != nil {
-			return 0, false
-		}
-		return parseDuration(strconv.FormatFloat(n*24*3600, 'f', -1, 64))
-	}
-	d, err := time.ParseDuration(text)
-	return d, err == nil
-}
-
-// time reads RFC 3339 or seconds since 1970 and returns milliseconds since 1970.
-func (p *optionParser) time(option string, value []byte) int64 {
-	const lastMs = 253_402_300_799_000 // the end of the year 9999
-	ms := int64(-1)
-	if text, ok := rawjson.Text(value); ok {
-		if t, err := time.Parse(time.RFC3339, string(text)); err == nil {
-			ms = t.UnixMilli()
-		}
-	} else if s, err := strconv.ParseFloat(string(value), 64); err == nil && s >= 0 && s <= lastMs/1000 {
-		ms = int64(s*1000 + 0.5)
-	}
-	if ms < 0 || ms > lastMs {
-		p.refuse(option, value, `a time of the years 1970 to 9999, as "2030-01-02T15:04:05Z" or in seconds since 1970`)
-		return 0
-	}
-	return max(ms, 1) // 0 means that the task has no eta
-}
-
 // inFuture returns the moment when a duration has passed, or nil if the duration is 0.
 func inFuture(d time.Duration) *fsm.Moment {
 	if d == 0 {
 		return nil
 	}
 	return &fsm.Moment{AfterMs: max(1, d.Milliseconds())}
-}
-
-// moment reads a duration, or a time in RFC 3339 format.
-func (p *optionParser) moment(option string, value []byte) *fsm.Moment {
-	text, ok := rawjson.Text(value)
-	if t, err := time.Parse(time.RFC3339, string(text)); ok && err == nil && t.UnixMilli() > 0 {
-		return &fsm.Moment{AtMs: t.UnixMilli()}
-	}
-	if !ok {
-		text = value
-	}
-	d, ok := parseDuration(string(text))
-	if !ok || d < time.Millisecond || d > maxDuration {
-		p.refuse(option, value, `a time from now, in seconds (90) or with a unit ("1h30m"), `+
-			`or a point in time, such as "2030-01-02T15:04:05Z"`)
-	}
-	return inFuture(d)
 }
 
 // checkEnd refuses the option expires or deadline if the task would end before it may start. value

@@ -113,7 +113,7 @@ func readQueryTask(q url.Values) (r taskRequest) {
 	numbers := []string{"priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "cpu", "memory", "gpu"}
 	for _, name := range numbers { // some of them may also be strings, such as 10s
 		if text := q.Get(name); text != "" {
-			*r.field(name) = numberOrString(text)
+			*r.field(name) = numberOrString(restorePlus(text))
 		}
 	}
 	for _, name := range []string{"id", "release"} {

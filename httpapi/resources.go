@@ -7,7 +7,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/forms"
 )
 
 // resources reads how many CPUs, GPUs and how much memory a task needs. The defaults come from the
@@ -19,19 +19,15 @@ func (p *optionParser) resources(r *taskRequest, defaults *taskpacks.Resources) 
 	}
 	cpu, memory, gpu := int64(math.Round(1000*defaults.CPU)), int64(defaults.Memory), int64(defaults.GPU)
 	if isSet(r.cpu) {
-		n, err := strconv.ParseFloat(string(r.cpu), 64)
+		n, err := forms.CPU(valueText(r.cpu))
 		cpu = int64(math.Round(1000 * n))
 		if err != nil || cpu < 1 || cpu > fsm.MaxCPU {
 			p.refuse("cpu", r.cpu, fmt.Sprintf("a number of CPUs from 0.001 to %d", fsm.MaxCPU/1000))
 		}
 	}
 	if isSet(r.memory) {
-		text, isText := rawjson.Text(r.memory)
-		if !isText {
-			text = r.memory
-		}
 		var err error
-		if memory, err = taskpacks.ParseSize(string(text)); err != nil || memory < 0 || memory > fsm.MaxMemory {
+		if memory, err = forms.Size(valueText(r.memory)); err != nil || memory < 0 || memory > fsm.MaxMemory {
 			p.refuse("memory", r.memory, `a size, such as "4GB", "512MiB" or a number of bytes; at most 1 PiB`)
 		}
 	}
