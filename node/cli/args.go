@@ -1,22 +1,25 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/big"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/textfile"
 )
 
 // parseArgs turns NAME=VALUE arguments into JSON values that match the schema of a task's args. It
 // leaves out parameters with a default, because the cluster adds them.
 func parseArgs(
-	task string, schema *paramSchema, texts []string, stdin io.Reader,
+	task string, schema *paramSchema, texts []string, stdin io.Reader, warn func(string),
 ) (map[string]json.RawMessage, error) {
 	declared := schema.Properties
 	args := map[string]json.RawMessage{}
@@ -51,12 +54,16 @@ func parseArgs(
 			}
 			fromStdin = name
 		}
-		value, err := fetchValue(value, stdin)
+		value, file, err := fetchValue(value, stdin)
 		if err != nil {
-			return nil, usagef("%s: %w", text, err)
+			return nil, usagef("%s: %w", name, err)
 		}
-		if args[name], err = parseValue(param, value); err != nil {
+		var warning string
+		if args[name], warning, err = param.parseArgument(value, file); err != nil {
 			return nil, usagef("%s of %s %w", name, task, err)
+		}
+		if warning != "" {
+			warn(name + " " + warning)
 		}
 	}
 	var missing, examples []string
@@ -76,9 +83,12 @@ func parseArgs(
 func readObject(
 	task string, declared map[string]*paramSchema, from string, stdin io.Reader, args map[string]json.RawMessage,
 ) error {
-	text, err := fetchValue(from, stdin)
+	text, file, err := fetchValue(from, stdin)
 	if err != nil {
-		return usagef("%s: %w", from, err)
+		return usagef("read the arguments: %w", err)
+	}
+	if err := textfile.CheckJSON([]byte(text)); err != nil && looksLikeJSON(text) {
+		return usagef("%s: %w", cmp.Or(file, from), err)
 	}
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(text), &object); err != nil || object == nil {
@@ -96,21 +106,25 @@ func readObject(
 	return nil
 }
 
-// fetchValue resolves @FILE, @@TEXT and -. It removes one newline from the end of what it reads.
-func fetchValue(value string, stdin io.Reader) (string, error) {
-	var text []byte
-	var err error
+// fetchValue resolves @FILE, @@TEXT and -. It removes one newline from the end of what it reads. file
+// names the source for messages; it is empty for a text from the command line.
+func fetchValue(value string, stdin io.Reader) (text, file string, err error) {
+	var data []byte
 	switch {
+	case !utf8.ValidString(value) && (value[0] != '@' || value[1] == '@'):
+		return "", "", errors.New("the text is not valid UTF-8; check the encoding of your terminal or script")
 	case value == "-":
-		text, err = io.ReadAll(stdin)
+		file = nameOfText(value)
+		data, err = readText(value, stdin)
 	case strings.HasPrefix(value, "@@"):
-		return value[1:], nil
+		return value[1:], "", nil
 	case strings.HasPrefix(value, "@"):
-		text, err = os.ReadFile(value[1:])
+		file = value[1:]
+		data, err = textfile.Read(file)
 	default:
-		return value, nil
+		return value, "", nil
 	}
-	return strings.TrimSuffix(strings.TrimSuffix(string(text), "\n"), "\r"), err
+	return withoutLineEnd(string(data)), file, err
 }
 
 // paramSchema is the part of a parameter's JSON Schema that parseValue needs. An empty schema
@@ -120,6 +134,8 @@ type paramSchema struct {
 	Format string            `json:"format"`
 	Enum   []json.RawMessage `json:"enum"`
 	AnyOf  []*paramSchema    `json:"anyOf"`
+
+	Default json.RawMessage `json:"default"`
 
 	Items      *paramSchema            `json:"items"`
 	Properties map[string]*paramSchema `json:"properties"`
@@ -140,6 +156,11 @@ func parseValue(s *paramSchema, text string) (json.RawMessage, error) {
 	alternatives := s.alternatives()
 	for _, m := range alternatives {
 		if raw, ok := m.parse(text); ok {
+			return raw, nil
+		}
+	}
+	for _, m := range alternatives { // only now, so that 1 is a number for "bool | int"
+		if raw, ok := m.parseSpelling(text); ok {
 			return raw, nil
 		}
 	}

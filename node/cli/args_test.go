@@ -31,7 +31,7 @@ func TestParseValue(t *testing.T) {
 		{"float", "inf", ""},
 		{"float", "abc", ""},
 		{"bool", "true", "true"},
-		{"bool", "1", ""},
+		{"bool", "1", "true"},
 		{"str", "1", `"1"`},
 		{"str", "a b", `"a b"`},
 		{"str", `say "x"`, `"say \"x\""`},
@@ -131,7 +131,7 @@ func TestParseArgs(t *testing.T) {
 		t.Fatal(err)
 	}
 	schema := &paramSchema{Properties: map[string]*paramSchema{"x": {Type: "integer"}, "l": {Type: "array"}, "s": {Type: "string"}}}
-	got, err := parseArgs("p.main.f", schema, []string{"x=-3", "l=@" + file, "s=@@home=1"}, strings.NewReader(""))
+	got, err := parseArgs("p.main.f", schema, []string{"x=-3", "l=@" + file, "s=@@home=1"}, strings.NewReader(""), func(string) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestParseArgs(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", name, got[name], want)
 		}
 	}
-	if got, err = parseArgs("p.main.f", schema, []string{"s=-"}, strings.NewReader("in\nput\n")); err != nil || string(got["s"]) != `"in\nput"` {
+	if got, err = parseArgs("p.main.f", schema, []string{"s=-"}, strings.NewReader("in\nput\n"), func(string) {}); err != nil || string(got["s"]) != `"in\nput"` {
 		t.Errorf("standard input: got %s, %v, want its text without the last line break", got["s"], err)
 	}
 	whole := filepath.Join(t.TempDir(), "a=b.json")
@@ -148,7 +148,7 @@ func TestParseArgs(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, texts := range [][]string{{"@" + whole, "l=[]"}, {"l=[]", "-"}} {
-		got, err := parseArgs("p.main.f", schema, texts, strings.NewReader(`{"x": 12345678901234567890, "s": "t"}`+"\n"))
+		got, err := parseArgs("p.main.f", schema, texts, strings.NewReader(`{"x": 12345678901234567890, "s": "t"}`+"\n"), func(string) {})
 		if text, _ := json.Marshal(got); err != nil || string(text) != `{"l":[],"s":"t","x":12345678901234567890}` {
 			t.Errorf("%q: got %s, %v", texts, text, err)
 		}
@@ -171,7 +171,7 @@ func TestParseArgs(t *testing.T) {
 		{[]string{"l=@/no/such/file"}, "no such file"},
 		{[]string{"s=-", "x=-"}, "already read for s"},
 	} {
-		_, err := parseArgs("p.main.f", schema, tt.texts, strings.NewReader("1"))
+		_, err := parseArgs("p.main.f", schema, tt.texts, strings.NewReader("1"), func(string) {})
 		var usage *usageError
 		if !errors.As(err, &usage) || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%q: got %v, want a usage error with %q", tt.texts, err, tt.want)
@@ -179,7 +179,7 @@ func TestParseArgs(t *testing.T) {
 	}
 	schema.Required = []string{"x", "l"}
 	for text, want := range map[string]string{"x=1": "p.main.f needs l; add l=...", "s=a": "p.main.f needs x and l; add x=... l=..."} {
-		if _, err := parseArgs("p.main.f", schema, []string{text}, nil); err == nil || err.Error() != want {
+		if _, err := parseArgs("p.main.f", schema, []string{text}, nil, func(string) {}); err == nil || err.Error() != want {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/taskpacks/textfile"
 )
 
 // The exit codes of the command line.
@@ -163,6 +164,7 @@ Exit codes:
 	root.SetIn(c.in)
 	root.SetOut(c.out)
 	root.SetErr(c.err)
+	useForms(root)
 	c.wrapHelp(root)
 	return root
 }
@@ -210,7 +212,7 @@ func (c *cli) jsonFlag(cmd *cobra.Command) { cmd.Flags().BoolVar(&c.json, "json"
 
 // addrs returns the addresses from --addr or the environment. None means the default address.
 func (c *cli) addrs() []string {
-	text := cmp.Or(c.addr, c.getenv("PYTASKS_ADDR"))
+	text := textfile.Trim(cmp.Or(c.addr, c.getenv("PYTASKS_ADDR")))
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
@@ -247,15 +249,17 @@ func (c *cli) withClient(
 func (c *cli) clientFor(addrs []string) (*client.Client, error) {
 	token := cmp.Or(c.token, c.getenv("PYTASKS_TOKEN"))
 	if file, ok := strings.CutPrefix(token, "@"); ok {
-		text, err := os.ReadFile(file)
+		text, err := textfile.Read(file)
 		if err != nil {
 			return nil, &usageError{fmt.Errorf("--token: %w", err)}
 		}
-		token = string(text)
+		if token = string(text); textfile.Trim(token) == "" {
+			c.warn("the token file " + file + " is empty")
+		}
 	}
 	api, err := client.New(client.Options{
 		Addrs: addrs, CA: cmp.Or(c.ca, c.getenv("PYTASKS_CA")),
-		Token: strings.TrimSpace(token), TokenDir: client.LocalTokenDir(c.getenv), DataDir: c.dataDir(""),
+		Token: textfile.Trim(token), TokenDir: client.LocalTokenDir(c.getenv), DataDir: c.dataDir(""),
 	})
 	if err != nil {
 		return nil, &usageError{err}

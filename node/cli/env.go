@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -79,12 +78,12 @@ The next attempt of a task gets the new value. You need not install the pack aga
 func (c *cli) readValue(name string) (string, error) {
 	text, asked, err := c.askHidden("Value of " + name + ": ")
 	if !asked {
-		text, err = io.ReadAll(c.in)
+		text, err = readText("-", c.in)
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the value: %w", err)
 	}
-	return strings.TrimSuffix(strings.TrimSuffix(string(text), "\n"), "\r"), nil
+	return withoutLineEnd(string(text)), nil
 }
 
 func (c *cli) envListCommand() *cobra.Command {

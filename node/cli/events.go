@@ -43,7 +43,7 @@ continues at another one of --addr, and misses nothing.`,
 		Args: exactly(),
 	})
 	eventFlags(cmd, f)
-	cmd.Flags().StringVar(&since, "since", "",
+	momentVar(cmd.Flags(), &since, "since",
 		"first print the events since this time: 2030-01-02T15:04:05Z, or 1h for an hour ago")
 	cmd.Flags().BoolVar(&noFollow, "no-follow", false, "only print the events so far; needs --since")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {

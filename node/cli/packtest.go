@@ -217,7 +217,7 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 		if err != nil {
 			return err
 		}
-		values, err := parseArgs(taskType, schema, texts, c.in)
+		values, err := parseArgs(taskType, schema, texts, c.in, c.warn)
 		if err != nil {
 			return err
 		}

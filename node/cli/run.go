@@ -19,6 +19,7 @@ import (
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/typo"
 )
 
@@ -45,11 +46,11 @@ func (o *taskOptions) flags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	config.DurationVar(flags, &o.timeout, "timeout", "stop an attempt that runs longer than this")
 	flags.IntVar(&o.priority, "priority", 5, "0 to 9; higher priorities run first")
-	flags.StringVar(&o.expires, "expires", "", "revoke the task if it has not started by then: 10m, or a time")
-	flags.StringVar(&o.deadline, "deadline", "",
+	momentVar(flags, &o.expires, "expires", "revoke the task if it has not started by then: 10m, or a time")
+	momentVar(flags, &o.deadline, "deadline",
 		"time limit for the whole task, with all attempts and waits: 1h, or a time")
-	flags.StringVar(&o.cache, "cache", "",
-		"use the result of an equal call if it is at most this old: 7d, or true for any age")
+	formVar(flags, &o.cache, "cache",
+		"use the result of an equal call if it is at most this old: 7d, or true for any age", forms.PortableAge)
 	flags.BoolVar(&o.noCache, "no-cache", false, "run the task even if there is a result of an equal call")
 	flags.StringArrayVar(&o.tags, "tag", nil, "add a tag; can be repeated")
 	flags.IntVar(&o.maxAttempts, "max-attempts", 0, "how many times to try the task")
@@ -57,7 +58,8 @@ func (o *taskOptions) flags(cmd *cobra.Command) {
 		"try again only after these failures, such as ConnectionError,timeout")
 	flags.StringSliceVar(&o.where, "where", nil, "run only on nodes with these labels: KEY=VALUE[,...]")
 	flags.Float64Var(&o.cpu, "cpu", 1, "how many CPUs the task needs, such as 2 or 0.5")
-	flags.StringVar(&o.memory, "memory", "", "how much memory the task needs, such as 4GB")
+	rewriteFlag(flags.Lookup("cpu"), portableCPU)
+	formVar(flags, &o.memory, "memory", "how much memory the task needs, such as 4GB", forms.PortableSize)
 	flags.IntVar(&o.gpu, "gpu", 0, "how many GPUs the task needs")
 	flags.StringVar(&o.limit, "limit", "",
 		"limit tasks with the same key: KEY=3 runs three at once, KEY=10/m starts ten a minute")
@@ -121,7 +123,8 @@ the cluster with the modules beside it that it imports. If it has several tasks,
 none, they are listed.
 
 Arguments are converted to the types that the task declares: x=1 is a number for an int and a string
-for a str. Write lists, dicts and dataclasses as JSON. You can also write:
+for a str. Write lists, dicts and dataclasses as JSON. Python's True, False and None mean true, false
+and null. You can also write:
 
   NAME=@FILE    read the value from a file
   NAME=-        read the value from standard input
@@ -142,7 +145,8 @@ for a str. Write lists, dicts and dataclasses as JSON. You can also write:
 	flags.BoolVar(&o.wait, "wait", false, "wait for the result and print it")
 	flags.BoolVar(&o.logs, "logs", false, "with --wait, show what the task prints, on stderr")
 	config.DurationVar(flags, &o.delay, "delay", "wait at least this long before the task starts")
-	flags.StringVar(&o.eta, "eta", "", "do not start before this time, such as 2030-01-31T12:00:00Z")
+	formVar(flags, &o.eta, "eta", "do not start before this time, such as 2030-01-31T12:00:00Z",
+		func(text string) (string, error) { return forms.PortableTime(text, time.Local) })
 	flags.StringVar(&o.id, "id", "", "id for the task (default: a random one)")
 	o.flags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -194,7 +198,7 @@ func (c *cli) readArgs(
 	if texts, err = uploadFiles(ctx, api, schema, texts); err != nil {
 		return err
 	}
-	task.Args, err = parseArgs(task.Type, schema, texts, c.in)
+	task.Args, err = parseArgs(task.Type, schema, texts, c.in, c.warn)
 	return err
 }
 
@@ -277,9 +281,11 @@ func failureOf(api *client.Client, t *client.Task) error {
 // printWarnings prints the warnings in an answer.
 func (c *cli) printWarnings(warnings []string) {
 	for _, text := range warnings {
-		fmt.Fprintln(c.err, "warning: "+printable(text))
+		c.warn(text)
 	}
 }
+
+func (c *cli) warn(text string) { fmt.Fprintln(c.err, "warning: "+printable(text)) }
 
 // printResult prints the result of a finished task, if it has one. With --json, it prints the whole
 // task.

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -11,6 +12,9 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/cron"
+	"pytasks/taskpacks/forms"
 )
 
 func (c *cli) scheduleCommand() *cobra.Command {
@@ -64,10 +68,11 @@ daylight saving.`,
 	completeFlag(cmd, "overlap", "allow", "forbid", "replace")
 	o.flags(cmd)
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		if s.Name, s.Cron = args[0], args[1]; !strings.HasPrefix(s.Cron, "@") && !strings.Contains(s.Cron, " ") {
-			s.At, s.Cron = s.Cron, ""
+		s.Name = args[0]
+		err := setWhen(s, args[1])
+		if err != nil {
+			return err
 		}
-		var err error
 		if workflow != "" {
 			s.Workflow, err = c.readWorkflow(workflow)
 		} else {
@@ -80,6 +85,24 @@ daylight saving.`,
 		return c.printSchedule(set, raw, err)
 	})
 	return cmd
+}
+
+// setWhen sets the times of a schedule, in the spelling that nodes of every release read.
+func setWhen(s *client.Schedule, when string) error {
+	if !forms.StartsWithDate(when) && (strings.HasPrefix(when, "@") || strings.Contains(when, " ")) {
+		times := &taskpacks.Schedule{Cron: when, Timezone: s.Timezone}
+		cron.Normalize(times)
+		s.Cron, s.Timezone = times.Cron, times.Timezone
+		return nil
+	}
+	zone, err := time.LoadLocation(s.Timezone)
+	if err != nil {
+		zone = time.UTC // the node refuses the name
+	}
+	if s.At, err = forms.PortableTime(when, zone); err != nil && !errors.Is(err, forms.ErrNotTime) {
+		return usagef("%q %w", when, err)
+	}
+	return nil
 }
 
 // taskOfSchedule returns the task for a new schedule. args are the task type, followed by the arguments of the

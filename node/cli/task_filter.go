@@ -50,8 +50,17 @@ func (f *taskFilter) flags(cmd *cobra.Command, except ...string) {
 	}
 	f.values = map[string]*string{}
 	for _, flag := range filterFlags {
-		if !slices.Contains(except, flag.name) {
-			f.values[flag.name] = cmd.Flags().String(flag.name, "", flag.usage)
+		if slices.Contains(except, flag.name) {
+			continue
+		}
+		value := new(string)
+		switch f.values[flag.name] = value; flag.name {
+		case "since", "until":
+			momentVar(cmd.Flags(), value, flag.name, flag.usage)
+		case "retried":
+			formVar(cmd.Flags(), value, flag.name, flag.usage, portableBool)
+		default:
+			cmd.Flags().StringVar(value, flag.name, "", flag.usage)
 		}
 	}
 }

@@ -1,11 +1,9 @@
 package cli
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"slices"
@@ -189,7 +187,7 @@ in the data directory of the first leader.`,
 				return err
 			}
 		}
-		password, err := c.password(file)
+		passwords, err := c.passwords(file)
 		if errors.Is(err, fs.ErrNotExist) && user == config.FirstUser {
 			return fmt.Errorf("%w. One of the nodes has logged \"created the first user of this cluster\" "+
 				"with the path of the file; run this command on its machine", err)
@@ -197,7 +195,7 @@ in the data directory of the first leader.`,
 		if err != nil {
 			return err
 		}
-		token, err := api.Login(ctx, user, password)
+		token, err := login(ctx, api, user, passwords)
 		if err != nil {
 			return err
 		}
@@ -266,7 +264,7 @@ JSON object.`,
 		Args: exactly(),
 	})
 	cmd.Flags().BoolVar(&f.Changes, "changes", false, "leave out everything about tasks and workflows, and uploaded files")
-	cmd.Flags().StringVar(&f.Since, "since", "", "only entries since then: a time, or how long ago it was (10m)")
+	momentVar(cmd.Flags(), &f.Since, "since", "only entries since then: a time, or how long ago it was (10m)")
 	cmd.Flags().Uint64Var(&f.After, "after", 0, "only entries after this log index")
 	cmd.Flags().IntVar(&f.Limit, "limit", 0, "stop after this many lines (default: all)")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
@@ -289,31 +287,4 @@ func (c *cli) askHidden(prompt string) (text []byte, asked bool, err error) {
 	text, err = term.ReadPassword(int(terminal.Fd()))
 	fmt.Fprintln(c.err)
 	return text, true, err
-}
-
-// password reads a password from a file, or from the terminal if file is empty.
-func (c *cli) password(file string) (string, error) {
-	var text []byte
-	var err error
-	switch file {
-	case "":
-		var asked bool
-		if text, asked, err = c.askHidden("Password: "); !asked {
-			return "", usagef("cannot ask for the password without a terminal; " +
-				"use --password-file FILE, or - for standard input")
-		}
-	case "-":
-		var line string
-		line, err = bufio.NewReader(c.in).ReadString('\n')
-		if errors.Is(err, io.EOF) && line != "" {
-			err = nil
-		}
-		text = []byte(line)
-	default:
-		text, err = os.ReadFile(file)
-	}
-	if err != nil {
-		return "", fmt.Errorf("read the password: %w", err)
-	}
-	return strings.TrimRight(string(text), "\r\n"), nil
 }

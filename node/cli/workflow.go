@@ -1,24 +1,24 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/url"
 	"os"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
 	"pytasks/fsm"
+	"pytasks/httpapi"
 	"pytasks/node/client"
+	"pytasks/node/internal/yamlfile"
+	"pytasks/taskpacks/textfile"
 )
 
 func (c *cli) workflowCommand() *cobra.Command {
@@ -78,56 +78,26 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
 
 // readWorkflow returns the definition of a workflow in a file, or in standard input for -, as JSON.
 func (c *cli) readWorkflow(file string) (json.RawMessage, error) {
-	read := func() ([]byte, error) { return os.ReadFile(file) }
-	if file == "-" {
-		file, read = "standard input", func() ([]byte, error) { return io.ReadAll(c.in) }
-	}
-	text, err := read()
+	text, err := readText(file, c.in)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, usagef("there is no file %s", file)
-	case err != nil:
-		return nil, fmt.Errorf("read the workflow: %w", err)
 	case strings.HasSuffix(file, ".py"):
 		return nil, usagef("%s is a program: start it with python3, or run one of its tasks with `pytasks run %[1]s`", file)
-	case json.Valid(text):
-		return text, nil
-	case bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) && strings.HasSuffix(file, ".json"):
-		return nil, usagef("%s: %w", file, json.Unmarshal(text, new(any)))
+	case err != nil:
+		return nil, fmt.Errorf("read the workflow: %w", err)
 	}
-	definition, err := yamlToJSON(text)
+	if err = textfile.CheckJSON(text); err != nil && !(isJSONFile(file) && looksLikeJSON(string(text))) {
+		var warnings []string
+		text, warnings, err = yamlfile.ToJSON(text)
+		for _, warning := range warnings {
+			c.warn(nameOfText(file) + ": " + warning)
+		}
+	}
 	if err != nil {
-		return nil, usagef("%s: %w", file, err)
+		return nil, usagef("%s: %w", nameOfText(file), err)
 	}
-	return definition, nil
-}
-
-// yamlToJSON converts YAML to JSON. Dates without quotes become strings, because JSON has no dates.
-func yamlToJSON(text []byte) (json.RawMessage, error) {
-	var document yaml.Node
-	if err := yaml.Unmarshal(text, &document); err != nil {
-		return nil, err
-	}
-	keepDates(&document)
-	var value any
-	if err := document.Decode(&value); err != nil {
-		return nil, err
-	}
-	converted, err := json.Marshal(value)
-	if err != nil {
-		return nil, fmt.Errorf("it has no form in JSON: %w", err) // such as a key that is a list
-	}
-	return converted, nil
-}
-
-// keepDates turns all dates in a YAML document into strings.
-func keepDates(n *yaml.Node) {
-	if n.Tag == "!!timestamp" {
-		n.Tag = "!!str"
-	}
-	for _, child := range n.Content {
-		keepDates(child)
-	}
+	return httpapi.PortableWorkflow(text), nil
 }
 
 // findWorkflow returns the id of a workflow. text is the id, its first characters, or the name of the workflow. If

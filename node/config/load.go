@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +12,8 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
+	"pytasks/node/internal/yamlfile"
+	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
@@ -19,7 +21,7 @@ import (
 // key "name" in the file.
 type Option struct {
 	Name  string
-	alias string // another variable that sets it, for example of the Python implementation; NAME:s means that its unit is seconds
+	alias string // another variable that sets it, for example of the Python implementation
 	usage string
 	Field any // pointer to the field of the Config that the option sets
 }
@@ -97,7 +99,7 @@ func Options(c *Config) []Option {
 		{"trusted-proxies", "", "addresses or networks of proxies whose X-Forwarded-For header to trust",
 			&c.TrustedProxies},
 		{"tokens-expire", "USE_JWT_EXPIRE", "make tokens expire after --token-ttl", &c.TokensExpire},
-		{"token-ttl", "JWT_EXPIRE_SEC:s", "how long a token is valid", &c.TokenTTL},
+		{"token-ttl", "JWT_EXPIRE_SEC", "how long a token is valid", &c.TokenTTL},
 		{"jwt-private-key", "",
 			"PEM file with the key that signs tokens, the same on all nodes; or set JWT_PRIVATE_PEM",
 			&c.JWTPrivateKey},
@@ -151,7 +153,7 @@ func hideZero(f *pflag.Flag) {
 // file. The path can be empty. Parse the flags first. Errors name the variable or the key with the
 // wrong value.
 func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
-	file, err := ReadConfigFile(path)
+	file, lines, err := readConfigFile(path)
 	if err != nil {
 		return err
 	}
@@ -160,10 +162,9 @@ func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
 		if f == nil || f.Changed {
 			continue
 		}
-		values, source := file[o.Name], path+": "+o.Name
-		alias, unit, _ := strings.Cut(o.alias, ":")
-		if text := getenv(alias); alias != "" && text != "" {
-			values, source = []string{text + unit}, alias
+		values, source := file[o.Name], fmt.Sprintf("%s:%d: %s", path, lines[o.Name], o.Name)
+		if text := getenv(o.alias); o.alias != "" && text != "" {
+			values, source = []string{text}, o.alias
 		}
 		if text := getenv(o.Env()); text != "" {
 			values, source = []string{text}, o.Env()
@@ -185,43 +186,60 @@ func (o Option) Env() string {
 // ReadConfigFile returns the values in a YAML file by the name of the option. The path can be
 // empty. An empty list in the file becomes one empty value, which removes the default.
 func ReadConfigFile(path string) (map[string][]string, error) {
-	values := map[string][]string{}
-	if path == "" {
-		return values, nil
+	values, _, err := readConfigFile(path)
+	return values, err
+}
+
+// readConfigFile also returns the line of each option.
+func readConfigFile(path string) (values map[string][]string, lines map[string]int, err error) {
+	values, lines = map[string][]string{}, map[string]int{}
+	top, err := readYAML(path)
+	if err != nil || top == nil {
+		return values, lines, err
 	}
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("read the configuration: %w", err)
-	}
-	var doc yaml.Node
-	if err := yaml.Unmarshal(text, &doc); err != nil {
-		return nil, fmt.Errorf("read the configuration %s: %w", path, err)
-	}
-	if doc.IsZero() {
-		return values, nil
-	}
-	top := doc.Content[0]
 	if top.Kind != yaml.MappingNode {
-		return nil, fmt.Errorf("%s:%d: write one `option: value` per line, such as `cpus: 4`", path, top.Line)
+		return nil, nil, fmt.Errorf("%s:%d: write one `option: value` per line, such as `cpus: 4`", path, top.Line)
 	}
-	var known []string
+	known := map[string]Option{}
 	for _, o := range Options(&Config{}) {
-		known = append(known, o.Name)
+		known[o.Name] = o
 	}
 	for i := 0; i+1 < len(top.Content); i += 2 {
 		key, value := top.Content[i], top.Content[i+1]
 		name := string(CurrentName(nil, strings.ReplaceAll(key.Value, "_", "-")))
-		if !slices.Contains(known, name) {
-			return nil, fmt.Errorf("%s:%d: there is no option %q%s", path, key.Line, key.Value, typo.Hint(name, known))
+		if known[name].Field == nil {
+			hint := typo.Hint(name, slices.Sorted(maps.Keys(known)))
+			return nil, nil, fmt.Errorf("%s:%d: there is no option %q%s", path, key.Line, key.Value, hint)
 		}
-		if _, twice := values[name]; twice {
-			return nil, fmt.Errorf("%s:%d: %q is set twice; keep one of the two", path, key.Line, key.Value)
+		if lines[name] != 0 {
+			return nil, nil, fmt.Errorf("%s:%d: %q is set twice; keep one of the two", path, key.Line, key.Value)
 		}
-		if values[name], err = yamlValues(value); err != nil {
-			return nil, fmt.Errorf("%s:%d: %s: %w", path, value.Line, key.Value, err)
+		values[name], err = yamlValues(value)
+		if _, isList := known[name].Field.(*[]string); !isList && len(values[name]) > 1 {
+			err = errors.New("write a single value")
 		}
+		if err != nil {
+			return nil, nil, fmt.Errorf("%s:%d: %s: %w", path, value.Line, key.Value, err)
+		}
+		lines[name] = key.Line
 	}
-	return values, nil
+	return values, lines, nil
+}
+
+// readYAML returns the top value of a file, or nil if the file or the path is empty.
+func readYAML(path string) (*yaml.Node, error) {
+	if path == "" {
+		return nil, nil
+	}
+	text, err := textfile.Read(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the configuration: %w", err)
+	}
+	top, err := yamlfile.Parse(text)
+	if err != nil {
+		return nil, fmt.Errorf("read the configuration: %s: %w", path, err)
+	}
+	return top, nil
 }
 
 func yamlValues(n *yaml.Node) ([]string, error) {
@@ -239,6 +257,9 @@ func yamlValues(n *yaml.Node) ([]string, error) {
 	}
 	values := make([]string, 0, len(n.Content))
 	for _, item := range n.Content {
+		if item.Kind == yaml.AliasNode {
+			item = item.Alias
+		}
 		if item.Kind != yaml.ScalarNode {
 			return nil, errors.New("write a list of plain values")
 		}

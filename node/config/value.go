@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 )
 
 // setting is a pflag.Value that sets a field of Config. Its errors continue a message that starts
@@ -23,19 +24,19 @@ func (v *setting) Set(text string) error {
 	case *string:
 		*p = text
 	case *bool:
-		if *p, err = parseBool(text); err != nil {
+		if *p, err = forms.Bool(text); err != nil {
 			return err
 		}
 	case *int:
-		if *p, err = strconv.Atoi(strings.ReplaceAll(text, "_", "")); err != nil {
+		if *p, err = strconv.Atoi(strings.ReplaceAll(strings.TrimSpace(text), "_", "")); err != nil {
 			return errors.New("is not a whole number")
 		}
 	case *int64:
-		if *p, err = taskpacks.ParseSize(text); err != nil {
+		if *p, err = forms.Size(text); err != nil {
 			return err
 		}
 	case *time.Duration:
-		if *p, err = parseDuration(text); err != nil {
+		if *p, err = forms.Duration(text); err != nil {
 			return err
 		}
 	case *[]string:
@@ -87,33 +88,6 @@ func (v *setting) Type() string {
 	return "string"
 }
 
-// parseDuration parses a Go duration or, like the API, a number of seconds.
-func parseDuration(text string) (time.Duration, error) {
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
-		text = strconv.FormatFloat(seconds, 'f', -1, 64) + "s"
-	}
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		return 0, errors.New("is not a duration; use 30s, 5m or 24h")
-	}
-	return d, nil
-}
-
-// parseBool also accepts yes, no, on and off.
-func parseBool(text string) (bool, error) {
-	switch strings.ToLower(text) {
-	case "yes", "on":
-		return true, nil
-	case "no", "off":
-		return false, nil
-	}
-	b, err := strconv.ParseBool(text)
-	if err != nil {
-		return false, errors.New("is neither true nor false")
-	}
-	return b, nil
-}
-
 func formatSize(n int64) string {
 	for _, u := range taskpacks.SizeUnits()[:4] {
 		if n != 0 && n%u.Bytes == 0 {
@@ -124,16 +98,7 @@ func formatSize(n int64) string {
 }
 
 // ShortDuration formats a duration without the zeros of time.Duration.String: 24h, 1m30s.
-func ShortDuration(d time.Duration) string {
-	text := d.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
-}
+func ShortDuration(d time.Duration) string { return forms.FormatDuration(d) }
 
 // RoundSize formats a number of bytes with at least two digits: 12 MiB, 9216 KiB.
 func RoundSize(n int64) string {
