@@ -380,8 +380,13 @@ def cancel(futures):
 
     cancelling[:] = [thread for thread in cancelling if thread.is_alive()]
     for _ in range(8):
-        cancelling.append(threading.Thread(target=work, name="pytasks cancel", daemon=True))
-        cancelling[-1].start()
+        thread = threading.Thread(target=work, name="pytasks cancel", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # the program ends, or has too many threads
+            work()
+            return
+        cancelling.append(thread)
 
 
 cancelling: list = []  # threads that cancel tasks

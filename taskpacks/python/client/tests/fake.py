@@ -39,8 +39,13 @@ class Node(ThreadingHTTPServer):
         self.items = []  # the next answers to GET /task/:id/items
         self.events = []  # of GET /events, which returns one at a time; their positions are their ids
         self.logins, self.token_ttl = 0, 3600
+        self.max_batch = None  # the queue has no room for a batch with more tasks
+        self.max_body = None  # in bytes
+        self.received = 0  # bytes of all bodies that were read
+        self.waits = []  # the ids of each POST /tasks/wait
+        self.wait_answers = []  # the next answers to POST /tasks/wait
         self.connections = set()
-        self.faults = []  # for the next requests: a status, "drop", "answer lost" or "half an answer"
+        self.faults = []  # for the next requests: a status, (status, code), "drop", "answer lost" or "half an answer"
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def close(self):
@@ -113,14 +118,30 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        if self.command != "HEAD":
+            self.wfile.write(body)
 
     def error(self, status, code, message, **more):
         self.answer(status, {"message": message, "code": code, "request_id": "r", **more})
 
+    def handle_expect_100(self):
+        return not self.refuses_size() and super().handle_expect_100()
+
+    def refuses_size(self):
+        """Refuses a body that is too large without reading it, as a node does."""
+        limit = self.server.max_body
+        if limit is None or int(self.headers.get("Content-Length") or 0) <= limit:
+            return False
+        self.error(413, "too_large", "The body is too large. The limit is %d bytes." % limit)
+        self.close_connection = True
+        return True
+
     def handle_request(self):
         node = self.server
+        if self.refuses_size():
+            return
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+        node.received += len(body)
         path = self.path.partition("?")[0]
         node.requests.append((self.command, path, self.headers.get("Authorization")))
         fault = node.faults.pop(0) if node.faults and path != "/nodes" else None
@@ -128,6 +149,10 @@ class Handler(BaseHTTPRequestHandler):
             self.close_connection = True
         elif isinstance(fault, int):
             self.error(fault, "no_leader" if fault == 503 else "token_missing", "Not now.")
+        elif isinstance(fault, tuple):
+            self.error(*fault, "Not now.")
+        elif path == "/tasks/wait" and node.wait_answers:
+            self.answer(200, node.wait_answers.pop(0))
         elif path == "/tasks/batch":
             self.batch(json.loads(body)["tasks"], fault)
         elif path == "/task":
@@ -165,7 +190,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             self.error(404, "not_found", "There is nothing at %s." % path)
 
-    do_GET = do_POST = handle_request
+    do_GET = do_POST = do_HEAD = handle_request
 
     def workflows(self, path, body, fault):
         """Answers requests about workflows."""
@@ -204,6 +229,9 @@ class Handler(BaseHTTPRequestHandler):
         if wrong:
             self.error(422, "invalid_task", "x is wrong", errors=wrong)
             return
+        if node.max_batch is not None and len(tasks) > node.max_batch:
+            self.error(429, "queue_full", "The queue is full.")
+            return
         time.sleep(0.002)  # like a disk, so that more tasks gather
         with node.changed:
             key = self.headers["Idempotency-Key"]
@@ -226,6 +254,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def wait(self, ids):
         node = self.server
+        with node.changed:
+            node.waits.append(ids)
+            node.changed.notify_all()
         self.send_response(200)
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
