@@ -256,7 +256,7 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	t.Failures++
 	retryIn := max(0, c.RetryInMs)
 	switch {
-	case c.Permanent || t.Failures >= max(1, t.Retry.GetMaxAttempts()):
+	case c.Permanent || t.Failures >= a.maxAttempts(t, c):
 		t.Error = c.Error
 		if c.WantsRetry && !c.Permanent {
 			t.Error = c.Error.withReason(fmt.Sprintf("no attempts are left (max_attempts is %d)", t.Failures))

@@ -27,21 +27,45 @@ const maxCopied = 4 << 20
 func (c *Cache) valid() bool { return c == nil || len(c.Key) == digestLen && c.MaxAgeMs >= 0 }
 
 // newTaskCache returns the Task.Cache of a new task. It shares no memory with the log entry.
-func newTaskCache(c *Cache) *TaskCache {
+func (a *applier) newTaskCache(c *Cache) *TaskCache {
 	if c == nil {
 		return nil
 	}
-	return &TaskCache{Options: &Cache{Key: bytes.Clone(c.Key), MaxAgeMs: c.MaxAgeMs, Renew: c.Renew}}
+	// The index must not depend on the level, because a node rebuilds it from the records when it starts.
+	options := c.clone()
+	options.SameOptions = a.Level() >= Level3
+	return &TaskCache{Options: options}
+}
+
+func (c *Cache) clone() *Cache {
+	return &Cache{Key: bytes.Clone(c.Key), MaxAgeMs: c.MaxAgeMs, Renew: c.Renew}
 }
 
 // callKey returns the key of a task's outcome in bucketCache. It contains the owner, because permission
 // to run a function is not permission to see the results of other users.
 func (t *Task) callKey() string { return string(t.Cache.Options.Key) + t.Owner }
 
-// waitKey identifies the tasks that can wait for each other. Unlike callKey, it also contains what they
-// need of a node. Otherwise, a task could wait for an equal one that no node can run.
+// waitKey identifies the tasks that can wait for each other. Unlike callKey, it also contains all that
+// decides when a task starts and when it gives up. Otherwise, a task could wait for an equal one that
+// no node can run or that a limit holds back, or fail with one that had fewer attempts.
 func (t *Task) waitKey() string {
-	return fmt.Sprintf("%s\n%s\n%s\n%v", t.callKey(), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	key := fmt.Sprintf("%s\n%s\n%s\n%v", t.callKey(), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	if !t.Cache.Options.SameOptions {
+		return key
+	}
+	limit, _ := t.Limit.MarshalVT() // cannot fail; nil for a nil message
+	retry, _ := t.Retry.MarshalVT()
+	return fmt.Sprintf("%s\n%d %x %x", key, t.Priority, limit, retry)
+}
+
+// EqualTask returns the task for whose outcome t waits, nil if that has just ended.
+func (s *State) EqualTask(t *Task) (*Task, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if c := s.index.calls[t.waitKey()]; c != nil && c.runner != nil {
+		return s.task(c.runner.key)
+	}
+	return nil, nil
 }
 
 // call is a group of unfinished tasks with the same waitKey: one that runs, and others that wait for it.

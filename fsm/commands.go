@@ -292,6 +292,13 @@ var commands = [...]command{
 	38: { // records which events a webhook has received
 		level: Level2, sender: leader, apply: handle((*Command).GetWebhookAck, (*applier).webhookAck),
 	},
+	39: { // deletes a finished workflow, or some of its tasks
+		level: Level3, sender: user, removes: true,
+		apply:  handle((*Command).GetWorkflowDelete, (*applier).workflowDelete),
+		action: "workflow.delete", class: auditTasks, describe: func(_ *applier, c *Command, _ *Outcome) auditSubject {
+			return auditSubject{target: keyText(c.GetWorkflowDelete().Key), count: len(c.GetWorkflowDelete().Tasks)}
+		},
+	},
 }
 
 // handle combines the getter of a command's message with the function that applies the message.

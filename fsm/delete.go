@@ -16,22 +16,29 @@ func (a *applier) taskDelete(c *TaskDelete) (*Outcome, error) {
 		return &Outcome{Code: Code_NOT_FOUND}, err
 	case !t.Status.Final():
 		return &Outcome{Code: Code_UNFINISHED, Status: t.Status}, nil
-	case t.Step != nil: // its workflow needs it
-		return &Outcome{Code: Code_INVALID, Status: t.Status}, nil
+	case t.Step != nil:
+		// Its workflow needs it, unless that was deleted and the task is left over from an earlier run.
+		if w, err := a.workflow(Key(t.Step.Workflow)); w != nil || err != nil || a.Level() < Level3 {
+			return &Outcome{Code: Code_INVALID, Status: t.Status}, err
+		}
 	}
+	return &Outcome{Status: t.Status}, a.deleteFinished(t)
+}
+
+func (a *applier) deleteFinished(t *Task) error {
 	if _, err := a.purgeOutcome(t, true); err != nil {
-		return nil, err
+		return err
 	}
-	err = a.view(func(tx store.Tx) error {
+	err := a.view(func(tx store.Tx) error {
 		a.active.deleted[Key(t.Key)] = appendFinished(slices.Clone(a.deletedEntries(tx, Key(t.Key))), t)
 		return nil
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	a.forgetTask(t)
 	a.changes.Deleted = true
-	return &Outcome{Status: t.Status}, nil
+	return nil
 }
 
 // forgetTask removes the record of a finished task and everything that refers to it.
@@ -40,12 +47,10 @@ func (a *applier) forgetTask(t *Task) {
 	a.active.tasks[key] = taskChange{}
 	a.active.purgedTasks = append(a.active.purgedTasks, key)
 	a.active.removeBlobs(t)
-	t.eachFile(func(r blobRef, b *Blob) { a.finished.files.remove(r, b.Size) })
 	if t.CustomId != "" {
 		a.active.names[t.CustomId] = nil
 	}
-	a.finished.counts[t.Status]--
-	a.finished.bytes -= t.storedBytes()
+	a.finished.remove(t)
 }
 
 // deletedEntries returns the entries of bucketFinished with the key k that no longer count, in the format

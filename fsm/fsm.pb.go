@@ -286,6 +286,7 @@ type Command struct {
 	//	*Command_WebhookPut
 	//	*Command_WebhookRemove
 	//	*Command_WebhookAck
+	//	*Command_WorkflowDelete
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -671,6 +672,15 @@ func (x *Command) GetWebhookAck() *WebhookAck {
 	return nil
 }
 
+func (x *Command) GetWorkflowDelete() *WorkflowDelete {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_WorkflowDelete); ok {
+			return x.WorkflowDelete
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -834,6 +844,10 @@ type Command_WebhookAck struct {
 	WebhookAck *WebhookAck `protobuf:"bytes,38,opt,name=webhook_ack,json=webhookAck,proto3,oneof"`
 }
 
+type Command_WorkflowDelete struct {
+	WorkflowDelete *WorkflowDelete `protobuf:"bytes,39,opt,name=workflow_delete,json=workflowDelete,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -909,6 +923,8 @@ func (*Command_WebhookPut) isCommand_Kind() {}
 func (*Command_WebhookRemove) isCommand_Kind() {}
 
 func (*Command_WebhookAck) isCommand_Kind() {}
+
+func (*Command_WorkflowDelete) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -1232,10 +1248,12 @@ func (x *NewTask) GetCache() *Cache {
 
 // Cache lets a task end with the result of an equal one instead of running.
 type Cache struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`                              // SHA-256 of the function's code and of the arguments
-	MaxAgeMs      int64                  `protobuf:"varint,2,opt,name=max_age_ms,json=maxAgeMs,proto3" json:"max_age_ms,omitempty"` // how old the result may be; 0 means any age
-	Renew         bool                   `protobuf:"varint,3,opt,name=renew,proto3" json:"renew,omitempty"`                         // run in any case; later tasks get the new result
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`                              // SHA-256 of the function's code and of the arguments
+	MaxAgeMs int64                  `protobuf:"varint,2,opt,name=max_age_ms,json=maxAgeMs,proto3" json:"max_age_ms,omitempty"` // how old the result may be; 0 means any age
+	Renew    bool                   `protobuf:"varint,3,opt,name=renew,proto3" json:"renew,omitempty"`                         // run in any case; later tasks get the new result
+	// Wait only for an equal task with the same priority, limit and retry policy. Apply sets it.
+	SameOptions   bool `protobuf:"varint,4,opt,name=same_options,json=sameOptions,proto3" json:"same_options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1291,6 +1309,75 @@ func (x *Cache) GetRenew() bool {
 	return false
 }
 
+func (x *Cache) GetSameOptions() bool {
+	if x != nil {
+		return x.SameOptions
+	}
+	return false
+}
+
+// StepCache is the option cache of a step. The leader makes the Cache of each of its tasks from it, when
+// their arguments are known.
+type StepCache struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Options       *Cache                 `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`                    // its key covers the code alone
+	AnyOrder      bool                   `protobuf:"varint,2,opt,name=any_order,json=anyOrder,proto3" json:"any_order,omitempty"` // the function cannot tell in which order its arguments were written
+	Forced        bool                   `protobuf:"varint,3,opt,name=forced,proto3" json:"forced,omitempty"`                     // a rerun has named the step, so this run does not use earlier results
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepCache) Reset() {
+	*x = StepCache{}
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepCache) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepCache) ProtoMessage() {}
+
+func (x *StepCache) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepCache.ProtoReflect.Descriptor instead.
+func (*StepCache) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StepCache) GetOptions() *Cache {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *StepCache) GetAnyOrder() bool {
+	if x != nil {
+		return x.AnyOrder
+	}
+	return false
+}
+
+func (x *StepCache) GetForced() bool {
+	if x != nil {
+		return x.Forced
+	}
+	return false
+}
+
 // Moment is when a task expires, or its deadline. In a NewTask, it is either a duration or a point in
 // time.
 type Moment struct {
@@ -1304,7 +1391,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1403,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1416,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Moment) GetAfterMs() int64 {
@@ -1366,7 +1453,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1465,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1478,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Limit) GetKey() string {
@@ -1426,7 +1513,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1525,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1538,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Rate) GetTasks() uint32 {
@@ -1481,7 +1568,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1493,7 +1580,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1506,7 +1593,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Resources) GetCpuMilli() uint32 {
@@ -1542,7 +1629,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1641,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1654,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -1596,7 +1683,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1695,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1708,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *File) GetBlob() *Blob {
@@ -1661,7 +1748,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +1760,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +1773,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Retry) GetMaxAttempts() uint32 {
@@ -1742,7 +1829,7 @@ type RetryOn struct {
 
 func (x *RetryOn) Reset() {
 	*x = RetryOn{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1841,7 @@ func (x *RetryOn) String() string {
 func (*RetryOn) ProtoMessage() {}
 
 func (x *RetryOn) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1854,7 @@ func (x *RetryOn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryOn.ProtoReflect.Descriptor instead.
 func (*RetryOn) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RetryOn) GetFailures() []string {
@@ -1788,7 +1875,7 @@ type NodeBoot struct {
 
 func (x *NodeBoot) Reset() {
 	*x = NodeBoot{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1887,7 @@ func (x *NodeBoot) String() string {
 func (*NodeBoot) ProtoMessage() {}
 
 func (x *NodeBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1900,7 @@ func (x *NodeBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeBoot.ProtoReflect.Descriptor instead.
 func (*NodeBoot) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeBoot) GetNode() uint32 {
@@ -1842,7 +1929,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1941,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1954,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Assign) GetKey() []byte {
@@ -1913,7 +2000,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +2012,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +2025,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2045,7 +2132,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2057,7 +2144,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2070,7 +2157,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Failure) GetType() string {
@@ -2113,7 +2200,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2212,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2225,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -2172,7 +2259,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2271,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2284,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Cancel) GetId() string {
@@ -2218,7 +2305,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2317,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2330,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -2263,7 +2350,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2362,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2375,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -2324,7 +2411,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2423,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2436,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -2448,7 +2535,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2547,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2560,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeUp) GetId() string {
@@ -2557,7 +2644,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2656,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2669,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -2611,7 +2698,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +2710,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +2723,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Label) GetKey() string {
@@ -2672,7 +2759,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2771,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2784,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -2736,7 +2823,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2835,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2848,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -2812,7 +2899,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +2911,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +2924,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -2879,7 +2966,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +2978,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +2991,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PackPut) GetName() string {
@@ -2976,7 +3063,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3075,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3088,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PackUse) GetName() string {
@@ -3034,7 +3121,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3046,7 +3133,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3059,7 +3146,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PackRemove) GetName() string {
@@ -3108,7 +3195,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3120,7 +3207,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3133,7 +3220,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -3166,7 +3253,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3265,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3278,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *UserPut) GetName() string {
@@ -3253,7 +3340,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3265,7 +3352,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3278,7 +3365,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *UserRemove) GetName() string {
@@ -3299,7 +3386,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3398,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3411,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -3352,7 +3439,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3451,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3464,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -3405,7 +3492,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3417,7 +3504,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3430,7 +3517,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -3457,7 +3544,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3469,7 +3556,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3482,7 +3569,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *EnvPut) GetName() string {
@@ -3531,7 +3618,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3630,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3643,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -3590,7 +3677,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3689,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3702,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -3677,7 +3764,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3776,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3789,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -3724,7 +3811,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3823,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3836,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -3794,7 +3881,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3806,7 +3893,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3819,7 +3906,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -3911,7 +3998,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4010,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4023,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -4007,7 +4094,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4106,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4119,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -4066,7 +4153,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4165,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4178,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -4166,7 +4253,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4265,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4278,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -4247,7 +4334,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4259,7 +4346,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4272,7 +4359,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -4308,7 +4395,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4407,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4420,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -4416,7 +4503,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4515,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4528,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *LimitPut) GetType() string {
@@ -4503,7 +4590,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4515,7 +4602,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4528,7 +4615,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -4549,7 +4636,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4561,7 +4648,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4574,7 +4661,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -4600,7 +4687,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4699,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4712,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -4681,7 +4768,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4693,7 +4780,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4706,7 +4793,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -4738,13 +4825,14 @@ type StepRun struct {
 	NewParts      []*NewPart `protobuf:"bytes,6,rep,name=new_parts,json=newParts,proto3" json:"new_parts,omitempty"`
 	NodeBoot      *NodeBoot  `protobuf:"bytes,7,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`          // set by the leader if a node has room: the task starts at once
 	IfSucceeded   []byte     `protobuf:"bytes,8,opt,name=if_succeeded,json=ifSucceeded,proto3" json:"if_succeeded,omitempty"` // key of another task; the command has no effect unless that task has succeeded
+	Cache         *Cache     `protobuf:"bytes,9,opt,name=cache,proto3" json:"cache,omitempty"`                                // for the task of a step without parts, see StepCache
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4756,7 +4844,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4769,7 +4857,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -4828,6 +4916,13 @@ func (x *StepRun) GetIfSucceeded() []byte {
 	return nil
 }
 
+func (x *StepRun) GetCache() *Cache {
+	if x != nil {
+		return x.Cache
+	}
+	return nil
+}
+
 // NewPart is one part of a StepRun. Its options are those of the step.
 type NewPart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4836,13 +4931,15 @@ type NewPart struct {
 	NodeBoot      *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // see StepRun
 	ArgsBlob      *Blob                  `protobuf:"bytes,4,opt,name=args_blob,json=argsBlob,proto3" json:"args_blob,omitempty"` // replaces args if they are too large for the log
 	Files         []*File                `protobuf:"bytes,5,rep,name=files,proto3" json:"files,omitempty"`                       // that args refer to; they replace the files of the step
+	Cache         *Cache                 `protobuf:"bytes,6,opt,name=cache,proto3" json:"cache,omitempty"`                       // see StepCache
+	CopyOf        []byte                 `protobuf:"bytes,7,opt,name=copy_of,json=copyOf,proto3" json:"copy_of,omitempty"`       // key of a part that has succeeded; the new part ends at once with its result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4854,7 +4951,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4867,7 +4964,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -4905,6 +5002,20 @@ func (x *NewPart) GetFiles() []*File {
 	return nil
 }
 
+func (x *NewPart) GetCache() *Cache {
+	if x != nil {
+		return x.Cache
+	}
+	return nil
+}
+
+func (x *NewPart) GetCopyOf() []byte {
+	if x != nil {
+		return x.CopyOf
+	}
+	return nil
+}
+
 // StepEnd ends a step that has not started any task.
 type StepEnd struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4917,7 +5028,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4929,7 +5040,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4942,7 +5053,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -4976,7 +5087,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5099,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5112,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -5023,7 +5134,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5146,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5159,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -5079,13 +5190,15 @@ type RerunStep struct {
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                                  // of its new task
 	Release       string                 `protobuf:"bytes,3,opt,name=release,proto3" json:"release,omitempty"`                          // of its pack
 	OnlyFailed    bool                   `protobuf:"varint,4,opt,name=only_failed,json=onlyFailed,proto3" json:"only_failed,omitempty"` // keep the results of parts that succeeded
+	Cache         *StepCache             `protobuf:"bytes,5,opt,name=cache,proto3" json:"cache,omitempty"`                              // replaces Step.cache
+	Reuse         bool                   `protobuf:"varint,6,opt,name=reuse,proto3" json:"reuse,omitempty"`                             // see Step.reuse; false forgets the earlier runs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5210,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5223,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -5141,6 +5254,90 @@ func (x *RerunStep) GetOnlyFailed() bool {
 	return false
 }
 
+func (x *RerunStep) GetCache() *StepCache {
+	if x != nil {
+		return x.Cache
+	}
+	return nil
+}
+
+func (x *RerunStep) GetReuse() bool {
+	if x != nil {
+		return x.Reuse
+	}
+	return false
+}
+
+// WorkflowDelete deletes tasks of a finished workflow. A workflow can have too many for one log entry, so the
+// sender needs several commands. The last one also deletes the workflow.
+type WorkflowDelete struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Reruns        uint32                 `protobuf:"varint,2,opt,name=reruns,proto3" json:"reruns,omitempty"` // as in WorkflowRerun
+	Tasks         [][]byte               `protobuf:"bytes,3,rep,name=tasks,proto3" json:"tasks,omitempty"`    // keys; at most MaxDeleted
+	Last          bool                   `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WorkflowDelete) Reset() {
+	*x = WorkflowDelete{}
+	mi := &file_fsm_fsm_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WorkflowDelete) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WorkflowDelete) ProtoMessage() {}
+
+func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
+func (*WorkflowDelete) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *WorkflowDelete) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *WorkflowDelete) GetReruns() uint32 {
+	if x != nil {
+		return x.Reruns
+	}
+	return 0
+}
+
+func (x *WorkflowDelete) GetTasks() [][]byte {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
+func (x *WorkflowDelete) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
 // Outcome is the result of applying one command.
 type Outcome struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -5161,7 +5358,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5370,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5383,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -5248,7 +5445,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5260,7 +5457,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5273,7 +5470,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -5293,7 +5490,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5305,7 +5502,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5318,7 +5515,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -5380,7 +5577,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5392,7 +5589,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5405,7 +5602,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Task) GetKey() []byte {
@@ -5722,7 +5919,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +5931,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +5944,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -5789,7 +5986,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +5998,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +6011,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -5850,7 +6047,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5862,7 +6059,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5875,7 +6072,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -5957,13 +6154,17 @@ type Step struct {
 	Each              []byte                 `protobuf:"bytes,4,opt,name=each,proto3" json:"each,omitempty"`                                                       // JSON: a list, or a reference to one; the step runs a task for each item
 	Condition         []byte                 `protobuf:"bytes,5,opt,name=condition,proto3" json:"condition,omitempty"`                                             // JSON: when it runs; absent to run if no step in after has failed
 	ContinueOnFailure bool                   `protobuf:"varint,6,opt,name=continue_on_failure,json=continueOnFailure,proto3" json:"continue_on_failure,omitempty"` // steps after it run even if it fails
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	Cache             *StepCache             `protobuf:"bytes,7,opt,name=cache,proto3" json:"cache,omitempty"`
+	// Keys of the step's tasks in earlier runs, whose lists of items may have been different. A part that
+	// succeeded there with the same arguments does not run again.
+	Reuse         [][]byte `protobuf:"bytes,8,rep,name=reuse,proto3" json:"reuse,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5975,7 +6176,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5988,7 +6189,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Step) GetName() string {
@@ -6033,19 +6234,34 @@ func (x *Step) GetContinueOnFailure() bool {
 	return false
 }
 
+func (x *Step) GetCache() *StepCache {
+	if x != nil {
+		return x.Cache
+	}
+	return nil
+}
+
+func (x *Step) GetReuse() [][]byte {
+	if x != nil {
+		return x.Reuse
+	}
+	return nil
+}
+
 // StepRef says which step of a workflow a task belongs to.
 type StepRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      []byte                 `protobuf:"bytes,1,opt,name=workflow,proto3" json:"workflow,omitempty"` // key
 	Step          uint32                 `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`        // position of the step
 	Part          uint32                 `protobuf:"varint,3,opt,name=part,proto3" json:"part,omitempty"`        // 0 for the task of the step itself, or the number of the part, from 1
+	Replaces      []byte                 `protobuf:"bytes,4,opt,name=replaces,proto3" json:"replaces,omitempty"` // key of the step's task before the last rerun; absent in parts
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6057,7 +6273,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6070,7 +6286,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -6094,6 +6310,13 @@ func (x *StepRef) GetPart() uint32 {
 	return 0
 }
 
+func (x *StepRef) GetReplaces() []byte {
+	if x != nil {
+		return x.Replaces
+	}
+	return nil
+}
+
 // StepParts are the tasks of a step with each. Part i, from 0, has the key first_key + i.
 type StepParts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6108,7 +6331,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6120,7 +6343,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6133,7 +6356,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -6182,7 +6405,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6417,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6430,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -6236,7 +6459,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6471,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6261,7 +6484,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Explanation) GetReason() string {
@@ -6296,7 +6519,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6308,7 +6531,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6321,7 +6544,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -6354,7 +6577,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6366,7 +6589,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6379,7 +6602,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -6458,7 +6681,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6470,7 +6693,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6483,7 +6706,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -6616,7 +6839,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6628,7 +6851,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6641,7 +6864,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6674,7 +6897,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6686,7 +6909,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6699,7 +6922,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Pack) GetName() string {
@@ -6755,7 +6978,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6767,7 +6990,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6780,7 +7003,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -6820,7 +7043,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +7055,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +7068,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -6951,7 +7174,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6963,7 +7186,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6976,7 +7199,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Schedule) GetName() string {
@@ -7064,7 +7287,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7076,7 +7299,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7089,7 +7312,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -7153,7 +7376,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7165,7 +7388,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7178,7 +7401,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *User) GetName() string {
@@ -7248,7 +7471,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7483,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7273,7 +7496,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -7306,7 +7529,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7318,7 +7541,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7331,7 +7554,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SigningKey) GetId() string {
@@ -7398,7 +7621,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7410,7 +7633,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7423,7 +7646,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -7484,7 +7707,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7496,7 +7719,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7509,7 +7732,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -7579,7 +7802,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7591,7 +7814,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7604,7 +7827,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Webhook) GetName() string {
@@ -7685,7 +7908,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7697,7 +7920,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7710,7 +7933,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -7766,7 +7989,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7778,7 +8001,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7791,7 +8014,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -7825,7 +8048,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7837,7 +8060,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7850,7 +8073,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Audit) GetUser() string {
@@ -7921,7 +8144,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7933,7 +8156,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7946,7 +8169,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -7982,7 +8205,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7994,7 +8217,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8007,7 +8230,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -8042,7 +8265,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8054,7 +8277,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8067,7 +8290,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -8146,7 +8369,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8158,7 +8381,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8171,7 +8394,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -8209,7 +8432,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xab\x11\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xf3\x11\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -8260,7 +8483,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"webhookPut\x12C\n" +
 	"\x0ewebhook_remove\x18% \x01(\v2\x1a.pytasks.fsm.WebhookRemoveH\x00R\rwebhookRemove\x12:\n" +
 	"\vwebhook_ack\x18& \x01(\v2\x17.pytasks.fsm.WebhookAckH\x00R\n" +
-	"webhookAck\x12(\n" +
+	"webhookAck\x12F\n" +
+	"\x0fworkflow_delete\x18' \x01(\v2\x1b.pytasks.fsm.WorkflowDeleteH\x00R\x0eworkflowDelete\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"/\n" +
 	"\x05Actor\x12\x12\n" +
@@ -8293,12 +8517,17 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05limit\x18\x11 \x01(\v2\x12.pytasks.fsm.LimitR\x05limit\x12-\n" +
 	"\aexpires\x18\x12 \x01(\v2\x13.pytasks.fsm.MomentR\aexpires\x12/\n" +
 	"\bdeadline\x18\x13 \x01(\v2\x13.pytasks.fsm.MomentR\bdeadline\x12(\n" +
-	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\"M\n" +
+	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\"p\n" +
 	"\x05Cache\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1c\n" +
 	"\n" +
 	"max_age_ms\x18\x02 \x01(\x03R\bmaxAgeMs\x12\x14\n" +
-	"\x05renew\x18\x03 \x01(\bR\x05renew\"S\n" +
+	"\x05renew\x18\x03 \x01(\bR\x05renew\x12!\n" +
+	"\fsame_options\x18\x04 \x01(\bR\vsameOptions\"n\n" +
+	"\tStepCache\x12,\n" +
+	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x1b\n" +
+	"\tany_order\x18\x02 \x01(\bR\banyOrder\x12\x16\n" +
+	"\x06forced\x18\x03 \x01(\bR\x06forced\"S\n" +
 	"\x06Moment\x12\x19\n" +
 	"\bafter_ms\x18\x01 \x01(\x03R\aafterMs\x12\x13\n" +
 	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x19\n" +
@@ -8564,7 +8793,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vkeep_key_ms\x18\x06 \x01(\x03R\tkeepKeyMs\"Z\n" +
 	"\aNewStep\x12%\n" +
 	"\x04step\x18\x01 \x01(\v2\x11.pytasks.fsm.StepR\x04step\x12(\n" +
-	"\x04task\x18\x02 \x01(\v2\x14.pytasks.fsm.NewTaskR\x04task\"\x82\x02\n" +
+	"\x04task\x18\x02 \x01(\v2\x14.pytasks.fsm.NewTaskR\x04task\"\xac\x02\n" +
 	"\aStepRun\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tfirst_key\x18\x02 \x01(\fR\bfirstKey\x12\x14\n" +
@@ -8573,13 +8802,16 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05until\x18\x05 \x01(\rR\x05until\x121\n" +
 	"\tnew_parts\x18\x06 \x03(\v2\x14.pytasks.fsm.NewPartR\bnewParts\x122\n" +
 	"\tnode_boot\x18\a \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12!\n" +
-	"\fif_succeeded\x18\b \x01(\fR\vifSucceeded\"\xbe\x01\n" +
+	"\fif_succeeded\x18\b \x01(\fR\vifSucceeded\x12(\n" +
+	"\x05cache\x18\t \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\"\x81\x02\n" +
 	"\aNewPart\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\rR\x04part\x12\x12\n" +
 	"\x04args\x18\x02 \x01(\fR\x04args\x122\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12.\n" +
 	"\targs_blob\x18\x04 \x01(\v2\x11.pytasks.fsm.BlobR\bargsBlob\x12'\n" +
-	"\x05files\x18\x05 \x03(\v2\x11.pytasks.fsm.FileR\x05files\"a\n" +
+	"\x05files\x18\x05 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12(\n" +
+	"\x05cache\x18\x06 \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\x12\x17\n" +
+	"\acopy_of\x18\a \x01(\fR\x06copyOf\"a\n" +
 	"\aStepEnd\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\askipped\x18\x02 \x01(\bR\askipped\x12*\n" +
@@ -8589,13 +8821,20 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rWorkflowRerun\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12,\n" +
-	"\x05steps\x18\x03 \x03(\v2\x16.pytasks.fsm.RerunStepR\x05steps\"l\n" +
+	"\x05steps\x18\x03 \x03(\v2\x16.pytasks.fsm.RerunStepR\x05steps\"\xb0\x01\n" +
 	"\tRerunStep\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\rR\x04step\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
 	"\arelease\x18\x03 \x01(\tR\arelease\x12\x1f\n" +
 	"\vonly_failed\x18\x04 \x01(\bR\n" +
-	"onlyFailed\"\xd0\x01\n" +
+	"onlyFailed\x12,\n" +
+	"\x05cache\x18\x05 \x01(\v2\x16.pytasks.fsm.StepCacheR\x05cache\x12\x14\n" +
+	"\x05reuse\x18\x06 \x01(\bR\x05reuse\"d\n" +
+	"\x0eWorkflowDelete\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
+	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12\x14\n" +
+	"\x05tasks\x18\x03 \x03(\fR\x05tasks\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\bR\x04last\"\xd0\x01\n" +
 	"\aOutcome\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.pytasks.fsm.CodeR\x04code\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12+\n" +
@@ -8682,18 +8921,21 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06reruns\x18\b \x01(\rR\x06reruns\x12\x1b\n" +
 	"\tlast_task\x18\t \x01(\fR\blastTask\x12&\n" +
 	"\x0fclock_offset_ms\x18\n" +
-	" \x01(\x03R\rclockOffsetMs\"\xa6\x01\n" +
+	" \x01(\x03R\rclockOffsetMs\"\xea\x01\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\fR\x04task\x12\x14\n" +
 	"\x05after\x18\x03 \x03(\rR\x05after\x12\x12\n" +
 	"\x04each\x18\x04 \x01(\fR\x04each\x12\x1c\n" +
 	"\tcondition\x18\x05 \x01(\fR\tcondition\x12.\n" +
-	"\x13continue_on_failure\x18\x06 \x01(\bR\x11continueOnFailure\"M\n" +
+	"\x13continue_on_failure\x18\x06 \x01(\bR\x11continueOnFailure\x12,\n" +
+	"\x05cache\x18\a \x01(\v2\x16.pytasks.fsm.StepCacheR\x05cache\x12\x14\n" +
+	"\x05reuse\x18\b \x03(\fR\x05reuse\"i\n" +
 	"\aStepRef\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\fR\bworkflow\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\rR\x04step\x12\x12\n" +
-	"\x04part\x18\x03 \x01(\rR\x04part\"\x8a\x01\n" +
+	"\x04part\x18\x03 \x01(\rR\x04part\x12\x1a\n" +
+	"\breplaces\x18\x04 \x01(\fR\breplaces\"\x8a\x01\n" +
 	"\tStepParts\x12\x1b\n" +
 	"\tfirst_key\x18\x01 \x01(\fR\bfirstKey\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\rR\x05total\x12\x18\n" +
@@ -8935,7 +9177,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),               // 0: pytasks.fsm.Status
 	(Code)(0),                 // 1: pytasks.fsm.Code
@@ -8945,231 +9187,239 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Submit)(nil),            // 5: pytasks.fsm.Submit
 	(*NewTask)(nil),           // 6: pytasks.fsm.NewTask
 	(*Cache)(nil),             // 7: pytasks.fsm.Cache
-	(*Moment)(nil),            // 8: pytasks.fsm.Moment
-	(*Limit)(nil),             // 9: pytasks.fsm.Limit
-	(*Rate)(nil),              // 10: pytasks.fsm.Rate
-	(*Resources)(nil),         // 11: pytasks.fsm.Resources
-	(*Blob)(nil),              // 12: pytasks.fsm.Blob
-	(*File)(nil),              // 13: pytasks.fsm.File
-	(*Retry)(nil),             // 14: pytasks.fsm.Retry
-	(*RetryOn)(nil),           // 15: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),          // 16: pytasks.fsm.NodeBoot
-	(*Assign)(nil),            // 17: pytasks.fsm.Assign
-	(*Finish)(nil),            // 18: pytasks.fsm.Finish
-	(*Failure)(nil),           // 19: pytasks.fsm.Failure
-	(*Requeue)(nil),           // 20: pytasks.fsm.Requeue
-	(*Cancel)(nil),            // 21: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),        // 22: pytasks.fsm.TaskDelete
-	(*Tick)(nil),              // 23: pytasks.fsm.Tick
-	(*Purge)(nil),             // 24: pytasks.fsm.Purge
-	(*NodeUp)(nil),            // 25: pytasks.fsm.NodeUp
-	(*Isolation)(nil),         // 26: pytasks.fsm.Isolation
-	(*Label)(nil),             // 27: pytasks.fsm.Label
-	(*NodeDown)(nil),          // 28: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),         // 29: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),         // 30: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),           // 31: pytasks.fsm.PackPut
-	(*PackUse)(nil),           // 32: pytasks.fsm.PackUse
-	(*PackRemove)(nil),        // 33: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),         // 34: pytasks.fsm.NodePacks
-	(*UserPut)(nil),           // 35: pytasks.fsm.UserPut
-	(*UserRemove)(nil),        // 36: pytasks.fsm.UserRemove
-	(*SigningKeysPut)(nil),    // 37: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),      // 38: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),         // 39: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),            // 40: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),         // 41: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),        // 42: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),     // 43: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),        // 44: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),   // 45: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),      // 46: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),           // 47: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),      // 48: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),       // 49: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),    // 50: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),      // 51: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),          // 52: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),       // 53: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),        // 54: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),     // 55: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),           // 56: pytasks.fsm.NewStep
-	(*StepRun)(nil),           // 57: pytasks.fsm.StepRun
-	(*NewPart)(nil),           // 58: pytasks.fsm.NewPart
-	(*StepEnd)(nil),           // 59: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),    // 60: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),     // 61: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),         // 62: pytasks.fsm.RerunStep
-	(*Outcome)(nil),           // 63: pytasks.fsm.Outcome
-	(*Batch)(nil),             // 64: pytasks.fsm.Batch
-	(*Outcomes)(nil),          // 65: pytasks.fsm.Outcomes
-	(*Task)(nil),              // 66: pytasks.fsm.Task
-	(*TaskCache)(nil),         // 67: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),      // 68: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),          // 69: pytasks.fsm.Workflow
-	(*Step)(nil),              // 70: pytasks.fsm.Step
-	(*StepRef)(nil),           // 71: pytasks.fsm.StepRef
-	(*StepParts)(nil),         // 72: pytasks.fsm.StepParts
-	(*Progress)(nil),          // 73: pytasks.fsm.Progress
-	(*Explanation)(nil),       // 74: pytasks.fsm.Explanation
-	(*NodeReason)(nil),        // 75: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),       // 76: pytasks.fsm.PastAttempt
-	(*Node)(nil),              // 77: pytasks.fsm.Node
-	(*Drain)(nil),             // 78: pytasks.fsm.Drain
-	(*Pack)(nil),              // 79: pytasks.fsm.Pack
-	(*ScriptRun)(nil),         // 80: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),       // 81: pytasks.fsm.PackRelease
-	(*Schedule)(nil),          // 82: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),       // 83: pytasks.fsm.ScheduleRun
-	(*User)(nil),              // 84: pytasks.fsm.User
-	(*SigningKeys)(nil),       // 85: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),        // 86: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),    // 87: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),       // 88: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),           // 89: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),         // 90: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),        // 91: pytasks.fsm.AuditBatch
-	(*Audit)(nil),             // 92: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil), // 93: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),  // 94: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),         // 95: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),      // 96: pytasks.fsm.TaskProgress
+	(*StepCache)(nil),         // 8: pytasks.fsm.StepCache
+	(*Moment)(nil),            // 9: pytasks.fsm.Moment
+	(*Limit)(nil),             // 10: pytasks.fsm.Limit
+	(*Rate)(nil),              // 11: pytasks.fsm.Rate
+	(*Resources)(nil),         // 12: pytasks.fsm.Resources
+	(*Blob)(nil),              // 13: pytasks.fsm.Blob
+	(*File)(nil),              // 14: pytasks.fsm.File
+	(*Retry)(nil),             // 15: pytasks.fsm.Retry
+	(*RetryOn)(nil),           // 16: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),          // 17: pytasks.fsm.NodeBoot
+	(*Assign)(nil),            // 18: pytasks.fsm.Assign
+	(*Finish)(nil),            // 19: pytasks.fsm.Finish
+	(*Failure)(nil),           // 20: pytasks.fsm.Failure
+	(*Requeue)(nil),           // 21: pytasks.fsm.Requeue
+	(*Cancel)(nil),            // 22: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),        // 23: pytasks.fsm.TaskDelete
+	(*Tick)(nil),              // 24: pytasks.fsm.Tick
+	(*Purge)(nil),             // 25: pytasks.fsm.Purge
+	(*NodeUp)(nil),            // 26: pytasks.fsm.NodeUp
+	(*Isolation)(nil),         // 27: pytasks.fsm.Isolation
+	(*Label)(nil),             // 28: pytasks.fsm.Label
+	(*NodeDown)(nil),          // 29: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),         // 30: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),         // 31: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),           // 32: pytasks.fsm.PackPut
+	(*PackUse)(nil),           // 33: pytasks.fsm.PackUse
+	(*PackRemove)(nil),        // 34: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),         // 35: pytasks.fsm.NodePacks
+	(*UserPut)(nil),           // 36: pytasks.fsm.UserPut
+	(*UserRemove)(nil),        // 37: pytasks.fsm.UserRemove
+	(*SigningKeysPut)(nil),    // 38: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),      // 39: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),         // 40: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),            // 41: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),         // 42: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),        // 43: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),     // 44: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),        // 45: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),   // 46: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),      // 47: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),           // 48: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),      // 49: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),       // 50: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),    // 51: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),      // 52: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),          // 53: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),       // 54: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),        // 55: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),     // 56: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),           // 57: pytasks.fsm.NewStep
+	(*StepRun)(nil),           // 58: pytasks.fsm.StepRun
+	(*NewPart)(nil),           // 59: pytasks.fsm.NewPart
+	(*StepEnd)(nil),           // 60: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),    // 61: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),     // 62: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),         // 63: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),    // 64: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),           // 65: pytasks.fsm.Outcome
+	(*Batch)(nil),             // 66: pytasks.fsm.Batch
+	(*Outcomes)(nil),          // 67: pytasks.fsm.Outcomes
+	(*Task)(nil),              // 68: pytasks.fsm.Task
+	(*TaskCache)(nil),         // 69: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),      // 70: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),          // 71: pytasks.fsm.Workflow
+	(*Step)(nil),              // 72: pytasks.fsm.Step
+	(*StepRef)(nil),           // 73: pytasks.fsm.StepRef
+	(*StepParts)(nil),         // 74: pytasks.fsm.StepParts
+	(*Progress)(nil),          // 75: pytasks.fsm.Progress
+	(*Explanation)(nil),       // 76: pytasks.fsm.Explanation
+	(*NodeReason)(nil),        // 77: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),       // 78: pytasks.fsm.PastAttempt
+	(*Node)(nil),              // 79: pytasks.fsm.Node
+	(*Drain)(nil),             // 80: pytasks.fsm.Drain
+	(*Pack)(nil),              // 81: pytasks.fsm.Pack
+	(*ScriptRun)(nil),         // 82: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),       // 83: pytasks.fsm.PackRelease
+	(*Schedule)(nil),          // 84: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),       // 85: pytasks.fsm.ScheduleRun
+	(*User)(nil),              // 86: pytasks.fsm.User
+	(*SigningKeys)(nil),       // 87: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),        // 88: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),    // 89: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),       // 90: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),           // 91: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),         // 92: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),        // 93: pytasks.fsm.AuditBatch
+	(*Audit)(nil),             // 94: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil), // 95: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),  // 96: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),         // 97: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),      // 98: pytasks.fsm.TaskProgress
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	5,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
-	17,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	18,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	20,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	21,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	23,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	24,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	25,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	28,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	29,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	31,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	32,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	33,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	34,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	35,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	36,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	37,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	38,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	30,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	54,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	39,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	40,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	41,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	47,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	55,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	57,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	59,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	60,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	61,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	49,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	50,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	51,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	52,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	53,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	22,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	42,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	43,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	44,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	4,   // 39: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	6,   // 40: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	14,  // 41: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	16,  // 42: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	12,  // 43: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	11,  // 44: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	13,  // 45: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	9,   // 46: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	8,   // 47: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	8,   // 48: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	7,   // 49: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	10,  // 50: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	12,  // 51: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	15,  // 52: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	16,  // 53: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 54: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	12,  // 55: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	13,  // 56: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	27,  // 57: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	26,  // 58: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	11,  // 59: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	16,  // 60: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 61: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 62: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	27,  // 63: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	16,  // 64: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	86,  // 65: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	87,  // 66: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	45,  // 67: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	46,  // 68: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	12,  // 69: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	48,  // 70: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 71: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	55,  // 72: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	10,  // 73: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	56,  // 74: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	70,  // 75: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 76: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	58,  // 77: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	16,  // 78: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 79: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	12,  // 80: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	13,  // 81: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	19,  // 82: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	62,  // 83: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	1,   // 84: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 85: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 86: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	63,  // 87: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 88: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	14,  // 89: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	16,  // 90: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 91: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	76,  // 92: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	73,  // 93: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	12,  // 94: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	12,  // 95: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	11,  // 96: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	13,  // 97: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	13,  // 98: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	9,   // 99: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	8,   // 100: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	8,   // 101: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	67,  // 102: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	74,  // 103: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	68,  // 104: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	71,  // 105: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	72,  // 106: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 107: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	70,  // 108: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 109: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	75,  // 110: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	78,  // 111: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	27,  // 112: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	27,  // 113: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	26,  // 114: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	11,  // 115: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	81,  // 116: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	80,  // 117: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	48,  // 118: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	83,  // 119: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	86,  // 120: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	45,  // 121: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	10,  // 122: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	92,  // 123: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 124: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	66,  // 125: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	16,  // 126: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	96,  // 127: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	11,  // 128: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	129, // [129:129] is the sub-list for method output_type
-	129, // [129:129] is the sub-list for method input_type
-	129, // [129:129] is the sub-list for extension type_name
-	129, // [129:129] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	18,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
+	19,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	21,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	22,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	24,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	25,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	26,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	29,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	30,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	32,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	33,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	34,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	35,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	36,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	37,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	38,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	39,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	31,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	55,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	40,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	41,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	42,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	48,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	56,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	58,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	60,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	61,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	62,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	50,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	51,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	52,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	53,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	54,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	23,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	43,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	44,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	45,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	64,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	4,   // 40: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	6,   // 41: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	15,  // 42: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	17,  // 43: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	13,  // 44: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	12,  // 45: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	14,  // 46: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	10,  // 47: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	9,   // 48: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	9,   // 49: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	7,   // 50: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	7,   // 51: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	11,  // 52: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	13,  // 53: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	16,  // 54: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	17,  // 55: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 56: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	13,  // 57: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	14,  // 58: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	28,  // 59: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	27,  // 60: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	12,  // 61: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	17,  // 62: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	17,  // 63: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	17,  // 64: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 65: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	17,  // 66: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	88,  // 67: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	89,  // 68: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	46,  // 69: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	47,  // 70: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	13,  // 71: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	49,  // 72: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	6,   // 73: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	56,  // 74: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	11,  // 75: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	57,  // 76: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	72,  // 77: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	6,   // 78: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	59,  // 79: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	17,  // 80: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	7,   // 81: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	17,  // 82: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	13,  // 83: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	14,  // 84: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	7,   // 85: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	20,  // 86: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	63,  // 87: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	8,   // 88: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 89: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 90: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 91: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	65,  // 92: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 93: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	15,  // 94: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	17,  // 95: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 96: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	78,  // 97: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	75,  // 98: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	13,  // 99: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	13,  // 100: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	12,  // 101: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	14,  // 102: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	14,  // 103: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	10,  // 104: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	9,   // 105: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	9,   // 106: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	69,  // 107: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	76,  // 108: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	70,  // 109: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	73,  // 110: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	74,  // 111: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	7,   // 112: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	72,  // 113: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 114: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	8,   // 115: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	77,  // 116: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	80,  // 117: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	28,  // 118: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	28,  // 119: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	27,  // 120: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	12,  // 121: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	83,  // 122: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	82,  // 123: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	49,  // 124: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	85,  // 125: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	88,  // 126: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	46,  // 127: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	11,  // 128: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	94,  // 129: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 130: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	68,  // 131: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	17,  // 132: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	98,  // 133: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	12,  // 134: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	135, // [135:135] is the sub-list for method output_type
+	135, // [135:135] is the sub-list for method input_type
+	135, // [135:135] is the sub-list for extension type_name
+	135, // [135:135] is the sub-list for extension extendee
+	0,   // [0:135] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -9216,6 +9466,7 @@ func file_fsm_fsm_proto_init() {
 		(*Command_WebhookPut)(nil),
 		(*Command_WebhookRemove)(nil),
 		(*Command_WebhookAck)(nil),
+		(*Command_WorkflowDelete)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -9223,7 +9474,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   95,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

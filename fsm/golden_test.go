@@ -31,8 +31,9 @@ func goldenCommands() []*Command {
 		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1}, Files: []*File{plot},
 		Limit:   &Limit{Key: "customer-42", Running: 3, Rate: &Rate{Tasks: 10, PerMs: 60000}},
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
-		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true},
+		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true},
 	}
+	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
 	return []*Command{
 		{Kind: &Command_Submit{&Submit{
@@ -89,7 +90,7 @@ func goldenCommands() []*Command {
 			Steps: []*NewStep{{
 				Step: &Step{
 					Name: "charge", Task: key[:], After: []uint32{0}, Each: []byte(`[1,2]`), Condition: []byte(`"always"`),
-					ContinueOnFailure: true,
+					ContinueOnFailure: true, Cache: stepCache, Reuse: [][]byte{key[:]},
 				},
 				Task: task,
 			}},
@@ -97,14 +98,18 @@ func goldenCommands() []*Command {
 		{Kind: &Command_StepRun{&StepRun{
 			Key: key[:], FirstKey: rangeKey[:], Total: 3, From: 1, Until: 2, NewParts: []*NewPart{{
 				Part: 1, Args: []byte(`{"a":1}`), ArgsBlob: plot.Blob, Files: []*File{plot}, NodeBoot: place(3, 7),
+				Cache: task.Cache, CopyOf: key[:],
 			}},
-			NodeBoot: place(3, 7), IfSucceeded: key[:],
+			NodeBoot: place(3, 7), IfSucceeded: key[:], Cache: task.Cache,
 		}}},
 		{Kind: &Command_StepEnd{&StepEnd{Key: key[:], Skipped: true, Error: failure}}},
 		{Actor: root, Kind: &Command_WorkflowCancel{&WorkflowCancel{Key: rangeKey[:]}}},
 		{Actor: root, Kind: &Command_WorkflowRerun{&WorkflowRerun{
-			Key: rangeKey[:], Reruns: 1, Steps: []*RerunStep{{Step: 2, Key: key[:], Release: "1.0+3fa9c1e2b4d5", OnlyFailed: true}},
+			Key: rangeKey[:], Reruns: 1, Steps: []*RerunStep{{
+				Step: 2, Key: key[:], Release: "1.0+3fa9c1e2b4d5", OnlyFailed: true, Cache: stepCache, Reuse: true,
+			}},
 		}}},
+		{Actor: root, Kind: &Command_WorkflowDelete{&WorkflowDelete{Key: rangeKey[:], Reruns: 1, Tasks: [][]byte{key[:]}, Last: true}}},
 		{Actor: root, Kind: &Command_WebhookPut{&WebhookPut{
 			Name: "pager", Url: "https://example.org/hook", Filter: []byte(`{"status":["FAILURE"]}`), Sealed: []byte{0x5e, 0xa3},
 			SealedBy: "s1", Version: 45, Enable: true,
@@ -196,7 +201,18 @@ func TestGoldenBefore(t *testing.T) {
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
 			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
 		},
-		"step_end": func(c *Command) { c.GetStepEnd().Error.Exception = "" },
+		"workflow_start": func(c *Command) {
+			s := c.GetWorkflowStart().Steps[0]
+			s.Step.Cache, s.Step.Reuse = nil, nil
+			s.Task = proto.CloneOf(goldenCommands()[0].GetSubmit().Tasks[0]) // "submit" has changed the shared one
+			s.Task.Cache.SameOptions = false
+		},
+		"step_run": func(c *Command) {
+			r := c.GetStepRun()
+			r.Cache, r.NewParts[0].Cache, r.NewParts[0].CopyOf = nil, nil, nil
+		},
+		"workflow_rerun": func(c *Command) { s := c.GetWorkflowRerun().Steps[0]; s.Cache, s.Reuse = nil, false },
+		"step_end":       func(c *Command) { c.GetStepEnd().Error.Exception = "" },
 		"webhook_ack": func(c *Command) {
 			r := c.GetWebhookAck().Progress.Retries[0]
 			r.Count, r.AfterIndex, r.AfterPosition = 0, 0, 0

@@ -74,6 +74,17 @@ var fieldLevels = map[string]uint32{
 	"WebhookRetry.count":          Level3,
 	"WebhookRetry.after_index":    Level3,
 	"WebhookRetry.after_position": Level3,
+	"Cache.same_options":          Level3,
+	"Step.cache":                  Level3,
+	"Step.reuse":                  Level3,
+	"StepCache.options":           Level3,
+	"StepCache.any_order":         Level3,
+	"StepCache.forced":            Level3,
+	"StepRun.cache":               Level3,
+	"NewPart.cache":               Level3,
+	"NewPart.copy_of":             Level3,
+	"RerunStep.cache":             Level3,
+	"RerunStep.reuse":             Level3,
 }
 
 // unknownLevel is what RequiredLevel returns for a command that this build does not know.

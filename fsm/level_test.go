@@ -104,7 +104,7 @@ func TestCheckLevel(t *testing.T) {
 	fields := func() []field { return fieldsOf((*Command)(nil).ProtoReflect().Descriptor()) }
 	fieldLevels["Retry.jitter"] = Level2
 	defer delete(fieldLevels, "Retry.jitter")
-	if got := requiredLevel(goldenCommands()[0].ProtoReflect(), fields()); got != Level2 {
+	if got := requiredLevel(submit(task(1, func(n *NewTask) { n.Retry = NewRetry(2) })).ProtoReflect(), fields()); got != Level2 {
 		t.Errorf("a command with a field of level 2 needs level %d", got)
 	}
 	if got := requiredLevel(clockStep(1).ProtoReflect(), fields()); got != Level2 {

@@ -13,6 +13,16 @@ import (
 // cacheable reports whether the cache option of a task is valid. It may be nil.
 func cacheable(c *Cache) bool { return c == nil || len(c.Key) == 32 }
 
+// taskCache returns the Cache of a new task. c may be nil.
+func (m *model) taskCache(c *Cache) *TaskCache {
+	if c == nil {
+		return nil
+	}
+	c = proto.CloneOf(c)
+	c.SameOptions = m.level >= Level3
+	return &TaskCache{Options: c}
+}
+
 // sameCall returns the unfinished tasks that are equal to t, in the order of the queue: the one that runs, and
 // those that wait for it.
 func (m *model) sameCall(t *Task) (runner *Task, waiting []*Task) {
@@ -30,7 +40,13 @@ func (m *model) sameCall(t *Task) (runner *Task, waiting []*Task) {
 
 // waitOf returns a text that is the same for all tasks that can wait for each other.
 func waitOf(t *Task) string {
-	return fmt.Sprintf("%s\n%s\n%s\n%v", callOf(t), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	text := fmt.Sprintf("%s\n%s\n%s\n%v", callOf(t), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	if t.Cache.Options.SameOptions {
+		limit, _ := proto.Marshal(t.Limit)
+		retry, _ := proto.Marshal(t.Retry)
+		text += fmt.Sprintf("\n%d %x %x", t.Priority, limit, retry)
+	}
+	return text
 }
 
 func callOf(t *Task) string { return string(t.Cache.Options.Key) + t.Owner }

@@ -153,6 +153,8 @@ func (m *model) obey(c *Command) *Outcome {
 		return m.stepEnd(k.StepEnd)
 	case *Command_WorkflowCancel:
 		return m.workflowCancel(k.WorkflowCancel)
+	case *Command_WorkflowDelete:
+		return m.workflowDelete(k.WorkflowDelete)
 	case *Command_WorkflowRerun:
 		return m.workflowRerun(k.WorkflowRerun)
 	case *Command_WebhookPut:
@@ -330,9 +332,7 @@ func (m *model) newTask(n *NewTask) *Task {
 	if n.EtaMs == 0 && n.DelayMs > 0 {
 		t.DueMs = m.clock() + n.DelayMs
 	}
-	if n.Cache != nil {
-		t.Cache = &TaskCache{Options: proto.CloneOf(n.Cache)}
-	}
+	t.Cache = m.taskCache(n.Cache)
 	return t
 }
 
@@ -419,7 +419,11 @@ func (m *model) finish(c *Finish) *Outcome {
 			return
 		}
 		t.Failures++
-		if c.Permanent || t.Failures >= max(1, t.Retry.GetMaxAttempts()) {
+		attempts := max(1, t.Retry.GetMaxAttempts())
+		if c.WantsRetry && t.Retry == nil && m.level >= Level3 {
+			attempts = 10
+		}
+		if c.Permanent || t.Failures >= attempts {
 			t.Status, t.Error, t.Reason = Status_FAILURE, c.Error, c.Reason
 			if c.WantsRetry && !c.Permanent {
 				text := fmt.Sprintf("%s: no attempts are left (max_attempts is %d)", c.Error.Message, t.Failures)
@@ -527,16 +531,20 @@ func (m *model) delete(id string) *Outcome {
 		return &Outcome{Code: Code_NOT_FOUND}
 	case m.ended[Key(t.Key)] == 0:
 		return &Outcome{Code: Code_UNFINISHED, Status: t.Status}
-	case t.Step != nil:
+	case t.Step != nil && (m.level < Level3 || m.workflows[Key(t.Step.Workflow)] != nil):
 		return &Outcome{Code: Code_INVALID, Status: t.Status}
 	}
+	m.deleteFinished(t)
+	return &Outcome{Status: t.Status}
+}
+
+func (m *model) deleteFinished(t *Task) {
 	k := Key(t.Key)
 	m.keepsOutcome(t, true)
 	m.deleted = append(m.deleted, m.finishedAt(k))
 	delete(m.tasks, k)
 	delete(m.ended, k)
 	delete(m.postponed, k)
-	return &Outcome{Status: t.Status}
 }
 
 // purge deletes finished tasks, the oldest first, until the rest is within the limits. Tasks that

@@ -203,6 +203,8 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target, a.Detail = key(k.Requeue.Key), k.Requeue.Reason
 	case *Command_Cancel:
 		a.Target = k.Cancel.Id
+	case *Command_WorkflowDelete:
+		a.Target, a.Count = keyOf(k.WorkflowDelete.Key).String(), uint64(len(k.WorkflowDelete.Tasks))
 	case *Command_TaskDelete:
 		a.Target = k.TaskDelete.Id
 	case *Command_NodeUp:
@@ -275,7 +277,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 			*text = (*text)[:255] + "..."
 		}
 	}
-	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35}, a.Action), m.clock(), a}
+	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39}, a.Action), m.clock(), a}
 	for _, o := range m.audits { // all records of an entry and class share the time of the first one
 		if o.index == n.index && o.tasks == n.tasks {
 			n.ms = o.ms

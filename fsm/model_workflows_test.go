@@ -61,6 +61,9 @@ func (m *model) partsOf(step *Task) (unfinished, failed int) {
 func (m *model) settle() {
 	for ; len(m.justEnded) > 0; m.justEnded = m.justEnded[1:] {
 		t := m.tasks[m.justEnded[0]]
+		if t == nil {
+			continue // workflowDelete has cancelled and deleted it
+		}
 		if t.Step.GetPart() > 0 {
 			for key, step := range m.tasks {
 				if step.Parts.GetFirstKey() != nil && groupOf(step.Parts.FirstKey) == groupOf(t.Key) && m.ended[key] == 0 {
@@ -184,7 +187,13 @@ func (m *model) stepRun(c *StepRun) *Outcome {
 		if !waits(t) || t.Parts != nil {
 			return stale
 		}
-		return &Outcome{Status: m.change(t, m.ready)}
+		if !cacheable(c.Cache) {
+			return &Outcome{Code: Code_INVALID, Status: t.Status}
+		}
+		return &Outcome{Status: m.change(t, func(t *Task) {
+			t.Cache = cmp.Or(m.taskCache(c.Cache), t.Cache)
+			m.ready(t)
+		})}
 	}
 	p := t.Parts
 	if p == nil {
@@ -195,7 +204,12 @@ func (m *model) stepRun(c *StepRun) *Outcome {
 		begun && (!bytes.Equal(c.FirstKey, p.FirstKey) || c.Total != p.Total) {
 		return stale
 	}
-	if c.Total > 100_000 || c.Until > c.Total || c.Until < c.From || p.Earlier == nil && len(c.NewParts) != int(c.Until-c.From) {
+	isWrong := func(n *NewPart) bool {
+		from := m.tasks[keyOf(n.CopyOf)]
+		return !cacheable(n.Cache) ||
+			n.CopyOf != nil && (from.GetStatus() != Status_SUCCESS || !bytes.Equal(from.Step.GetWorkflow(), t.Step.Workflow))
+	}
+	if slices.ContainsFunc(c.NewParts, isWrong) || c.Total > 100_000 || c.Until > c.Total || c.Until < c.From || p.Earlier == nil && len(c.NewParts) != int(c.Until-c.From) {
 		return &Outcome{Code: Code_INVALID, Status: t.Status}
 	}
 	m.change(t, func(t *Task) {
@@ -212,7 +226,17 @@ func (m *model) stepRun(c *StepRun) *Outcome {
 		part.Key[15] = byte(n.Part)
 		part.Files = nil
 		part.Args, part.ArgsBlob, part.Step.Part, part.CreatedMs = n.Args, nil, n.Part+1, t.StartedMs
-		m.change(part, m.ready)
+		part.Step.Replaces = nil
+		m.change(part, func(part *Task) {
+			if from := m.tasks[keyOf(n.CopyOf)]; n.CopyOf != nil {
+				m.order++
+				part.Status, part.StartedMs, part.Order = Status_SUCCESS, m.clock(), m.order
+				part.Result, part.ResultBlob, part.ResultFiles = from.Result, from.ResultBlob, from.ResultFiles
+				return
+			}
+			part.Cache = m.taskCache(n.Cache)
+			m.ready(part)
+		})
 	}
 	m.join(t)
 	return &Outcome{Status: m.tasks[Key(t.Key)].Status}
@@ -265,6 +289,38 @@ func (m *model) workflowCancel(c *WorkflowCancel) *Outcome {
 	return &Outcome{Status: Status_REVOKED}
 }
 
+func (m *model) workflowDelete(c *WorkflowDelete) *Outcome {
+	w := m.workflows[keyOf(c.Key)]
+	switch {
+	case w == nil:
+		return &Outcome{Code: Code_NOT_FOUND}
+	case w.Status == Status_STARTED:
+		return &Outcome{Code: Code_UNFINISHED, Status: w.Status}
+	case w.Reruns != c.Reruns:
+		return &Outcome{Code: Code_CONFLICT, Status: w.Status}
+	}
+	remove := func(key []byte) {
+		t := m.tasks[keyOf(key)]
+		if t == nil || !bytes.Equal(t.Step.GetWorkflow(), w.Key) {
+			return
+		}
+		if m.ended[Key(key)] == 0 {
+			m.change(t, func(t *Task) { t.Status, t.Reason = Status_REVOKED, "cancelled" })
+		}
+		m.deleteFinished(m.tasks[Key(key)])
+	}
+	for _, key := range c.Tasks {
+		if !bytes.Equal(key, w.LastTask) {
+			remove(key)
+		}
+	}
+	if c.Last {
+		remove(w.LastTask)
+		delete(m.workflows, Key(w.Key))
+	}
+	return &Outcome{Status: w.Status}
+}
+
 func (m *model) workflowRerun(c *WorkflowRerun) *Outcome {
 	w := m.workflows[keyOf(c.Key)]
 	if w == nil {
@@ -301,12 +357,21 @@ func (m *model) workflowRerun(c *WorkflowRerun) *Outcome {
 		if old.Parts != nil && s.OnlyFailed {
 			t.Parts = &StepParts{Earlier: old.Key}
 		}
+		if m.level >= Level3 {
+			t.Step.Replaces = old.Key
+		}
 		tasks = append(tasks, t)
 	}
 	m.changeWorkflow(w, func(w *Workflow) {
 		w.Status, w.FinishedMs, w.ClockOffsetMs, w.LastTask, w.Reruns = Status_STARTED, 0, 0, nil, w.Reruns+1
 		for i, s := range c.Steps {
-			w.Steps[s.Step].Task = tasks[i].Key
+			step := w.Steps[s.Step]
+			if !s.Reuse {
+				step.Reuse = nil
+			} else if m.tasks[Key(step.Task)].Parts != nil && !s.OnlyFailed {
+				step.Reuse = append(step.Reuse, step.Task)
+			}
+			step.Task, step.Cache = tasks[i].Key, s.Cache
 		}
 	})
 	for _, t := range tasks {
@@ -391,6 +456,16 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 		return &Command{Kind: &Command_WorkflowCancel{&WorkflowCancel{Key: key[:]}}}
 	}
 	w := m.workflows[key]
+	if kind == 39 {
+		c := &WorkflowDelete{Key: key[:], Reruns: rapid.SampledFrom([]uint32{w.Reruns, w.Reruns, 0}).Draw(rt, "reruns")}
+		c.Last = rapid.Bool().Draw(rt, "last")
+		for _, t := range m.inOrder(func(t *Task) bool { return t.Step != nil }) {
+			if rapid.IntRange(0, 3).Draw(rt, "delete") < 3 {
+				c.Tasks = append(c.Tasks, t.Key)
+			}
+		}
+		return &Command{Kind: &Command_WorkflowDelete{c}}
+	}
 	c := &WorkflowRerun{Key: key[:], Reruns: rapid.SampledFrom([]uint32{w.Reruns, w.Reruns, w.Reruns, 0}).Draw(rt, "reruns")}
 	for i, s := range w.Steps {
 		if rapid.IntRange(0, 3).Draw(rt, "rerun") == 3 {
@@ -401,6 +476,7 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 		if t := m.tasks[Key(s.Task)]; t != nil {
 			step.Release = rapid.SampledFrom([]string{t.Release, t.Release, t.Release, "1"}).Draw(rt, "rerun with")
 		}
+		step.Reuse = m.level >= Level3 && rapid.Bool().Draw(rt, "reuse")
 		c.Steps = append(c.Steps, step)
 	}
 	return &Command{Kind: &Command_WorkflowRerun{c}}
@@ -445,7 +521,11 @@ func drawStep(rt *rapid.T, m *model, kind int) *Command {
 		return endStep(Key(t.Key), rapid.Bool().Draw(rt, "skipped"))
 	}
 	if t.Parts == nil && rapid.Bool().Draw(rt, "without parts") {
-		return runStep(Key(t.Key))
+		c := runStep(Key(t.Key))
+		if m.level >= Level3 {
+			c.GetStepRun().Cache = drawCache(rt)
+		}
+		return c
 	}
 	from, total, first := t.Parts.GetCreated(), t.Parts.GetTotal(), t.Parts.GetFirstKey()
 	if first == nil {
@@ -459,5 +539,16 @@ func drawStep(rt *rapid.T, m *model, kind int) *Command {
 			omitted = append(omitted, i)
 		}
 	}
-	return runParts(Key(t.Key), Key(first), cmp.Or(rapid.SampledFrom([]uint32{0, 0, 0, 0, 0, 0, 0, 0, 9}).Draw(rt, "other total"), total), from, until, omitted...)
+	c := runParts(Key(t.Key), Key(first), cmp.Or(rapid.SampledFrom([]uint32{0, 0, 0, 0, 0, 0, 0, 0, 9}).Draw(rt, "other total"), total), from, until, omitted...)
+	done := m.inOrder(func(t *Task) bool { return t.Step != nil && t.Status == Status_SUCCESS })
+	for _, n := range c.GetStepRun().NewParts {
+		switch {
+		case m.level < Level3:
+		case len(done) > 0 && rapid.IntRange(0, 3).Draw(rt, "copy") == 3:
+			n.CopyOf = rapid.SampledFrom(done).Draw(rt, "copy of").Key
+		default:
+			n.Cache = drawCache(rt)
+		}
+	}
+	return c
 }

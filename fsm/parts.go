@@ -118,6 +118,10 @@ func (a *applier) runParts(old *Task, c *StepRun) (*Outcome, error) {
 	if !c.validParts(p.Earlier != nil) || isFirst && a.index.parts[Key(c.FirstKey)] != nil {
 		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
 	}
+	sources, out, err := a.copiedParts(old, c)
+	if out != nil || err != nil {
+		return out, err
+	}
 	t := old.clone()
 	t.Cache = nil
 	t.Parts = &StepParts{FirstKey: bytes.Clone(c.FirstKey), Total: c.Total, Created: c.Until, Earlier: p.Earlier}
@@ -134,10 +138,34 @@ func (a *applier) runParts(old *Task, c *StepRun) (*Outcome, error) {
 		// CreatedMs must match the time in the part's key, because lists that are filtered by time
 		// rely on that.
 		part.CreatedMs = t.StartedMs
-		a.makeReady(part, n.NodeBoot)
+		if from := sources[n]; from != nil {
+			part.Result, part.ResultBlob, part.ResultFiles = from.Result, from.ResultBlob, from.ResultFiles
+			part.StartedMs = a.clock()
+			part.finish(a.clock(), Status_SUCCESS, "")
+		} else {
+			part.Cache = a.newTaskCache(n.Cache)
+			a.makeReady(part, n.NodeBoot)
+		}
 		a.enqueue(nil, part)
 	}
 	return &Outcome{Status: a.joinParts(t).Status}, nil
+}
+
+// copiedParts returns the earlier parts of a workflow whose results the new ones get, see NewPart.CopyOf. If
+// one is missing, it returns the outcome of the command.
+func (a *applier) copiedParts(step *Task, c *StepRun) (map[*NewPart]*Task, *Outcome, error) {
+	sources := map[*NewPart]*Task{}
+	for _, n := range c.NewParts {
+		if n.CopyOf == nil {
+			continue
+		}
+		from, _, err := a.findTask(n.CopyOf)
+		if from.GetStatus() != Status_SUCCESS || !bytes.Equal(from.Step.GetWorkflow(), step.Step.Workflow) {
+			return nil, &Outcome{Code: Code_INVALID, Status: step.Status}, err
+		}
+		sources[n] = from
+	}
+	return sources, nil, nil
 }
 
 // ofPart returns the reference to a part, from 0, of the step that r refers to.
@@ -154,7 +182,7 @@ func (c *StepRun) validParts(hasEarlier bool) bool {
 	}
 	next := c.From
 	for _, n := range c.NewParts {
-		input := &NewTask{Args: n.Args, ArgsBlob: n.ArgsBlob, Files: n.Files}
+		input := &NewTask{Args: n.Args, ArgsBlob: n.ArgsBlob, Files: n.Files, Cache: n.Cache}
 		if n.Part < next || n.Part >= c.Until || !input.validInput() {
 			return false
 		}

@@ -211,7 +211,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: n.ArgsBlob.clone(),
 		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
 		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
-		Cache: newTaskCache(n.Cache),
+		Cache: a.newTaskCache(n.Cache),
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()

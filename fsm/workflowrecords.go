@@ -15,14 +15,6 @@ func (w *Workflow) clone() *Workflow {
 	}
 }
 
-// withTask returns a copy of s whose task has another key.
-func (s *Step) withTask(key []byte) *Step {
-	return &Step{
-		Name: s.Name, Task: key, After: s.After, Each: s.Each, Condition: s.Condition,
-		ContinueOnFailure: s.ContinueOnFailure,
-	}
-}
-
 // putWorkflow replaces the record of a workflow. old is nil for a new workflow.
 func (a *applier) putWorkflow(old, w *Workflow) {
 	key := Key(w.Key)

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"time"
 )
@@ -51,6 +52,7 @@ func (a *applier) workflowStart(c *WorkflowStart) (*Outcome, error) {
 		w.Steps = append(w.Steps, &Step{
 			Name: strings.Clone(s.Step.Name), Task: t.Key, After: s.Step.After, Each: bytes.Clone(s.Step.Each),
 			Condition: bytes.Clone(s.Step.Condition), ContinueOnFailure: s.Step.ContinueOnFailure,
+			Cache: s.Step.Cache.clone(),
 		})
 	}
 	a.putWorkflow(nil, w)
@@ -81,7 +83,7 @@ func (c *WorkflowStart) AsSubmit() *Submit {
 
 // valid reports whether s can be the step at a position.
 func (s *NewStep) valid(position int) bool {
-	if s.Step == nil || s.Task == nil || len(s.Step.Name) > maxNameLen {
+	if s.Step == nil || s.Task == nil || len(s.Step.Name) > maxNameLen || !s.Step.Cache.valid() {
 		return false
 	}
 	for _, earlier := range s.Step.After {
@@ -120,7 +122,13 @@ func (a *applier) stepRun(c *StepRun) (*Outcome, error) {
 	if !old.WaitsForSteps() || old.Parts != nil {
 		return &Outcome{Code: Code_STALE, Status: old.Status}, nil
 	}
+	if !c.Cache.valid() {
+		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
+	}
 	t := old.clone()
+	if c.Cache != nil {
+		t.Cache = a.newTaskCache(c.Cache)
+	}
 	a.makeReady(t, c.NodeBoot)
 	a.enqueue(old, t)
 	return &Outcome{Status: t.Status}, nil
@@ -256,20 +264,39 @@ func (a *applier) workflowRerun(c *WorkflowRerun) (*Outcome, error) {
 	tasks := make([]*Task, len(c.Steps))
 	keys := map[string]bool{}
 	for i, s := range c.Steps {
-		if i > 0 && s.Step <= c.Steps[i-1].Step || keys[string(s.Key)] {
+		if i > 0 && s.Step <= c.Steps[i-1].Step || keys[string(s.Key)] || !s.Cache.valid() {
 			return &Outcome{Code: Code_INVALID}, nil
 		}
 		keys[string(s.Key)] = true
 		if tasks[i], out, err = a.rerunStep(old, s); out != nil || err != nil {
 			return out, err
 		}
-		w.Steps[s.Step] = w.Steps[s.Step].withTask(tasks[i].Key)
+		if w.Steps[s.Step], err = a.stepAgain(old.Steps[s.Step], s); err != nil {
+			return nil, err
+		}
 	}
 	a.putWorkflow(old, w)
 	for _, t := range tasks {
 		a.enqueue(nil, t)
 	}
 	return &Outcome{Ids: []string{Key(old.Key).String()}, Status: w.Status}, nil
+}
+
+// stepAgain returns the record of a step that gets a new task.
+func (a *applier) stepAgain(old *Step, c *RerunStep) (*Step, error) {
+	s := &Step{
+		Name: old.Name, Task: bytes.Clone(c.Key), After: old.After, Each: old.Each, Condition: old.Condition,
+		ContinueOnFailure: old.ContinueOnFailure, Cache: c.Cache.clone(),
+	}
+	if !c.Reuse {
+		return s, nil
+	}
+	s.Reuse = old.Reuse
+	last, err := a.task(Key(old.Task))
+	if last.GetParts() != nil && !c.OnlyFailed { // otherwise, StepParts.Earlier refers to it
+		s.Reuse = append(slices.Clip(s.Reuse), old.Task)
+	}
+	return s, err
 }
 
 // rerunStep returns a new task for a step. If that is not possible, it returns the outcome of the
@@ -298,6 +325,9 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 	t.Expires, t.Deadline = t.Expires.Again(a.clock()), t.Deadline.Again(a.clock())
 	if s.OnlyFailed && old.Parts != nil {
 		t.Parts = &StepParts{Earlier: old.Key}
+	}
+	if a.Level() >= Level3 {
+		t.Step = &StepRef{Workflow: t.Step.Workflow, Step: t.Step.Step, Replaces: old.Key}
 	}
 	return t, nil, nil
 }

@@ -18,11 +18,12 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"pytasks/fsm"
+	"pytasks/fsm/results"
 	"pytasks/httpapi/auth"
 	"pytasks/taskpacks"
 )
 
-// Options configure the API. All interfaces are required.
+// Options configure the API. All interfaces are required, except for State.
 type Options struct {
 	Tasks     Tasks
 	Workflows Workflows
@@ -42,6 +43,11 @@ type Options struct {
 	Audit     Audit
 	Snapshots Snapshots
 	Stats     Stats
+
+	// State is this node's copy of the replicated state, and Do sends a command that changes it and waits for the
+	// commit. Without them, cache keys leave out variables, and workflows cannot be deleted.
+	State State
+	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 
 	// Anonymous is what callers may do without a token. Empty means AnonymousNone.
 	Anonymous Anonymous
@@ -101,6 +107,17 @@ type Options struct {
 	Registry *prometheus.Registry // gets the API's metrics, and is shown at /metrics; nil means a new one
 	Version  string               // of this program, for the documentation
 	Now      func() time.Time     // for ids, tokens and metrics; nil means time.Now
+}
+
+// State is what the API reads directly from fsm.State.
+type State interface {
+	results.State
+	Level() uint32
+	Pack(name string) *fsm.Pack
+	EnvVariable(pack, name string) *fsm.EnvVariable
+	DeleteWorkflow(
+		ctx context.Context, w *fsm.Workflow, do func(context.Context, *fsm.Command) (*fsm.Outcome, error),
+	) error
 }
 
 func (o *Options) setDefaults() {
@@ -257,7 +274,7 @@ func New(o Options) http.Handler {
 		localKeys: auth.NewLocalKeySet(), codes: loginCodes{codes: map[string]loginCode{}},
 		largeBodies: semaphore.NewWeighted(o.MaxLargeBodies), watched: semaphore.NewWeighted(maxWatched),
 	}
-	a.rules = taskRules{o.Catalog, o.Files, o.Cluster.CatchUp, o.MaxArgs, o.WriteTimeout}
+	a.rules = taskRules{o.Catalog, o.Files, o.State, o.Cluster.CatchUp, o.MaxArgs, o.WriteTimeout}
 	a.describer, a.clients = newDescriber(a), &clients{api: a}
 	a.calls.New = func() any { return &call{api: a, submitter: submitter{rules: &a.rules}} }
 

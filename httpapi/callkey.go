@@ -1,15 +1,9 @@
 package httpapi
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -37,25 +31,35 @@ func (p *optionParser) cacheOption(value []byte) time.Duration {
 	return age
 }
 
-// setCache sets n.Cache if the caller or the task type wants equal calls to share a result. With
+// readCache sets r.cacheRule if the caller or the task type wants equal calls to share a result. With
 // the option false, the task runs, and later calls get its result instead of the earlier one.
-func (r *taskRequest) setCache(p *optionParser, n *fsm.NewTask, spec *taskpacks.Spec) {
+func (r *taskRequest) readCache(p *optionParser, spec *taskpacks.Spec) {
 	age := spec.Cache
 	if isSet(r.cache) {
 		age = p.cacheOption(r.cache)
 	}
-	if age == 0 && spec.Cache == 0 {
+	if age != 0 || spec.Cache != 0 {
+		r.cacheRule = &fsm.Cache{MaxAgeMs: max(0, age.Milliseconds()), Renew: age == 0}
+	}
+}
+
+// setCache sets the cache of a task whose options are valid. The arguments of a step may not be known yet, so
+// it gets r.stepCache instead.
+func (s *submitter) setCache(r *taskRequest, n *fsm.NewTask, spec *taskpacks.Spec) {
+	if r.cacheRule == nil {
 		return
 	}
-	if r.isOpen != nil && hasRefs(r.args) { // the values of the args are not known yet
-		if isSet(r.cache) && age != 0 {
-			p.refuse("cache", r.cache, "left out for a step whose args refer to other steps")
-		}
-		return
-	}
-	n.Cache = &fsm.Cache{Key: callKey(spec, n.Release, r.args), Renew: age == 0}
-	if age > 0 {
-		n.Cache.MaxAgeMs = age.Milliseconds()
+	c := s.rules.cacheOf(spec, n.Release, r.cacheRule)
+	switch {
+	case r.isOpen == nil:
+		n.Cache = c.ForArgs(r.args)
+	case s.rules.state == nil || s.rules.state.Level() >= fsm.Level3:
+		r.stepCache = c
+	case r.hasEach || hasRefs(r.args):
+		s.warn("steps of " + spec.Name + " with each or with references do not use the cache " +
+			"until the upgrade of the cluster is complete")
+	default:
+		n.Cache = c.ForArgs(r.args)
 	}
 }
 
@@ -67,80 +71,48 @@ func hasRefs(args []byte) bool {
 	return false
 }
 
-// callKey returns a hash that equal calls have in common. It covers the task type, the function's
-// code, or instead the version that its author has set, and the arguments. For files, these contain
-// the digest of the content.
-func callKey(spec *taskpacks.Spec, release string, args []byte) []byte {
+// cacheOf returns the options with a key that covers all that a call depends on, apart from its arguments:
+// the task type, the function's code or instead the version that its author has set, and its variables.
+func (r *taskRules) cacheOf(spec *taskpacks.Spec, release string, options *fsm.Cache) *fsm.StepCache {
 	code := "code " + cmp.Or(spec.Code, release)
 	if spec.Version != "" {
 		code = "version " + spec.Version
 	}
 	sum := sha256.New()
-	for _, text := range []string{spec.Name, code} {
-		fmt.Fprintf(sum, "%d %s\n", len(text), text)
+	fmt.Fprintf(sum, "%q %q", spec.Name, code)
+	for _, v := range r.variablesOf(spec) {
+		// Unlike its version, this stays the same when the value is encrypted with a new secret.
+		fmt.Fprintf(sum, " %q %q %d", v.Name, v.Pack, v.ChangedMs)
 	}
-	sum.Write(canonical(args))
-	return sum.Sum(nil)
+	return &fsm.StepCache{
+		Options:  &fsm.Cache{Key: sum.Sum(nil), MaxAgeMs: options.MaxAgeMs, Renew: options.Renew},
+		AnyOrder: r.passesByName(spec, release),
+	}
 }
 
-// canonical returns the same bytes for JSON values that mean the same, even if they are written
-// differently. In case of doubt, the bytes differ: a task then runs once more than necessary, but
-// nobody gets a wrong result.
-func canonical(value []byte) []byte {
-	decoder := json.NewDecoder(bytes.NewReader(value))
-	decoder.UseNumber()
-	var decoded any
-	if err := decoder.Decode(&decoded); err != nil {
-		return value
+// variablesOf returns those of a task type's environment variables that are set.
+func (r *taskRules) variablesOf(spec *taskpacks.Spec) (variables []*fsm.EnvVariable) {
+	if r.state == nil {
+		return nil
 	}
-	var b bytes.Buffer
-	if !writeCanonical(&b, decoded) {
-		return value
-	}
-	return b.Bytes()
-}
-
-// writeCanonical returns false if the decoder may have changed the value.
-func writeCanonical(b *bytes.Buffer, value any) bool {
-	switch v := value.(type) {
-	case map[string]any:
-		b.WriteByte('{')
-		for _, key := range slices.Sorted(maps.Keys(v)) {
-			if !writeCanonical(b, key) || !writeCanonical(b, v[key]) {
-				return false
-			}
+	for _, name := range spec.Secrets {
+		if v := r.state.EnvVariable(fsm.PackOf(spec.Name), name); v != nil {
+			variables = append(variables, v)
 		}
-		b.WriteByte('}')
-	case []any:
-		b.WriteByte('[')
-		for _, element := range v {
-			if !writeCanonical(b, element) {
-				return false
-			}
-		}
-		b.WriteByte(']')
-	case string:
-		b.WriteString(strconv.Quote(v))
-		return !strings.ContainsRune(v, '\uFFFD') // the decoder also writes it for invalid characters
-	case json.Number:
-		b.WriteString(canonicalNumber(string(v)))
-		b.WriteByte(' ')
-	default:
-		_, _ = fmt.Fprint(b, v, " ")
 	}
-	return true
+	return variables
 }
 
-// canonicalNumber returns the same text for equal numbers. 1 and 1.0 differ, because Python has two
-// types for them.
-func canonicalNumber(text string) string {
-	const exactDigits = 17 // of a float64
-	if !strings.ContainsAny(text, ".eE") {
-		return cmp.Or(strings.TrimPrefix(text, "-0"), "0")
+// passesByName reports whether a function gets its arguments as parameters, as in Go and Python. Programs read
+// the JSON themselves, and see the order in it.
+func (r *taskRules) passesByName(spec *taskpacks.Spec, release string) bool {
+	if release == "" || r.state == nil {
+		return release == ""
 	}
-	f, err := strconv.ParseFloat(text, 64)
-	if err != nil || len(text) > exactDigits {
-		return text
+	for _, installed := range r.state.Pack(fsm.PackOf(spec.Name)).GetReleases() {
+		if installed.Release == release {
+			return installed.Kind == taskpacks.PackPython
+		}
 	}
-	return strconv.FormatFloat(f, 'e', -1, 64)
+	return false
 }

@@ -7,7 +7,7 @@ import (
 	"pytasks/fsm"
 )
 
-// deletedView is the answer to DELETE /task/:id.
+// deletedView is the answer to DELETE /task/:id and DELETE /workflows/:id.
 type deletedView struct {
 	ID     string `json:"id"`
 	Status string `json:"status" enum:"DELETED"`
@@ -36,8 +36,10 @@ func (c *call) deleteTask() {
 		return
 	}
 	if t.Step != nil {
-		c.refuse(&problem{code: "conflict", message: errOfWorkflow.Error()})
-		return
+		if _, err := c.api.Workflows.Workflow(fsm.Key(t.Step.Workflow).String()); codeOf(err) != codeNotFound {
+			c.refuse(&problem{code: "conflict", message: errOfWorkflow.Error()})
+			return
+		}
 	}
 	ctx, cancel := c.context()
 	defer cancel()
@@ -49,7 +51,8 @@ func (c *call) deleteTask() {
 }
 
 // errOfWorkflow is why a task of a workflow cannot be deleted: other steps may need its result.
-var errOfWorkflow = fsm.ErrConflict.WithMessage("This task belongs to a workflow, and is deleted with it.")
+var errOfWorkflow = fsm.ErrConflict.WithMessage("This task belongs to a workflow. Delete the whole workflow with " +
+	"DELETE /workflows/:id or `pytasks workflow rm`.")
 
 // deleteOne deletes a task that existed a moment ago. It succeeds if the task is already gone:
 // another request has deleted it, or an earlier try of this one.
@@ -62,6 +65,41 @@ func (c *call) deleteOne(ctx context.Context, id string) error {
 		return errOfWorkflow
 	}
 	return err
+}
+
+// deleteWorkflow is DELETE /workflows/:id. It deletes a finished workflow with the tasks of all its runs.
+func (c *call) deleteWorkflow() {
+	w, ok := c.changeableWorkflow("delete")
+	if !ok {
+		return
+	}
+	id := fsm.Key(w.Key).String()
+	if !w.Status.Final() {
+		c.refuseUnfinished(w.Workflow)
+		return
+	}
+	if c.api.State == nil {
+		c.failWrite(fsm.ErrUpgradeNeeded)
+		return
+	}
+	// A large workflow needs many commands, and each has the time of a request.
+	err := c.api.State.DeleteWorkflow(c.r.Context(), w.Workflow,
+		func(_ context.Context, command *fsm.Command) (*fsm.Outcome, error) {
+			c.extendDeadline(c.api.WriteTimeout)
+			ctx, cancel := c.context()
+			defer cancel()
+			return c.api.Do(c.withActor(ctx), command)
+		})
+	switch code := codeOf(err); {
+	case err == nil, code == codeNotFound: // another request or a purge was faster
+		c.sendView(deletedView{id, "DELETED"})
+	case code == codeUnfinished, errors.Is(err, fsm.ErrConflict):
+		c.refuse(&problem{code: "conflict", message: "The workflow was run again during this request."})
+	case code == codeUnknown, code == codeTimeout:
+		c.failUnknown("Some of its tasks may be gone. Send the request again to delete the rest.")
+	default:
+		c.failWrite(err)
+	}
 }
 
 // deleteMany is POST /tasks/delete.

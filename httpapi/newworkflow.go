@@ -103,7 +103,7 @@ func (s *submitter) newWorkflow(ctx context.Context, object []byte) (*fsm.Workfl
 	refused := &problem{code: codeInvalid}
 	w := &fsm.WorkflowStart{Name: definition.Name}
 	for _, step := range definition.Steps {
-		n, p := s.newStepTask(ctx, step)
+		n, cache, p := s.newStepTask(ctx, step)
 		switch {
 		case p == nil:
 		case p.err != nil:
@@ -121,6 +121,7 @@ func (s *submitter) newWorkflow(ctx context.Context, object []byte) (*fsm.Workfl
 		}
 		record := &fsm.Step{
 			Name: step.Name, Each: step.Each, Condition: step.If, ContinueOnFailure: step.ContinueOnFailure,
+			Cache: cache,
 		}
 		for _, i := range step.After {
 			record.After = append(record.After, uint32(i))
@@ -143,9 +144,9 @@ func (p *problem) setStepFaults(faults []workflow.Fault) {
 }
 
 // newStepTask checks the fields that a step has in common with other tasks, and returns the task of
-// the step.
-func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.NewTask, *problem) {
-	request := taskRequest{isOpen: refs.IsRef}
+// the step and its option cache.
+func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.NewTask, *fsm.StepCache, *problem) {
+	request := taskRequest{isOpen: refs.IsRef, hasEach: step.Each != nil}
 	for _, o := range step.Options {
 		request.set(o.Name, o.Value)
 	}
@@ -157,7 +158,7 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 	n := new(fsm.NewTask)
 	p := s.newTask(ctx, &request, n)
 	if p != nil && p.err != nil {
-		return nil, p
+		return nil, nil, p
 	}
 	if p != nil {
 		if p.code == codeUnknownType {
@@ -185,7 +186,7 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 		}
 		files, p := s.filesIn(ctx, step.Each)
 		if p != nil {
-			return nil, p
+			return nil, nil, p
 		}
 		if n.Files = append(n.Files, files...); len(n.Files) > fsm.MaxFiles {
 			refuse("each", fmt.Sprintf("the step refers to more than %d files; let another step return them", fsm.MaxFiles))
@@ -193,12 +194,12 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 	}
 	switch {
 	case faults == nil:
-		return n, nil
+		return n, request.stepCache, nil
 	case p == nil:
 		p = &problem{code: codeInvalid}
 	}
 	p.message, p.faults = faults[0].Message, faults
-	return nil, p
+	return nil, nil, p
 }
 
 // misnamedInStep maps what other workflow systems call the fields of a step to ours. The keys are

@@ -26,14 +26,8 @@ const (
 	maxFactor   = 1000
 )
 
-// Defaults of the retry option.
-const (
-	defaultAttempts = 3
-	defaultInitial  = time.Second
-	defaultFactor   = 2
-	defaultMax      = 5 * time.Minute
-	defaultJitter   = 0.2
-)
+// defaultAttempts is max_attempts of a retry option without it.
+const defaultAttempts = 3
 
 // optionParser parses the options of a task and collects everything that is wrong with them.
 type optionParser struct{ faults []taskpacks.Fault }
@@ -62,7 +56,7 @@ func (r *taskRequest) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpa
 	n.TimeoutMs = spec.Timeout.Milliseconds()
 	n.Expires, n.Deadline = inFuture(spec.Expires), inFuture(spec.Deadline)
 	n.Priority = fsm.DefaultPriority
-	if spec.MaxAttempts > 1 || spec.RetryOn != nil {
+	if spec.MaxAttempts > 0 || spec.RetryOn != nil {
 		n.Retry = newRetry(max(1, spec.MaxAttempts))
 		n.Retry.On = retryOn(spec.RetryOn)
 	}
@@ -111,7 +105,7 @@ func (r *taskRequest) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpa
 		n.Where = p.where(r.where)
 	}
 	n.Resources = p.resources(r, &spec.Resources)
-	r.setCache(&p, n, spec)
+	r.readCache(&p, spec)
 	if isSet(r.limit) {
 		n.Limit = p.limit(r.limit)
 	}
@@ -124,11 +118,7 @@ var null = []byte("null")
 func isSet(value []byte) bool { return value != nil && !bytes.Equal(value, null) }
 
 func newRetry(attempts int) *fsm.Retry {
-	return &fsm.Retry{
-		MaxAttempts: uint32(min(attempts, maxAttempts)),
-		InitialMs:   defaultInitial.Milliseconds(), Factor: defaultFactor, MaxMs: defaultMax.Milliseconds(),
-		Jitter: defaultJitter,
-	}
+	return fsm.NewRetry(uint32(min(attempts, maxAttempts)))
 }
 
 // inFuture returns the moment when a duration has passed, or nil if the duration is 0.

@@ -22,6 +22,7 @@ type PlannerOptions struct {
 	User      func(name string) *fsm.User // nil if there is none
 	Pack      func(name string) *fsm.Pack // nil if it is not installed
 	Anonymous Anonymous                   // see Options
+	State     State                       // see Options
 }
 
 // Planner knows when schedules are due, and which tasks they queue. It implements
@@ -39,7 +40,7 @@ func NewPlanner(o PlannerOptions) *Planner {
 	noCatchUp := func(context.Context) error { return nil } // a Planner only reads the data of this node
 	return &Planner{
 		PlannerOptions: o,
-		rules:          taskRules{catalog: o.Catalog, maxArgs: fsm.MaxScheduleTask, catchUp: noCatchUp},
+		rules:          taskRules{catalog: o.Catalog, state: o.State, maxArgs: fsm.MaxScheduleTask, catchUp: noCatchUp},
 		times:          map[[2]string]*cron.Times{},
 	}
 }

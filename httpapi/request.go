@@ -31,7 +31,11 @@ type taskRequest struct {
 
 	// isOpen reports whether a value in args is only a placeholder, such as a reference to the
 	// result of another step. nil means that there are none.
-	isOpen func(value []byte) bool
+	isOpen  func(value []byte) bool
+	hasEach bool // the task belongs to a step with parts
+
+	cacheRule *fsm.Cache     // the option cache, without a key; nil if the task always runs
+	stepCache *fsm.StepCache // see setCache
 }
 
 // unknownField is a field that tasks do not have, as it was sent.
@@ -196,6 +200,7 @@ func (s *submitter) newTask(ctx context.Context, r *taskRequest, n *fsm.NewTask)
 	if faults := append(r.readOptions(n, spec), s.checkUnknown(r)...); faults != nil {
 		return &problem{code: codeInvalid, message: faults[0].Message, faults: faults}
 	}
+	s.setCache(r, n, spec)
 	if s.task != nil && !isSet(r.priority) {
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.

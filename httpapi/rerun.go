@@ -1,12 +1,14 @@
 package httpapi
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 
 	"pytasks/fsm"
 	"pytasks/fsm/refs"
+	"pytasks/fsm/results"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 )
@@ -41,17 +43,13 @@ func (c *call) rerunWorkflow() {
 		c.badQuery(`Send {"from": STEP}, {"only": "failed"} or {"only": "changed"}.`)
 		return
 	}
-	w, ok := c.changeableWorkflow()
+	w, ok := c.changeableWorkflow("cancel")
 	if !ok {
 		return
 	}
 	id := fsm.Key(w.Key).String()
 	if !w.Status.Final() {
-		c.sendError(errorBody{
-			Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
-				"/cancel or `pytasks workflow cancel`.",
-			Code: codeUnfinished, ID: id, Status: w.Status.String(),
-		})
+		c.refuseUnfinished(w.Workflow)
 		return
 	}
 	if w.Reruns >= maxReruns {
@@ -62,8 +60,8 @@ func (c *call) rerunWorkflow() {
 		return
 	}
 	c.catchUp() // the newest code may have been installed through another node
-	r := rerun{call: c, w: w}
-	if p := r.choose(body); p != nil {
+	r := rerun{call: c, w: w, body: body}
+	if p := r.choose(); p != nil {
 		c.refuse(p)
 		return
 	}
@@ -109,7 +107,8 @@ func (c *call) refuseStep(t *fsm.Task) *problem {
 // rerun finds out which steps of a finished workflow run again, and how.
 type rerun struct {
 	*call
-	w *fsm.WorkflowState
+	w    *fsm.WorkflowState
+	body rerunRequest
 	// again is true for each step that runs again.
 	again []bool
 	// onlyFailed is true for each step of which only the failed parts run again.
@@ -117,7 +116,8 @@ type rerun struct {
 }
 
 // choose decides which steps run again, and sets again and onlyFailed.
-func (r *rerun) choose(body rerunRequest) *problem {
+func (r *rerun) choose() *problem {
+	body := r.body
 	r.again, r.onlyFailed = make([]bool, len(r.w.Steps)), make([]bool, len(r.w.Steps))
 	if body.From != "" {
 		i := slices.IndexFunc(r.w.Steps, func(s *fsm.Step) bool { return s.Name == body.From })
@@ -126,12 +126,17 @@ func (r *rerun) choose(body rerunRequest) *problem {
 		}
 		r.again[i] = true
 	}
+	var unknown []string
 	for i, s := range r.w.Steps {
 		t := r.w.States[i].Task
 		switch {
 		case slices.ContainsFunc(s.After, func(earlier uint32) bool { return r.again[earlier] }):
 			r.again[i] = true
-		case body.From != "" || t == nil:
+		case body.From != "":
+		case t == nil:
+			if body.Only == "changed" || r.w.Status != fsm.Status_SUCCESS {
+				unknown = append(unknown, s.Name)
+			}
 		case body.Only == "changed":
 			r.again[i] = r.hasChanged(t)
 		default:
@@ -139,17 +144,29 @@ func (r *rerun) choose(body rerunRequest) *problem {
 			r.onlyFailed[i] = t.Failed() && t.Parts != nil
 		}
 	}
+	if unknown == nil {
+		return nil
+	}
+	text := "the step " + unknown[0] + " is no longer kept, so it cannot run again even if it needs to"
+	if !slices.Contains(r.again, true) {
+		return &problem{code: codeInvalid, message: text + "; start a new workflow"}
+	}
+	r.warn(text)
 	return nil
 }
 
-// hasChanged reports whether the code of a task has changed since it ran.
+// hasChanged reports whether the code of a task, or one of its variables, has changed since it ran.
 func (r *rerun) hasChanged(t *fsm.Task) bool {
 	release := r.newestRelease(t)
+	now, _ := r.api.Catalog.SpecIn(t.Type, release)
+	isNewer := func(v *fsm.EnvVariable) bool { return v.ChangedMs > t.CreatedMs }
+	if now != nil && slices.ContainsFunc(r.rules.variablesOf(now), isNewer) {
+		return true
+	}
 	if release == t.Release {
 		return false
 	}
 	before, _ := r.api.Catalog.SpecIn(t.Type, t.Release)
-	now, _ := r.api.Catalog.SpecIn(t.Type, release)
 	return before == nil || now == nil || before.Code == "" || before.Code != now.Code
 }
 
@@ -174,7 +191,12 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem) {
 		if !r.again[i] {
 			continue
 		}
-		release, p := r.checkStep(i)
+		taskKey := key.At(uint32(i) + 1)
+		step := &fsm.RerunStep{Step: uint32(i), Key: taskKey[:], OnlyFailed: r.onlyFailed[i]}
+		p := r.checkStep(step)
+		if p == nil {
+			p = r.keepParts(step)
+		}
 		if p != nil && p.err != nil {
 			return nil, p
 		}
@@ -184,14 +206,11 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem) {
 			}
 			continue
 		}
-		if t := r.w.States[i].Task; taskpacks.IsScript(release) && release == t.Release && t.Failed() {
+		if t := r.w.States[i].Task; taskpacks.IsScript(t.Release) && step.Release == t.Release && t.Failed() {
 			r.warn("the step " + s.Name + " runs the same version of its script again; " +
 				"if you have fixed the file, send it first: `pytasks workflow rerun --script FILE`")
 		}
-		taskKey := key.At(uint32(i) + 1)
-		command.Steps = append(command.Steps, &fsm.RerunStep{
-			Step: uint32(i), Key: taskKey[:], Release: release, OnlyFailed: r.onlyFailed[i],
-		})
+		command.Steps = append(command.Steps, step)
 	}
 	if faults != nil {
 		refused := &problem{code: codeInvalid}
@@ -201,9 +220,10 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem) {
 	return command, nil
 }
 
-// checkStep checks that a step can run again, and returns the release that it runs on.
-func (r *rerun) checkStep(i int) (release string, p *problem) {
-	refuse := func(text string) (string, *problem) { return "", &problem{code: codeInvalid, message: text} }
+// checkStep checks that a step can run again, and sets its release and its cache.
+func (r *rerun) checkStep(step *fsm.RerunStep) *problem {
+	refuse := func(text string) *problem { return &problem{code: codeInvalid, message: text} }
+	i := step.Step
 	t := r.w.States[i].Task
 	if t == nil {
 		return refuse("its task is no longer kept; start a new workflow")
@@ -220,25 +240,75 @@ func (r *rerun) checkStep(i int) (release string, p *problem) {
 	}
 	spec, release, p := r.specOf(r.r.Context(), t.Type, wanted)
 	if p != nil {
-		return "", p
+		return p
 	}
+	step.Release, step.Cache = release, r.cacheAgain(r.w.Steps[i], t, spec, release)
 	if release == t.Release {
-		return release, nil
+		return nil
 	}
 	if p := r.reserveArgs(t); p != nil {
-		return "", p
+		return p
 	}
 	defer r.releaseBody()
 	args, p, err := r.argsOf(t)
 	if err != nil {
-		return "", &problem{err: err}
+		return &problem{err: err}
 	}
 	if p == nil {
 		if err := spec.CheckOpen(args, refs.IsRef); err != nil {
 			p = &problem{code: codeInvalid, message: "its args do not fit the current release of its pack: " + err.Error()}
 		}
 	}
-	return release, p
+	return p
+}
+
+// cacheAgain returns the option cache of a step for the code that it runs now. t is its last task.
+func (r *rerun) cacheAgain(s *fsm.Step, t *fsm.Task, spec *taskpacks.Spec, release string) *fsm.StepCache {
+	before, _ := r.api.Catalog.SpecIn(t.Type, t.Release)
+	if s.Cache == nil || before != nil && before.Cache != 0 && spec.Cache == 0 { // its author has removed it
+		return nil
+	}
+	c := r.rules.cacheOf(spec, release, s.Cache.Options)
+	c.Forced = s.Name == r.body.From
+	return c
+}
+
+// keepParts makes sure that a rerun of the failed steps repeats no part that has succeeded. A step may also
+// run again because one before it does. Its list of items may then change, so its parts are compared by their
+// arguments. That proves nothing if the arguments refer to a result that changes.
+func (r *rerun) keepParts(step *fsm.RerunStep) *problem {
+	s, t := r.w.Steps[step.Step], r.w.States[step.Step].Task
+	if r.body.From != "" || r.body.Only == "changed" || r.api.State == nil || t.Parts == nil && s.Reuse == nil {
+		return nil
+	}
+	if condition, err := refs.ParseCondition(s.Condition); !step.OnlyFailed && (err != nil || condition.When != refs.OnSuccess) {
+		return nil // it cleans up or reports after each run
+	}
+	canCompare := r.api.State.Level() >= fsm.Level3
+	if !step.OnlyFailed && (!canCompare || r.argsChange(t)) {
+		r.warn("all parts of the step " + s.Name + " run again, because their arguments may change")
+		return nil
+	}
+	step.Reuse = canCompare
+	for _, run := range append(slices.Clip(s.Reuse), t.Key) {
+		switch err := results.EachSucceeded(r.api.State, fsm.Key(run), nil); {
+		case errors.Is(err, results.ErrPartsGone):
+			return &problem{code: codeInvalid, message: err.Error()}
+		case err != nil:
+			return &problem{err: err}
+		}
+	}
+	return nil
+}
+
+// argsChange reports whether the args of a step with parts refer to a step that runs again.
+func (r *rerun) argsChange(t *fsm.Task) bool {
+	args, err := refs.Parse(t.Args)
+	if err != nil || t.ArgsBlob != nil {
+		return true
+	}
+	again := r.names()
+	return slices.ContainsFunc(args.Steps(), func(name string) bool { return slices.Contains(again, name) })
 }
 
 // names returns the steps that run again.

@@ -165,10 +165,10 @@ func (newRetryShape) JSONSchema() string {
 			maxAttempts, defaultAttempts) +
 		fmt.Sprintf(`"on":{"type":"array","items":{"type":"string"},"maxItems":%d,"description":"%s"},`,
 			maxRetryOn, retryOnDoc) +
-		`"initial":` + wait("Wait before the second attempt.", defaultInitial) + `,` +
-		`"max":` + wait("Longest wait.", defaultMax) + `,` +
-		fmt.Sprintf(`"factor":{"type":"number","minimum":1,"maximum":%d,"default":%d},`, maxFactor, defaultFactor) +
-		fmt.Sprintf(`"jitter":{"type":"number","minimum":0,"maximum":1,"default":%v}},`, defaultJitter) +
+		`"initial":` + wait("Wait before the second attempt.", fsm.RetryInitial) + `,` +
+		`"max":` + wait("Longest wait.", fsm.RetryMax) + `,` +
+		fmt.Sprintf(`"factor":{"type":"number","minimum":1,"maximum":%d,"default":%d},`, maxFactor, fsm.RetryFactor) +
+		fmt.Sprintf(`"jitter":{"type":"number","minimum":0,"maximum":1,"default":%v}},`, fsm.RetryJitter) +
 		`"description":"Retry failed attempts, on another node if possible. The wait starts at initial, ` +
 		`grows by factor after each attempt up to max, and varies randomly by ±jitter."}`
 }

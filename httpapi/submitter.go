@@ -33,6 +33,7 @@ type submitter struct {
 type taskRules struct {
 	catalog Catalog
 	files   Files
+	state   State                       // may be nil, see Options
 	catchUp func(context.Context) error // see Cluster.CatchUp
 	maxArgs int64                       // see Options
 	timeout time.Duration               // of requests to other nodes

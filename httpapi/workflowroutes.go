@@ -33,6 +33,12 @@ func workflowRoutes() []route {
 			errors: codes(readErrors, codeNotFound),
 		},
 		{
+			method: "DELETE", pattern: "/workflows/:id", needs: tokenOrSubmit, handle: (*call).deleteWorkflow,
+			id: "deleteWorkflow", summary: "Delete a finished workflow with the results, logs and files of its tasks",
+			answer: deletedView{},
+			errors: codes(readErrors, writeErrors, codeNotFound, codeUnfinished, "conflict", "upgrade_needed"),
+		},
+		{
 			method: "POST", pattern: "/workflows/:id/cancel", needs: tokenOrSubmit, handle: (*call).cancelWorkflow,
 			id: "cancelWorkflow", summary: "Cancel the unfinished steps of a workflow", answer: revokedView{},
 			errors: codes(readErrors, writeErrors, codeNotFound, codeFinished, "upgrade_needed"),

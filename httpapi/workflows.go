@@ -166,7 +166,7 @@ func (c *call) listWorkflows() {
 // cancelWorkflow is POST /workflows/:id/cancel. Cancelling a workflow twice succeeds, so that a
 // caller who got no answer can repeat the request.
 func (c *call) cancelWorkflow() {
-	w, ok := c.changeableWorkflow()
+	w, ok := c.changeableWorkflow("cancel")
 	if !ok {
 		return
 	}
@@ -194,10 +194,10 @@ func (c *call) cancelWorkflow() {
 	c.sendView(revokedView{id, statusShape(status.String())})
 }
 
-// changeableWorkflow returns the workflow of the request if the caller may cancel it and run it
-// again. If ok is false, it has already answered with an error.
-func (c *call) changeableWorkflow() (w *fsm.WorkflowState, ok bool) {
-	if p := c.mayChangeAny("cancel"); p != nil {
+// changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
+// or "delete". If ok is false, it has already answered with an error.
+func (c *call) changeableWorkflow(how string) (w *fsm.WorkflowState, ok bool) {
+	if p := c.mayChangeAny(how); p != nil {
 		c.refuse(p)
 		return nil, false
 	}
@@ -209,6 +209,16 @@ func (c *call) changeableWorkflow() (w *fsm.WorkflowState, ok bool) {
 		return nil, false
 	}
 	return w, true
+}
+
+// refuseUnfinished answers a request that needs a finished workflow.
+func (c *call) refuseUnfinished(w *fsm.Workflow) {
+	id := fsm.Key(w.Key).String()
+	c.sendError(errorBody{
+		Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
+			"/cancel or `pytasks workflow cancel`.",
+		Code: codeUnfinished, ID: id, Status: w.Status.String(),
+	})
 }
 
 // failWorkflowWrite answers a change of a workflow that failed with err.

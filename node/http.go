@@ -124,7 +124,7 @@ func (n *Node) openAPI() error {
 		}},
 	}
 	options := httpapi.Options{
-		Tasks: tasks, Workflows: workflowAPI{tasks},
+		Tasks: tasks, Workflows: workflowAPI{tasks}, State: n.state, Do: n.queue.Do,
 		Cluster: &clusterAPI{
 			reporter: n.reporter, cluster: n.cluster, link: n.link, state: n.state, queue: n.queue,
 			log: n.log, name: cfg.Name,

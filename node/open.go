@@ -112,6 +112,7 @@ func (n *Node) openScheduler() error {
 	cfg := &n.cfg
 	n.planner = httpapi.NewPlanner(httpapi.PlannerOptions{
 		Catalog: n.catalog, User: n.state.User, Pack: n.state.Pack, Anonymous: httpapi.Anonymous(cfg.Anonymous),
+		State: n.state,
 	})
 	n.sched = scheduler.New(scheduler.Config{
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,

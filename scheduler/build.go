@@ -278,14 +278,20 @@ func (t *term) prepareFinish(f *fsm.Finish) {
 		f.RetryInMs = f.RetryAfterMs
 		return
 	}
+	policyFor := func(r *fsm.Retry) *fsm.Retry {
+		if r == nil && f.WantsRetry {
+			return fsm.NewRetry(0) // only its delays count
+		}
+		return r
+	}
 	task, err := t.cfg.State.TaskByKey(key)
 	switch {
 	case err != nil:
 		t.log.Warn("could not read the retry policy of a task", "task", key, "err", err)
 	case task != nil:
-		f.RetryInMs = backoff(task.Retry, task.Failures+1, rand.Float64())
+		f.RetryInMs = backoff(policyFor(task.Retry), task.Failures+1, rand.Float64())
 	default: // the node that ran the task is ahead: this one has not applied the Submit yet
-		f.RetryInMs = backoff(t.flight.retryOf(key), 1, rand.Float64())
+		f.RetryInMs = backoff(policyFor(t.flight.retryOf(key)), 1, rand.Float64())
 	}
 }
 

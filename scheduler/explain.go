@@ -32,7 +32,7 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 	switch task.Status {
 	case fsm.Status_SCHEDULED, fsm.Status_RETRY:
 		if task.Cache.GetWaiting() {
-			return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
+			return t.explainEqual(task)
 		}
 		if task.WaitsForSteps() {
 			return &fsm.Explanation{Reason: t.workflows.WhyWaits(task)}
@@ -47,6 +47,20 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 		return t.explainPending(task)
 	}
 	return nil
+}
+
+// explainEqual explains a task that waits for the result of an equal one.
+func (t *term) explainEqual(task *fsm.Task) *fsm.Explanation {
+	var equal *fsm.Task
+	if state, ok := t.cfg.State.(*fsm.State); ok { // State is released, so it cannot get more methods
+		equal, _ = state.EqualTask(task) // without it, the explanation is only less exact
+	}
+	if equal == nil || equal.Status == fsm.Status_STARTED {
+		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
+	}
+	e := t.explainWait(equal)
+	e.Reason = "gets the result of the equal task " + equal.ID() + ", which waits: " + e.Reason
+	return e
 }
 
 // candidate is a node that might run a task, with what an explanation needs to know about it.

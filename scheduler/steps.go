@@ -43,7 +43,8 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 		return
 	}
 	for i, s := range w.Steps {
-		if s.Task == nil || len(s.Step.GetAfter()) > 0 || s.Step.GetEach() != nil || s.Step.GetCondition() != nil {
+		if s.Task == nil || len(s.Step.GetAfter()) > 0 || s.Step.GetEach() != nil || s.Step.GetCondition() != nil ||
+			s.Step.GetCache() != nil {
 			continue
 		}
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
@@ -82,7 +83,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 		return
 	}
 	step, err := t.cfg.State.TaskByKey(fsm.Key(c.Key))
-	if err != nil || step == nil || nodes.isLimited(step.Type, step.Limit) || step.Cache != nil {
+	if err != nil || step == nil || nodes.isLimited(step.Type, step.Limit) || step.Cache != nil || c.Cache != nil {
 		return
 	}
 	queue := fsm.QueueKey{
@@ -95,6 +96,9 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 	for _, n := range c.NewParts {
 		if nodes.hasWaiting(queue) {
 			return
+		}
+		if n.Cache != nil || n.CopyOf != nil { // it may not have to run
+			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
 		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type)

@@ -213,7 +213,7 @@ func (f *filler) addStep(ctx context.Context, step *fsm.Task, path string) error
 	switch {
 	case step == nil:
 		return errDeleted
-	case step.Parts == nil:
+	case step.Parts.GetFirstKey() == nil:
 		return f.addTask(ctx, step, path)
 	}
 	if index, rest, ok := refs.SplitPath(path); ok {

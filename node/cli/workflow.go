@@ -24,7 +24,7 @@ import (
 func (c *cli) workflowCommand() *cobra.Command {
 	return group("workflow", "Run several tasks that use each other's results",
 		c.workflowRunCommand(), c.workflowListCommand(), c.workflowGetCommand(), c.workflowWatchCommand(),
-		c.workflowCancelCommand(), c.workflowRerunCommand())
+		c.workflowCancelCommand(), c.workflowRerunCommand(), c.workflowRemoveCommand())
 }
 
 func (c *cli) workflowRunCommand() *cobra.Command {

@@ -131,6 +131,11 @@ func (c *Client) CancelWorkflow(ctx context.Context, id string) (*Workflow, erro
 	return c.workflowCall(ctx, request{method: http.MethodPost, path: workflowPath(id) + "/cancel", idempotent: true})
 }
 
+// DeleteWorkflow deletes a finished workflow with all its tasks. The answer has only its id and the status DELETED.
+func (c *Client) DeleteWorkflow(ctx context.Context, id string) (*Workflow, error) {
+	return c.workflowCall(ctx, request{method: http.MethodDelete, path: workflowPath(id)})
+}
+
 // Rerun selects the steps of a finished workflow that run again. Only one of the fields may be set.
 type Rerun struct {
 	From string `json:"from,omitempty"` // name of a step

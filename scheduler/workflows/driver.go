@@ -32,7 +32,7 @@ type Blobs interface {
 	Store(ctx context.Context, content []byte) (*fsm.Blob, error)
 }
 
-// Config configures a Driver. All fields are required.
+// Config configures a Driver. All fields are required, except for MaxAheadOf.
 type Config struct {
 	State State
 	Blobs Blobs
@@ -41,7 +41,10 @@ type Config struct {
 	// MaxAhead returns how many unfinished parts a step may have now. It is 0 while the cluster
 	// accepts no tasks.
 	MaxAhead func() int
-	Logger   *slog.Logger
+	// MaxAheadOf replaces MaxAhead for a limit that depends on the step's owner and workflow. nil means
+	// MaxAhead.
+	MaxAheadOf func(step *fsm.Task) int
+	Logger     *slog.Logger
 }
 
 // Driver moves workflows forward while this node leads.
@@ -61,6 +64,9 @@ type Driver struct {
 
 // New returns a driver. It does nothing until Run is called.
 func New(cfg Config) *Driver {
+	if cfg.MaxAheadOf == nil {
+		cfg.MaxAheadOf = func(*fsm.Task) int { return cfg.MaxAhead() }
+	}
 	return &Driver{
 		cfg: cfg, results: results.Reader{State: cfg.State, Blobs: cfg.Blobs}, wake: make(chan struct{}, 1),
 		memory:  semaphore.NewWeighted(2 * maxInput),

@@ -74,7 +74,7 @@ func (d *Driver) roomFor(step *fsm.Task) int {
 	d.growing[key] = step // before counting, so that no change is missed
 	d.mu.Unlock()
 	unfinished, _ := d.cfg.State.PartCounts(step)
-	room := max(0, d.cfg.MaxAhead()-unfinished)
+	room := max(0, d.cfg.MaxAheadOf(step)-unfinished)
 	if room > 0 {
 		d.mu.Lock()
 		delete(d.growing, key)
@@ -97,7 +97,7 @@ func (d *Driver) observeParts(changes []fsm.Change) {
 		if step == nil {
 			continue
 		}
-		if unfinished, _ := d.cfg.State.PartCounts(step); 2*unfinished <= d.cfg.MaxAhead() {
+		if unfinished, _ := d.cfg.State.PartCounts(step); 2*unfinished <= d.cfg.MaxAheadOf(step) {
 			d.look(fsm.Key(step.Step.Workflow))
 		}
 	}
@@ -121,11 +121,14 @@ func (d *Driver) LookForRoom() {
 type newParts struct {
 	*Driver
 	limit    int // see startWithin
+	reader   *results.Reader
+	record   *fsm.Step
 	step     *fsm.Task
 	args     *refs.Template
 	items    [][]byte
 	files    []*fsm.File // that the arguments of parts may refer to
 	firstKey fsm.Key
+	copies   map[uint32]fsm.Key // by part: the earlier part whose result it gets, see readEarlier
 }
 
 // readParts reads the items of a step. Before the first part, it checks all items, so that a step
@@ -133,21 +136,19 @@ type newParts struct {
 func (d *Driver) readParts(
 	ctx context.Context, limit int, w *fsm.Workflow, step *fsm.Step, t *fsm.Task,
 ) (*newParts, error) {
-	p := &newParts{Driver: d, limit: limit, step: t, firstKey: fsm.NewKeyRange(time.Now())}
+	p := &newParts{Driver: d, limit: limit, record: step, step: t, firstKey: fsm.NewKeyRange(time.Now())}
+	p.reader = d.within(limit)
+	p.reader.Found = new(results.Found)
 	if first := t.Parts.GetFirstKey(); first != nil {
 		p.firstKey = fsm.Key(first)
 	}
 	if err := p.readItems(ctx, w, step); err != nil {
 		return nil, err
 	}
-	args := t.Args
-	if t.ArgsBlob != nil {
-		var err error
-		if args, err = d.cfg.Blobs.Load(ctx, t.ArgsBlob); err != nil {
-			return nil, fmt.Errorf("read the arguments: %w", err)
-		}
+	args, err := d.loadArgs(ctx, t)
+	if err != nil {
+		return nil, err
 	}
-	var err error
 	if p.args, err = refs.Parse(args); err != nil {
 		return nil, results.Wrong("%v", err)
 	}
@@ -159,7 +160,7 @@ func (d *Driver) readParts(
 			return nil, err
 		}
 	}
-	return p, nil
+	return p, p.readEarlier()
 }
 
 func (p *newParts) readItems(ctx context.Context, w *fsm.Workflow, step *fsm.Step) error {
@@ -167,7 +168,7 @@ func (p *newParts) readItems(ctx context.Context, w *fsm.Workflow, step *fsm.Ste
 	if err != nil {
 		return results.Wrong("%v", err)
 	}
-	list, err := p.within(p.limit).Fill(ctx, w, each, p.limit)
+	list, err := p.reader.Fill(ctx, w, each, p.limit)
 	switch {
 	case errors.Is(err, results.ErrTooLarge) && p.limit == maxInput:
 		return results.Wrong(`the list for "each" has more than %d MiB`, maxInput>>20)
@@ -228,7 +229,11 @@ func (p *newParts) next(ctx context.Context, room int) (*fsm.StepRun, error) {
 			}
 			part.Args = nil
 		}
-		inline, blobs = inline+len(part.Args), blobs+int(part.ArgsBlob.GetSize())
+		copied, read, err := p.avoidRun(ctx, part, args)
+		if err != nil {
+			return nil, err
+		}
+		inline, blobs = inline+len(part.Args)+copied, blobs+max(read, int(part.ArgsBlob.GetSize()))
 		run.NewParts = append(run.NewParts, part)
 	}
 	return run, nil

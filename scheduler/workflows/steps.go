@@ -86,7 +86,7 @@ func (g *graph) decide(step *fsm.Step) (c *fsm.Command, needsResults bool, err e
 		return nil, false, err
 	case why != "":
 		return skipStep(step, why), false, nil
-	case condition.Value != nil || step.Each != nil:
+	case condition.Value != nil || step.Each != nil || step.Cache != nil:
 		return nil, true, nil
 	}
 	return runStep(step), false, nil
@@ -187,10 +187,13 @@ func (d *Driver) decideByResults(
 			return skipStep(step, "its condition is false"), nil
 		}
 	}
-	if step.Each == nil {
-		return runStep(step), nil
+	switch {
+	case step.Each != nil:
+		return nil, nil
+	case step.Cache != nil:
+		return d.runCached(ctx, limit, step, t)
 	}
-	return nil, nil
+	return runStep(step), nil
 }
 
 // holds reports whether the results of earlier steps meet a condition. If its path leads nowhere,
