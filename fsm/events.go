@@ -175,9 +175,13 @@ func (s *State) Events(after EventID, before uint64) (events []Event, err error)
 }
 
 // NextEvents returns the first log entry from index on that has events. If there is none yet, it returns index.
+// If events from index on were deleted, it returns ErrEventsGone.
 func (s *State) NextEvents(index uint64) (next uint64, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+	if (EventID{Index: index}).Compare(s.events.gone) < 0 {
+		return index, ErrEventsGone
+	}
 	next = index
 	err = s.eachEventRecord(index, func(found uint64, _ []byte) (bool, error) {
 		next = found
@@ -217,6 +221,37 @@ func (s *State) EventsSince(ms int64) (EventID, error) {
 	return s.events.gone, nil
 }
 
+// EventsGone returns the position before the oldest event that is kept.
+func (s *State) EventsGone() EventID {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.events.gone
+}
+
+// HasEventsAfter reports whether a log entry after a position has events. It is true if that cannot be read.
+func (s *State) HasEventsAfter(after EventID) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.firstEventsAfter(after) <= s.applied
+}
+
+// firstEventsAfter returns the first log entry with events that begins after a position, or the next entry
+// to be applied if there is none. mu is held.
+func (s *State) firstEventsAfter(after EventID) uint64 {
+	from, first := after.Index, s.applied+1
+	if after.Position > 0 {
+		from++
+	}
+	err := s.eachEventRecord(from, func(index uint64, _ []byte) (bool, error) {
+		first = index
+		return false, nil
+	})
+	if err != nil { // whoever reads the events gets the error
+		return from
+	}
+	return first
+}
+
 // EventsEnd returns a position after all events that this node has applied.
 func (s *State) EventsEnd() EventID { return EventID{Index: s.Applied() + 1} }
 
@@ -240,7 +275,8 @@ func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error)
 	}
 	for ; k != nil && deleted < c.Limit; k, val = cur.Next() {
 		if index := readU64(k); index > a.events.gone.Index {
-			if c.MaxEventBytes == 0 || uint64(a.events.bytes) <= c.MaxEventBytes {
+			isUncounted := c.KeepFromIndex != 0 && index >= c.KeepFromIndex
+			if c.MaxEventBytes == 0 || uint64(a.events.bytes) <= c.MaxEventBytes || isUncounted {
 				break
 			}
 			if err := a.forgetEvents(tx, index); err != nil {

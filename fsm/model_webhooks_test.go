@@ -26,7 +26,10 @@ func (m *model) webhookPut(c *WebhookPut, byCluster bool) *Outcome {
 			w.Sealed, w.SealedBy = old.Sealed, old.SealedBy
 		}
 		again := c.Enable && old.Progress.Disabled
-		if !again && w.Url == old.Url && bytes.Equal(w.Filter, old.Filter) && bytes.Equal(w.Sealed, old.Sealed) {
+		setter := m.users[old.ChangedBy]
+		abandoned := m.removed[old.ChangedBy] || setter != nil && !slices.Contains(setter.Scopes, ScopeAdmin)
+		takenOver := m.level >= Level3 && !byCluster && abandoned
+		if !again && !takenOver && w.Url == old.Url && bytes.Equal(w.Filter, old.Filter) && bytes.Equal(w.Sealed, old.Sealed) {
 			return &Outcome{}
 		}
 		if byCluster {

@@ -11,9 +11,10 @@ import (
 const (
 	// MaxWebhooks limits the number of webhooks.
 	MaxWebhooks = 100
-	// MaxWebhookRetries limits the events that a webhook has refused, and that will be sent again.
-	// Later events do not wait for them.
+	// MaxWebhookRetries limits the events that a webhook has not accepted yet, below Level3.
 	MaxWebhookRetries = 100
+	// MaxWebhookSpans replaces MaxWebhookRetries from Level3 on, where a retry can stand for many events.
+	MaxWebhookSpans = 5_000
 	// MaxWebhookURL limits the URL, in bytes.
 	MaxWebhookURL = 2048
 	// MaxWebhookText limits the filter of a webhook and the text of its last error, in bytes.
@@ -46,6 +47,7 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	switch {
 	case old == nil:
 		next.Progress = &WebhookProgress{Index: a.changes.Index + 1}
+	case a.Level() >= Level3 && a.actor != nil && isAbandoned(old, a.users): // the actor takes it over
 	case !enable && old.Url == next.Url && bytes.Equal(old.Filter, next.Filter) && bytes.Equal(old.Sealed, next.Sealed):
 		return &Outcome{}, nil
 	case a.actor == nil: // the cluster encrypts the key again
@@ -58,7 +60,10 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 		next.Progress = next.Progress.Clone()
 		next.Progress.Disabled, next.Progress.FailingMs = false, 0
 		for i, r := range next.Progress.Retries { // each may be tried for the full time again
-			next.Progress.Retries[i] = &WebhookRetry{Index: r.Index, Position: r.Position, FirstMs: a.clock()}
+			next.Progress.Retries[i] = &WebhookRetry{
+				Index: r.Index, Position: r.Position, FirstMs: a.clock(),
+				Count: r.Count, AfterIndex: r.AfterIndex, AfterPosition: r.AfterPosition,
+			}
 		}
 	}
 	return &Outcome{}, a.putWebhook(next)
@@ -97,11 +102,14 @@ func (a *applier) webhookRemove(c *WebhookRemove) (*Outcome, error) {
 // changed in the meantime, or if the command was applied already. In both cases the leader reads
 // the record again.
 func (a *applier) webhookAck(c *WebhookAck) (*Outcome, error) {
-	old := a.auth.webhooks[c.Name]
+	old, maxRetries := a.auth.webhooks[c.Name], MaxWebhookRetries
+	if a.Level() >= Level3 {
+		maxRetries = MaxWebhookSpans
+	}
 	switch {
 	case old == nil:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
-	case len(c.Progress.GetRetries()) > MaxWebhookRetries || len(c.Progress.GetError()) > MaxWebhookText:
+	case len(c.Progress.GetRetries()) > maxRetries || len(c.Progress.GetError()) > MaxWebhookText:
 		return &Outcome{Code: Code_INVALID}, nil
 	case c.Version != old.Version || c.Progress.GetNumber() != old.Progress.Number+1:
 		return &Outcome{Code: Code_STALE}, nil
@@ -127,6 +135,23 @@ func (s *State) Webhooks() []*Webhook {
 	return slices.SortedFunc(maps.Values(s.auth.webhooks), byName)
 }
 
+// IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more.
+// Such a webhook gets no events, because it would go on showing that user the results of all tasks.
+func (s *State) IsAbandoned(w *Webhook) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return isAbandoned(w, s.users)
+}
+
+// localUser is the name under which programs on a node's machine act. They are administrators, even if the
+// user with this name is not.
+const localUser = "admin"
+
+func isAbandoned(w *Webhook, users map[string]*User) bool {
+	u := users[w.ChangedBy] // nil if the token came from another program
+	return u != nil && !u.isAdmin() && (u.Name != localUser || u.ChangedMs >= w.ChangedMs)
+}
+
 // UncountedEvents returns the first log entry whose events the leader has not yet counted for every
 // webhook, for Purge.KeepFromIndex. A filter needs the records of the tasks, so after a purge nobody
 // could tell how many events a webhook has lost. It returns 0 without webhooks, and below Level3.
@@ -137,10 +162,7 @@ func (s *State) UncountedEvents() (index uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, w := range s.auth.webhooks {
-		first := w.Progress.GetIndex()
-		if w.Progress.GetPosition() > 0 { // the leader counts whole entries
-			first++
-		}
+		first := s.firstEventsAfter(EventID{w.Progress.GetIndex(), w.Progress.GetPosition()})
 		if index == 0 || first < index {
 			index = first
 		}

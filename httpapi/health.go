@@ -342,14 +342,17 @@ func (h *Health) checkSchedules(schedules []*fsm.Schedule) {
 }
 
 // checkWebhooks warns of webhooks that accept nothing.
-func (h *Health) checkWebhooks(webhooks []*fsm.Webhook) {
+func (h *Health) checkWebhooks(webhooks []*fsm.Webhook, isAbandoned func(*fsm.Webhook) bool) {
 	for _, w := range webhooks {
 		since := time.UnixMilli(w.Progress.FailingMs).UTC().Format("2006-01-02 15:04 UTC")
 		p := HealthProblem{Severity: "warning"}
-		switch webhookState(w) {
-		case webhookFailing:
+		switch state := webhookState(w); {
+		case isAbandoned(w):
+			p.Message = fmt.Sprintf("The webhook %s is disabled, because %s.", w.Name, whyAbandoned(w))
+			p.Fix = "If its server may still get events, run: pytasks webhook set " + w.Name + " URL --new-secret"
+		case state == webhookFailing:
 			p.Message = fmt.Sprintf("The webhook %s has accepted nothing since %s: %s.", w.Name, since, w.Progress.Error)
-		case webhookDisabled:
+		case state == webhookDisabled:
 			p.Message = fmt.Sprintf("The webhook %s is disabled, because it has accepted nothing since %s: %s.",
 				w.Name, since, w.Progress.Error)
 			p.Fix = "Once it works again, run: pytasks webhook test " + w.Name

@@ -32,6 +32,17 @@ type Webhooks interface {
 	Test(ctx context.Context, w *fsm.Webhook) (answer string, err error)
 }
 
+// isAbandoned reports whether a webhook gets no events because of its user: see fsm.State.IsAbandoned.
+func (a *api) isAbandoned(w *fsm.Webhook) bool {
+	state, ok := a.Webhooks.(interface{ IsAbandoned(*fsm.Webhook) bool })
+	return ok && state.IsAbandoned(w)
+}
+
+// whyAbandoned is the error of an abandoned webhook.
+func whyAbandoned(w *fsm.Webhook) string {
+	return "it was set by " + w.ChangedBy + ", who was removed or is no administrator any more"
+}
+
 // webhookName matches the names of webhooks.
 var webhookName = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,64}$`)
 
@@ -47,13 +58,14 @@ type WebhookView struct {
 	Name string `json:"name"`
 	URL  string `json:"url"`
 	event.Filter
-	State     string     `json:"state" enum:"ok,failing,disabled" doc:"failing: its last requests have failed. disabled: it has accepted nothing for a day, and gets no more events until a test succeeds."`
+	State     string     `json:"state" enum:"ok,failing,disabled" doc:"failing: its last requests have failed. disabled: it has accepted nothing for a day, and gets no more events until a test succeeds; or its user is no administrator any more, and it must be set again."`
 	Error     string     `json:"error,omitempty" doc:"The error of the last request that failed."`
 	FailingAt *time.Time `json:"failing_since,omitempty"`
 	Accepted  uint64     `json:"accepted" doc:"How many events the webhook has accepted."`
 	LastAt    *time.Time `json:"last_accepted_at,omitempty"`
 	Retrying  int        `json:"retrying" doc:"How many events are sent again, because the webhook has not accepted them yet."`
-	Dropped   uint64     `json:"dropped" doc:"How many events were given up, because the webhook did not accept them within a day."`
+	Queued    int        `json:"queued" doc:"How many events were not sent yet."`
+	Dropped   uint64     `json:"dropped" doc:"How many events were given up, because the webhook did not accept them within a day, or before they were deleted."`
 	ChangedAt time.Time  `json:"changed_at"`
 	ChangedBy string     `json:"changed_by,omitempty"`
 	Secret    string     `json:"secret,omitempty" doc:"The secret that signs the requests to the webhook. Only in the answer to the request that has set it."`
@@ -64,11 +76,21 @@ type webhookListView struct {
 	Webhooks []WebhookView `json:"webhooks"`
 }
 
-func viewWebhook(w *fsm.Webhook) WebhookView {
+func (a *api) viewWebhook(w *fsm.Webhook) WebhookView {
 	p := w.Progress
 	v := WebhookView{
 		Name: w.Name, URL: w.Url, State: webhookState(w), Error: p.Error, Accepted: p.Accepted,
-		Retrying: len(p.Retries), Dropped: p.Dropped, ChangedAt: time.UnixMilli(w.ChangedMs).UTC(), ChangedBy: w.ChangedBy,
+		Dropped: p.Dropped, ChangedAt: time.UnixMilli(w.ChangedMs).UTC(), ChangedBy: w.ChangedBy,
+	}
+	for _, r := range p.Retries {
+		if events := max(int(r.Count), 1); r.Attempts > 0 {
+			v.Retrying += events
+		} else {
+			v.Queued += events
+		}
+	}
+	if a.isAbandoned(w) {
+		v.State, v.Error = webhookDisabled, whyAbandoned(w)
 	}
 	_ = json.Unmarshal(w.Filter, &v.Filter) // nodes with a newer release may have written other fields
 	for ms, field := range map[int64]**time.Time{p.FailingMs: &v.FailingAt, p.AcceptedMs: &v.LastAt} {
@@ -94,7 +116,7 @@ func webhookState(w *fsm.Webhook) string {
 func (c *call) webhooks() {
 	list := []WebhookView{}
 	for _, w := range c.api.Webhooks.Webhooks() {
-		list = append(list, viewWebhook(w))
+		list = append(list, c.api.viewWebhook(w))
 	}
 	c.sendView(webhookListView{list})
 }
@@ -102,7 +124,7 @@ func (c *call) webhooks() {
 // webhook is GET /webhooks/:name.
 func (c *call) webhook() {
 	if w, ok := c.findWebhook(); ok {
-		c.sendView(viewWebhook(w))
+		c.sendView(c.api.viewWebhook(w))
 	}
 }
 
@@ -202,7 +224,7 @@ func (c *call) putWebhook() {
 	if !ok {
 		return
 	}
-	v := viewWebhook(w)
+	v := c.api.viewWebhook(w)
 	if key != nil {
 		v.Secret = secretPrefix + base64.StdEncoding.EncodeToString(key)
 	}
@@ -258,7 +280,7 @@ func (c *call) testWebhook() {
 	v := webhookTestView{Accepted: err == nil, Answer: answer, Seconds: time.Since(began).Seconds()}
 	if err != nil {
 		v.Error = err.Error()
-	} else if w.Progress.Disabled {
+	} else if w.Progress.Disabled && !c.api.isAbandoned(w) { // a test must not take it over
 		var f event.Filter
 		_ = json.Unmarshal(w.Filter, &f) // an error does not matter: see viewWebhook
 		if err := c.api.Webhooks.Put(c.withActor(c.r.Context()), w.Name, w.Url, f, nil); err != nil {

@@ -66,7 +66,11 @@ func (c *cli) webhookListCommand() *cobra.Command {
 		}
 		table := c.table("NAME", "STATE", "ACCEPTED", "WAITING", "EVENTS", "URL", "LAST ERROR")
 		for _, w := range webhooks {
-			table.row(w.Name, w.State, fmt.Sprint(w.Accepted), fmt.Sprint(w.Retrying), filterText(&w.Filter),
+			waiting := fmt.Sprint(w.Retrying + w.Queued)
+			if w.Dropped > 0 {
+				waiting += fmt.Sprintf(" (%d dropped)", w.Dropped)
+			}
+			table.row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
 				printable(w.URL), printable(w.Error))
 		}
 		return table.flush()

@@ -106,23 +106,30 @@ func (b *block) after(f *Feed, after fsm.EventID) (events []*event.Item, complet
 
 // load adds the events that were applied since the last call. The caller must hold mu.
 func (b *block) load(f *Feed) error {
+	for {
+		err := b.add(f)
+		if !errors.Is(err, fsm.ErrEventsGone) {
+			return err
+		}
+		first := f.cfg.State.EventsGone() // start again at the oldest events that are left
+		b.events, b.from, b.to = nil, first, first
+	}
+}
+
+// add is load, but returns fsm.ErrEventsGone if some of the new events were purged.
+func (b *block) add(f *Feed) error {
 	state := f.cfg.State
 	complete := state.Applied()+1 >= b.end // check this before reading: new entries may arrive in between
 	added, err := state.Events(b.to, b.end)
-	for errors.Is(err, fsm.ErrEventsGone) { // start again at the oldest events that are left
-		first, findErr := state.EventsSince(0)
-		if findErr != nil {
-			return findErr
-		}
-		b.events, b.from, b.to = nil, first, first
-		added, err = state.Events(first, b.end)
-	}
 	if err != nil {
 		return err
 	}
 	bytes := 0
 	for _, e := range added {
 		item, err := event.New(e, f.Records)
+		if item == nil && err == nil { // a user has deleted the task, or a purge did a moment ago
+			_, err = state.Events(b.to, 0)
+		}
 		if err != nil {
 			return err
 		}

@@ -35,13 +35,14 @@ type Config struct {
 	Accepting context.Context
 }
 
-// Feed has the events that this node has applied. It implements httpapi.Events.
+// Feed has the events that this node has applied. It implements httpapi.Events and httpapi.TaskWatcher.
 type Feed struct {
 	event.Records
 	cfg        Config
 	readers    atomic.Int32  // how many calls wait for events
 	applied    chan struct{} // capacity 1; receives a value when there may be new events
 	leaderSeen atomic.Int64  // when Next last saw a leader, in ms since 1970
+	watches    taskWatches
 
 	mu      sync.Mutex
 	changed chan struct{}     // guarded by mu; closed when there may be new events
@@ -62,6 +63,7 @@ func New(cfg Config) *Feed {
 
 // Observe wakes the readers after a log entry. It does not block.
 func (f *Feed) Observe(c fsm.Changes) {
+	f.watches.observe(c)
 	if c.Deleted { // the blocks may still contain events of the deleted task
 		f.mu.Lock()
 		f.blocks, f.bytes = map[uint64]*block{}, 0
@@ -70,10 +72,7 @@ func (f *Feed) Observe(c fsm.Changes) {
 	if f.readers.Load() == 0 || len(c.Tasks) == 0 && len(c.Workflows) == 0 && !c.Reset {
 		return
 	}
-	select {
-	case f.applied <- struct{}{}:
-	default:
-	}
+	wake(f.applied)
 }
 
 // Run wakes the readers when there are new events, until ctx ends.

@@ -5,7 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"slices"
+	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,56 +26,70 @@ const (
 	// firstRetry and maxRetry are the shortest and the longest time between two requests with the same event.
 	firstRetry = 5 * time.Second
 	maxRetry   = 10 * time.Minute
-	// recordEvery is how often to record the position of a webhook while its filter lets no events through.
-	// Otherwise, the events after the recorded position would be deleted at some point, and the next leader
-	// would report that the webhook has missed events.
-	recordEvery = time.Minute
+	// retryPause is the pause between retries after a batch of them has failed completely. It protects a server
+	// that is in trouble from a large backlog.
+	retryPause = time.Second
+	// recordEvery is how often to record the progress while there are events, but none to send. Purges wait for
+	// it: see fsm.State.UncountedEvents.
+	recordEvery = time.Second
+	// lookEvery is how often an idle sender checks whether it may send again.
+	lookEvery = time.Minute
 )
 
-// sender sends events to one webhook.
+// sender sends events to one webhook. It first adds all matching events to the backlog, whether the webhook
+// works or not. So it knows how many there were even after a purge, and no event waits for an earlier one.
 type sender struct {
 	*Webhooks
-	hook     *fsm.Webhook
-	filter   event.Filter
-	key      []byte
-	progress *fsm.WebhookProgress // the recorded progress, plus what has happened since
-	recorded time.Time            // when the progress was last recorded
-	position fsm.EventID          // the recorded position
-	stopped  bool                 // the webhook was changed or removed
+	hook   *fsm.Webhook
+	log    *slog.Logger
+	filter event.Filter
+	key    []byte
+	broken bool // the filter or the key cannot be read
+
+	progress  *fsm.WebhookProgress // the recorded progress, plus what has happened since; without retries
+	backlog   backlog
+	position  fsm.EventID // the events up to here are in the backlog, or done
+	lastMatch fsm.EventID // no event between here and position matches the filter
+	retryAt   time.Time   // no retries before this time
+	hurriedAt time.Time   // when all retries were last made due
+	warnedAt  time.Time   // when lost events were last logged
+
+	recordedAt time.Time
+	changed    bool // there is progress to record
+	stopped    bool // the webhook was changed or removed
 }
 
 func (w *Webhooks) newSender(hook *fsm.Webhook) *sender {
-	s := &sender{Webhooks: w, hook: hook, progress: hook.Progress.Clone()}
-	s.noteRecorded()
+	p := hook.Progress.Clone()
+	s := &sender{
+		Webhooks: w, hook: hook, log: w.log.With("webhook", hook.Name), progress: p, backlog: backlogOf(p.Retries),
+		position: fsm.EventID{Index: p.Index, Position: p.Position}, recordedAt: w.cfg.Now(),
+	}
+	s.lastMatch, p.Retries = s.position, nil
 	return s
 }
 
-func (s *sender) noteRecorded() {
-	s.recorded, s.position = s.cfg.Now(), fsm.EventID{Index: s.progress.Index, Position: s.progress.Position}
-}
-
-// delivery is an event that is being sent. A retry of a deleted event has no Item.
+// delivery is an event that is being sent.
 type delivery struct {
 	*event.Item
-	retry *fsm.WebhookRetry // nil if the event is sent for the first time
-	err   error             // why the webhook has not accepted the event
+	span *span // has only this event
+	err  error // why the webhook has not accepted the event
 }
 
-// run sends events until ctx ends, or the webhook changes or is disabled.
+// run sends events until ctx ends or the webhook changes.
 func (s *sender) run(ctx context.Context) {
-	log := s.log.With("webhook", s.hook.Name)
 	err := json.Unmarshal(s.hook.Filter, &s.filter)
 	if err == nil {
 		s.key, err = s.cfg.Keys.OpenWebhookKey(s.hook)
 	}
-	if err != nil {
-		log.Error("cannot send events to a webhook; give it a new secret with `pytasks webhook set --new-secret`", "err", err)
-		return
+	if s.broken = err != nil; s.broken {
+		s.log.Error("cannot send events to a webhook; give it a new secret with `pytasks webhook set --new-secret`",
+			"err", err)
 	}
-	for ctx.Err() == nil && !s.stopped && !s.progress.Disabled {
+	for ctx.Err() == nil && !s.stopped {
 		batch, err := s.next(ctx)
 		if err != nil {
-			log.Warn("events not read, will retry", "err", err)
+			s.log.Warn("events not read, will retry", "err", err)
 			sleep(ctx, firstRetry)
 			continue
 		}
@@ -83,9 +97,7 @@ func (s *sender) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return // the next leader sends this batch again
 		}
-		if s.note(batch); s.progress.Disabled {
-			log.Warn("webhook disabled, because it has accepted nothing for a day", "err", s.progress.Error)
-		}
+		s.note(batch)
 		s.record(ctx)
 	}
 }
@@ -97,172 +109,250 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// next waits for events to send: retries that are due, and new events. It returns an empty batch if there are
-// none, but the progress must be recorded.
-func (s *sender) next(ctx context.Context) (batch []*delivery, err error) {
-	p := s.progress
+// maySend reports whether the webhook gets events at the moment.
+func (s *sender) maySend() bool {
+	return !s.broken && !s.progress.Disabled && !s.IsAbandoned(s.hook)
+}
+
+// hasSpans reports whether the log can record spans. Otherwise, the backlog has room for only a few events.
+func (s *sender) hasSpans() bool { return s.Level() >= fsm.Level3 }
+
+func (s *sender) isFull() bool { return !s.hasSpans() && len(s.backlog) >= fsm.MaxWebhookRetries }
+
+// next waits for events to send. It returns an empty batch if there are none, but the progress must be recorded.
+func (s *sender) next(ctx context.Context) ([]*delivery, error) {
 	for {
-		now := s.cfg.Now()
-		wakeAt := now.Add(recordEvery)
-		for _, r := range p.Retries {
-			if at := time.UnixMilli(r.NextMs); at.After(now) {
-				wakeAt = earliest(wakeAt, at)
-			} else if len(batch) < batchSize {
-				batch = append(batch, &delivery{retry: r})
-			}
-		}
-		if err := s.load(batch); err != nil {
+		if err := s.collect(); err != nil {
 			return nil, err
 		}
-		wait := wakeAt.Sub(now)
-		if len(batch) > 0 {
-			wait = 0
+		batch, err := s.pick()
+		now := s.cfg.Now()
+		if len(batch) > 0 || err != nil || ctx.Err() != nil || s.changed && now.Sub(s.recordedAt) >= recordEvery {
+			return batch, err
 		}
-		room := min(batchSize-len(batch), fsm.MaxWebhookRetries-len(p.Retries))
-		if room <= 0 { // the batch is full, or too many events wait for a retry
+		wait := s.idleTime(now)
+		if s.isFull() {
 			sleep(ctx, wait)
-			return batch, nil
+			continue
 		}
 		waiting, cancel := context.WithTimeout(ctx, wait)
-		events, reached, err := s.cfg.Feed.await(waiting, fsm.EventID{Index: p.Index, Position: p.Position})
+		_, _, _ = s.cfg.Feed.await(waiting, s.position) // collect gets the same events, or the same error
 		cancel()
-		if errors.Is(err, fsm.ErrEventsGone) {
-			end := s.cfg.Feed.End()
-			p.Index, p.Position, p.Error = end.Index, end.Position, "some events were deleted before it could accept them"
-			s.log.Warn("a webhook has missed events, because they were deleted before it accepted them", "webhook", s.hook.Name)
-			return batch, nil
+	}
+}
+
+// idleTime returns how long there is nothing to do, unless new events arrive.
+func (s *sender) idleTime(now time.Time) time.Duration {
+	wait := lookEvery
+	if s.changed {
+		wait = s.recordedAt.Add(recordEvery).Sub(now)
+	}
+	if s.maySend() {
+		for _, waiting := range s.backlog {
+			wait = min(wait, max(time.UnixMilli(waiting.nextMs).Sub(now), s.retryAt.Sub(now)))
 		}
-		if err != nil {
-			return nil, err
+	}
+	return wait
+}
+
+// collect adds the new events that match the filter to the backlog, and removes those that were purged.
+func (s *sender) collect() error {
+	end := s.cfg.Feed.End()
+	s.changed = s.changed || !s.isFull() && s.HasEventsAfter(s.position)
+	for s.position.Compare(end) < 0 && !s.isFull() {
+		events, _, err := s.cfg.Feed.read(s.position)
+		switch {
+		case errors.Is(err, fsm.ErrEventsGone): // only below Level3, where purges do not wait
+			s.position = s.EventsGone()
+			s.noteLost(0)
+		case err != nil:
+			return err
+		case len(events) == 0:
+			s.position = end
 		}
 		for _, e := range events {
-			if !s.filter.Matches(e) {
-				continue
-			}
-			batch = append(batch, &delivery{Item: e})
-			if room--; room == 0 {
-				reached = e.Position
+			if s.isFull() {
 				break
 			}
-		}
-		p.Index, p.Position = reached.Index, reached.Position
-		if len(batch) > 0 || ctx.Err() != nil || reached != s.position && s.cfg.Now().Sub(s.recorded) > recordEvery {
-			return batch, nil
+			if s.filter.Matches(e) {
+				s.backlog.add(s.lastMatch, e.Position)
+				s.lastMatch = e.Position
+			}
+			s.position, s.changed = e.Position, true
 		}
 	}
-}
-
-func earliest(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
-}
-
-// load reads the events of the retries in a batch.
-func (s *sender) load(batch []*delivery) error {
-	for _, d := range batch {
-		page, err := s.Events(fsm.EventID{Index: d.retry.Index, Position: d.retry.Position - 1}, d.retry.Index+1)
-		if err == nil && len(page) > 0 {
-			d.Item, err = event.New(page[0], s.State)
-		}
-		if err != nil && !errors.Is(err, fsm.ErrEventsGone) {
-			return err
-		}
+	gone := s.EventsGone()
+	if lost := s.backlog.drop(func(waiting *span) bool { return waiting.last.Compare(gone) <= 0 }); lost > 0 {
+		s.noteLost(lost)
 	}
 	return nil
 }
 
+// noteLost counts events that were deleted before the webhook accepted them.
+func (s *sender) noteLost(events int) {
+	s.progress.Dropped += uint64(events)
+	s.changed = true
+	if s.progress.FailingMs == 0 { // otherwise, the error says why they were late
+		s.progress.Error = "some events were deleted before it could accept them"
+	}
+	if now := s.cfg.Now(); now.Sub(s.warnedAt) > maxRetry {
+		s.warnedAt = now
+		s.log.Warn("a webhook has missed events, because they were deleted before it accepted them")
+	}
+}
+
+// pick returns the events to send now. New events come first, and retries get at most half of their room.
+func (s *sender) pick() (batch []*delivery, err error) {
+	if !s.maySend() {
+		return nil, nil
+	}
+	now := s.cfg.Now()
+	unsent, retries := s.backlog.due(now.UnixMilli())
+	room := batchSize / 2
+	if len(retries) == 0 || now.Before(s.retryAt) {
+		room, retries = batchSize, nil
+	}
+	if batch, err = s.take(nil, unsent, room); err == nil {
+		batch, err = s.take(batch, retries, batchSize)
+	}
+	s.backlog.drop(func(*span) bool { return false })
+	return batch, err
+}
+
+// take adds the events of spans to a batch, until it has size events.
+func (s *sender) take(batch []*delivery, spans []*span, size int) ([]*delivery, error) {
+	for _, from := range spans {
+		if len(batch) >= size {
+			break
+		}
+		events, all, err := s.eventsOf(from, min(size-len(batch), from.count))
+		if err != nil {
+			return nil, err
+		}
+		singles, lost := s.backlog.split(from, events, all)
+		if lost > 0 {
+			s.noteLost(lost)
+		}
+		for i, e := range events {
+			batch = append(batch, &delivery{Item: e, span: singles[i]})
+		}
+	}
+	return batch, nil
+}
+
+// eventsOf returns the first n events of a span that are still kept. all is true if it has no others.
+func (s *sender) eventsOf(from *span, n int) (found []*event.Item, all bool, err error) {
+	after := from.after
+	if from.count == 1 {
+		after = justBefore(from.last)
+	}
+	for after.Compare(from.last) < 0 {
+		events, reached, err := s.cfg.Feed.read(after)
+		if errors.Is(err, fsm.ErrEventsGone) {
+			after = s.EventsGone()
+			continue
+		}
+		if err != nil || len(events) == 0 {
+			return found, true, err
+		}
+		for _, e := range events {
+			if e.Position.Compare(from.last) > 0 || !s.filter.Matches(e) {
+				continue
+			}
+			if len(found) == n {
+				return found, false, nil
+			}
+			found = append(found, e)
+		}
+		after = reached
+	}
+	return found, true, nil
+}
+
 // sendAll sends the events of a batch, several at the same time, and returns those that it has sent. It stops
-// after the first failure: if the webhook does not answer, each further event would take a timeout, and the
-// progress would be recorded late.
+// early if a request fails slowly: each further event would take a timeout, and the progress would be recorded
+// late.
 func (s *sender) sendAll(ctx context.Context, batch []*delivery) (sent []*delivery) {
 	var next atomic.Int32
 	var failed atomic.Bool
 	var workers sync.WaitGroup
+	began := s.cfg.Now()
 	for range min(parallel, len(batch)) {
 		workers.Go(func() {
-			for !failed.Load() {
+			for ctx.Err() == nil && s.maySend() && (!failed.Load() || s.cfg.Now().Sub(began) < firstRetry) {
 				i := int(next.Add(1)) - 1
 				if i >= len(batch) {
 					return
 				}
-				if d := batch[i]; d.Item != nil {
-					if _, d.err = s.send(ctx, s.hook.Url, s.key, messageOf(d.Item)); d.err != nil {
-						failed.Store(true)
-					}
+				d := batch[i]
+				if _, d.err = s.send(ctx, s.hook.Url, s.key, messageOf(d.Item)); d.err != nil {
+					failed.Store(true)
 				}
 			}
 		})
 	}
 	workers.Wait()
-	sent = batch[:min(int(next.Load()), len(batch))]
-	if left := batch[len(sent):]; len(left) > 0 { // the next batch starts with the first new event that was not sent
-		if i := slices.IndexFunc(left, func(d *delivery) bool { return d.retry == nil }); i >= 0 {
-			s.progress.Index, s.progress.Position = left[i].Position.Index, left[i].Position.Position-1
-		}
-	}
-	return sent
+	return batch[:min(int(next.Load()), len(batch))]
 }
 
 // note adds the outcome of a batch to the progress.
 func (s *sender) note(batch []*delivery) {
-	p, now := s.progress, s.cfg.Now().UnixMilli()
-	before := p.Accepted
+	p, now := s.progress, s.cfg.Now()
+	nowMs, before := now.UnixMilli(), p.Accepted
 	var failure error
+	var retried, retryAccepted bool
 	for _, d := range batch {
-		switch {
-		case d.Item == nil: // deleted
-			p.Dropped++
-		case d.err == nil:
+		isRetry := d.span.attempts > 0
+		retried = retried || isRetry
+		if d.err == nil {
 			s.requests.WithLabelValues(accepted).Inc()
 			p.Accepted++
-			p.AcceptedMs = now
-		default:
-			s.requests.WithLabelValues(failed).Inc()
-			failure = d.err
-			r := &fsm.WebhookRetry{
-				Index: d.Position.Index, Position: d.Position.Position, Attempts: d.retry.GetAttempts() + 1, FirstMs: now,
-			}
-			if d.retry != nil {
-				r.FirstMs = d.retry.FirstMs
-			}
-			r.NextMs = now + retryAfter(r.Attempts).Milliseconds()
-			p.Retries = append(p.Retries, r)
+			p.AcceptedMs, d.span.count, retryAccepted = nowMs, 0, retryAccepted || isRetry
+			continue
 		}
-		if d.retry != nil { // the event was accepted or deleted, or it has a new retry
-			i := slices.Index(p.Retries, d.retry)
-			p.Retries = slices.Delete(p.Retries, i, i+1)
+		s.requests.WithLabelValues(failed).Inc()
+		if failure = d.err; !isRetry {
+			d.span.firstMs = nowMs
 		}
+		d.span.attempts++
+		d.span.nextMs = nowMs + retryAfter(d.span.attempts).Milliseconds()
 	}
-	slices.SortFunc(p.Retries, func(a, b *fsm.WebhookRetry) int {
-		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Position, b.Position))
-	})
+	if retried && !retryAccepted {
+		s.retryAt = now.Add(retryPause)
+	}
 	if failure != nil {
 		text := failure.Error()
 		p.Error = strings.ToValidUTF8(text[:min(len(text), fsm.MaxWebhookText)], "")
 	}
-	if p.Accepted == before {
-		if failure != nil {
-			p.FailingMs = cmp.Or(p.FailingMs, now)
-			p.Disabled = now-p.FailingMs > giveUpAfter.Milliseconds()
-		}
-		return
-	}
-	if p.FailingMs != 0 { // the webhook works again, so retry everything now
-		p.FailingMs = 0
-		for i, r := range p.Retries {
-			p.Retries[i] = &fsm.WebhookRetry{
-				Index: r.Index, Position: r.Position, Attempts: r.Attempts, FirstMs: r.FirstMs, NextMs: now,
-			}
+	switch {
+	case p.Accepted > before:
+		s.noteWorking(now, retryAccepted)
+	case failure != nil:
+		p.FailingMs = cmp.Or(p.FailingMs, nowMs)
+		if p.Disabled = nowMs-p.FailingMs > giveUpAfter.Milliseconds(); p.Disabled {
+			s.log.Warn("webhook disabled, because it has accepted nothing for a day", "err", p.Error)
 		}
 	}
+	if s.hasSpans() {
+		p.Dropped += uint64(s.backlog.shrink(nowMs))
+	}
+}
+
+// noteWorking is called when the webhook has accepted an event. If it was failing, everything is retried now.
+// But a server that refuses some events for good seems to recover with each other event that it accepts, so
+// this happens only once in a while, unless it has accepted a retry.
+func (s *sender) noteWorking(now time.Time, retryAccepted bool) {
+	if s.progress.FailingMs != 0 && (retryAccepted || now.Sub(s.hurriedAt) > maxRetry) {
+		s.hurriedAt, s.retryAt = now, now
+		for _, waiting := range s.backlog {
+			waiting.nextMs = min(waiting.nextMs, now.UnixMilli())
+		}
+	}
+	s.progress.FailingMs = 0
 	// The webhook accepts other events, so it probably never accepts those that it has refused for a day.
-	waiting := len(p.Retries)
-	p.Retries = slices.DeleteFunc(p.Retries, func(r *fsm.WebhookRetry) bool {
-		return now-r.FirstMs > giveUpAfter.Milliseconds()
-	})
-	p.Dropped += uint64(waiting - len(p.Retries))
+	s.progress.Dropped += uint64(s.backlog.drop(func(waiting *span) bool {
+		return waiting.attempts > 0 && now.Sub(time.UnixMilli(waiting.firstMs)) > giveUpAfter
+	}))
 }
 
 // retryAfter returns how long to wait before sending an event again after this many attempts.
@@ -277,21 +367,20 @@ func retryAfter(attempts uint32) time.Duration {
 // record writes the progress to the log, and retries until that has worked.
 func (s *sender) record(ctx context.Context) {
 	s.progress.Number++
-	ack := &fsm.WebhookAck{Name: s.hook.Name, Version: s.hook.Version, Progress: s.progress.Clone()}
+	p := s.progress.Clone()
+	p.Index, p.Position, p.Retries = s.position.Index, s.position.Position, s.backlog.retries(s.hasSpans())
+	ack := &fsm.WebhookAck{Name: s.hook.Name, Version: s.hook.Version, Progress: p}
 	for ctx.Err() == nil {
 		_, err := s.cfg.Queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_WebhookAck{WebhookAck: ack}})
-		if err == nil {
-			s.noteRecorded()
+		w := s.Webhook(s.hook.Name)
+		if s.stopped = w.GetVersion() != s.hook.Version; s.stopped { // Lead starts another sender
 			return
 		}
-		if w := s.Webhook(s.hook.Name); w.GetVersion() != s.hook.Version { // Lead starts another sender
-			s.stopped = true
-			return
-		} else if w.Progress.Number >= ack.Progress.Number { // it was written, although the request has failed
-			s.noteRecorded()
+		if err == nil || w.Progress.Number >= p.Number { // it may be written, although the request has failed
+			s.recordedAt, s.changed = s.cfg.Now(), false
 			return
 		}
-		s.log.Debug("progress of a webhook not recorded, will retry", "webhook", s.hook.Name, "err", err)
+		s.log.Debug("progress of a webhook not recorded, will retry", "err", err)
 		sleep(ctx, time.Second)
 	}
 }

@@ -70,7 +70,7 @@ func (w *Webhooks) Metrics() []prometheus.Collector {
 		Help: "Webhooks that accept no events at the moment, or were disabled for that reason. All nodes report the same.",
 	}, func() (n float64) {
 		for _, record := range w.Webhooks() {
-			if record.Progress.FailingMs != 0 || record.Progress.Disabled {
+			if record.Progress.FailingMs != 0 || record.Progress.Disabled || w.IsAbandoned(record) {
 				n++
 			}
 		}
@@ -84,10 +84,7 @@ func (w *Webhooks) Observe(c fsm.Changes) {
 	if !c.Webhooks && !c.Reset {
 		return
 	}
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	wake(w.wake)
 }
 
 // Lead sends events to all webhooks until ctx ends. It runs while this node leads. Each webhook has its own
