@@ -35,6 +35,14 @@ type Events interface {
 	End() fsm.EventID
 }
 
+// TaskWatcher is an optional part of Events. Without it, a caller who follows one task reads the events
+// of all tasks.
+type TaskWatcher interface {
+	// WatchTask follows the changes of a task until stop is called. wait returns true when this node's
+	// record may have changed since the last call, and false when ctx ends. Its errors are those of Next.
+	WatchTask(task fsm.Key) (wait func(ctx context.Context) (changed bool, err error), stop func())
+}
+
 const (
 	// eventPulse is how often a stream of events shows that it is alive.
 	eventPulse = 10 * time.Second
@@ -151,14 +159,18 @@ func (c *call) eventPosition() (after fsm.EventID, ok bool) {
 // failEvents answers a request for events that failed with err.
 func (c *call) failEvents(err error) {
 	if errors.Is(err, fsm.ErrEventsGone) {
-		c.refuse(&problem{
-			code: fsm.ErrEventsGone.Code(), message: "Some events after this one are no longer kept.",
-			detail: "Start again without an id: first ask GET /events for new events, then GET /task for the tasks " +
-				"that have changed in the meantime.",
-		})
+		c.refuse(eventsGone())
 		return
 	}
 	c.failRead(err)
+}
+
+func eventsGone() *problem {
+	return &problem{
+		code: fsm.ErrEventsGone.Code(), message: "Some events after this one are no longer kept.",
+		detail: "Start again without an id: first ask GET /events for new events, then GET /task for the tasks " +
+			"that have changed in the meantime.",
+	}
 }
 
 // taskEvents is GET /task/:id/events: the history of a task, then its changes until it is finished.
@@ -187,6 +199,8 @@ func (c *call) taskEvents() {
 		c.failEvents(err)
 		return
 	}
+	awaitChange, stop := c.watchTask(fsm.Key(t.Key), after)
+	defer stop()
 	next := func(ctx context.Context) (changes []sentEvent, end bool, err error) {
 		for {
 			for _, v := range event.History(t, c.api.Events) {
@@ -204,8 +218,7 @@ func (c *call) taskEvents() {
 			if len(changes) > 0 || t.Status.Final() || ctx.Err() != nil {
 				return changes, t.Status.Final(), nil
 			}
-			var changed bool
-			if after, changed, err = c.awaitChange(ctx, fsm.Key(t.Key), after); err != nil || !changed {
+			if changed, err := awaitChange(ctx); err != nil || !changed {
 				return nil, false, err
 			}
 			t, err = c.api.Tasks.Task(c.r.Context(), id, Stale)
@@ -217,20 +230,23 @@ func (c *call) taskEvents() {
 	c.sendEvents(next, func() string { return last.String() })
 }
 
-// awaitChange waits for an event of a task after a position, until ctx ends. reached is the
-// position of the last event that it has read.
-func (c *call) awaitChange(
-	ctx context.Context, task fsm.Key, after fsm.EventID,
-) (reached fsm.EventID, changed bool, err error) {
-	for ctx.Err() == nil && !changed && err == nil {
-		var events []*event.Item
-		events, after, err = c.api.Events.Next(ctx, after)
-		if errors.Is(err, fsm.ErrEventsGone) { // the task's record shows what was missed
-			return c.api.Events.End(), true, nil
-		}
-		changed = slices.ContainsFunc(events, func(e *event.Item) bool { return e.Key == task })
+// watchTask is TaskWatcher.WatchTask for any Events. after is a position from before the caller read the task.
+func (c *call) watchTask(task fsm.Key, after fsm.EventID) (wait func(context.Context) (bool, error), stop func()) {
+	if watcher, ok := c.api.Events.(TaskWatcher); ok {
+		return watcher.WatchTask(task)
 	}
-	return after, changed, err
+	return func(ctx context.Context) (changed bool, err error) {
+		for ctx.Err() == nil && !changed && err == nil {
+			var events []*event.Item
+			events, after, err = c.api.Events.Next(ctx, after)
+			if errors.Is(err, fsm.ErrEventsGone) { // the task's record shows what was missed
+				after = c.api.Events.End()
+				return true, nil
+			}
+			changed = slices.ContainsFunc(events, func(e *event.Item) bool { return e.Key == task })
+		}
+		return changed, err
+	}, func() {}
 }
 
 func ignoreNotFound(err error) error {
@@ -258,10 +274,11 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 	h["Cache-Control"] = []string{"no-store"}
 	h["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects events before it passes them on
 	out := &streamWriter{call: c, contentType: contentType, idle: eventIdleTimeout, flush: true}
-	pulse := ":\n" // a comment
+	pulse, lastLine := ":\n", problemEvent // the pulse is a comment
 	if asLines {
-		pulse = "\n"
+		pulse, lastLine = "\n", problemLine
 	}
+	c.setLastLine(lastLine)
 	if _, err := out.Write([]byte(pulse)); err != nil { // sends the headers
 		return
 	}
@@ -270,6 +287,10 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 		ctx, cancel := context.WithTimeout(c.r.Context(), eventPulse)
 		events, end, err := next(ctx)
 		cancel()
+		if errors.Is(err, fsm.ErrEventsGone) { // a client that has no id yet would start again after the gap
+			_, _ = out.Write(lastLine(eventsGone())) // an error means that the client has gone
+			return
+		}
 		if err != nil || c.r.Context().Err() != nil {
 			// The client connects again, and continues or learns what is wrong.
 			c.api.Logger.Debug("stream of events ended", "request", c.requestID(), "err", err)
@@ -303,6 +324,11 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 			return
 		}
 	}
+}
+
+// problemEvent returns a problem as a server-sent event of the type "error".
+func problemEvent(p *problem) []byte {
+	return slices.Concat([]byte("event: error\ndata: "), problemLine(p), []byte("\n"))
 }
 
 // eventPageShape is the answer to a request for events with ?wait=.

@@ -61,15 +61,7 @@ func (c *call) getTask() {
 // waitFor waits until a task is finished and returns it. If that takes longer than wait, it returns
 // the unfinished task.
 func (c *call) waitFor(id string, wait time.Duration) (*fsm.Task, error) {
-	c.extendDeadline(wait)
-	ctx, cancel := context.WithTimeout(c.r.Context(), wait)
-	defer cancel()
-	if c.task == nil {
-		return c.api.Tasks.Wait(ctx, id)
-	}
-	resume := c.api.LendCPUs(ctx, c.task)
-	defer resume()
-	return c.api.Tasks.Wait(ctx, id)
+	return await(c, wait, func(ctx context.Context) (*fsm.Task, error) { return c.api.Tasks.Wait(ctx, id) })
 }
 
 // waitStatus is the status of an answer with a task that the caller waited for.

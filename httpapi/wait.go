@@ -61,6 +61,7 @@ func (c *call) waitTasks() {
 	c.api.streams.Inc()
 	defer c.api.streams.Dec()
 
+	c.setLastLine(problemLine)
 	out := &taskLines{call: c, out: streamWriter{call: c, contentType: typeLines, idle: lineIdleTimeout}}
 	err := c.api.Tasks.WaitEach(ctx, body.IDs, out)
 	switch {
@@ -68,7 +69,7 @@ func (c *call) waitTasks() {
 	case out.broken:
 		// Close the connection, so that the client notices that something is missing.
 		panic(http.ErrAbortHandler)
-	case c.r.Context().Err() != nil: // the client has gone
+	case c.r.Context().Err() != nil: // the client has gone, or its token has ended
 	case errors.Is(err, context.DeadlineExceeded):
 		out.end(codeUnfinished, "The other tasks did not finish within the timeout.")
 	case c.status == 0:
@@ -159,11 +160,8 @@ func (l *taskLines) Flush() error {
 
 // end adds a last line that says why there are no more tasks.
 func (l *taskLines) end(code, message string) {
-	l.buf = appendString(append(l.buf, `{"code":`...), code)
-	l.buf = append(appendText(l.buf, "message", message), '}')
-	if l.endLine() == nil {
-		_ = l.Flush() // an error means that the client has gone
-	}
+	l.buf = append(l.buf, problemLine(&problem{code: code, message: message})...)
+	_ = l.Flush() // an error means that the client has gone
 }
 
 // joinLines replaces the line breaks in a JSON text with spaces. They can only be between values:

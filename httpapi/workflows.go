@@ -81,14 +81,9 @@ func (c *call) getWorkflow() {
 // waitForWorkflow waits until a workflow is finished and returns it. If that takes longer than wait, it
 // returns the unfinished workflow.
 func (c *call) waitForWorkflow(id string, wait time.Duration) (*fsm.WorkflowState, error) {
-	c.extendDeadline(wait)
-	ctx, cancel := context.WithTimeout(c.r.Context(), wait)
-	defer cancel()
-	if c.task != nil {
-		resume := c.api.LendCPUs(ctx, c.task)
-		defer resume()
-	}
-	return c.api.Workflows.WaitWorkflow(ctx, id)
+	return await(c, wait, func(ctx context.Context) (*fsm.WorkflowState, error) {
+		return c.api.Workflows.WaitWorkflow(ctx, id)
+	})
 }
 
 // maySeeWorkflow is maySee for a workflow.
