@@ -7,9 +7,11 @@ from typing import Any
 from urllib.parse import urlencode
 
 from ._failures import ClusterError
+from ._forms import parse_time
 
 SHORTEST = 4  # characters
 GENERATED = r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"  # a UUID of version 7
+CLOCK_TOLERANCE = 10  # how much the clocks of the nodes may differ, in seconds
 EXAMPLE = "00000000-0000-7000-8000-000000000000"
 
 
@@ -19,7 +21,11 @@ def can_complete(start: str) -> bool:
 
 
 def is_generated(task: dict[str, Any]) -> bool:
-    return bool(re.fullmatch(GENERATED, task["id"]))
+    """Reports whether the cluster has generated the id of a task. Such an id begins with the time of the task."""
+    if not re.fullmatch(GENERATED, task["id"]):
+        return False
+    seconds = int(task["id"][:13].replace("-", ""), 16) / 1000
+    return abs(seconds - parse_time(task["created_at"])) <= CLOCK_TOLERANCE
 
 
 def complete(nodes: Any, start: str) -> str | None:

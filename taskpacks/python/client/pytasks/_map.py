@@ -1,7 +1,6 @@
 """Many calls of one task."""
 
 import asyncio
-import atexit
 import collections
 import concurrent.futures
 import itertools
@@ -14,6 +13,7 @@ import time
 import weakref
 
 from . import _queue, _runtime
+from ._cancel import cancel
 from ._failures import ClusterError, InvalidCall
 from ._forms import parse_bool
 from ._future import TaskFuture
@@ -21,7 +21,6 @@ from ._lost import Loss, log
 from ._progress import INTERVAL, Bar
 from ._watcher import before_blocking
 
-CANCEL_AT_EXIT = 10  # how long the end of the program waits until tasks are cancelled, in seconds
 ASK_EVERY = 2  # how often the bar asks for the progress of a task, in seconds
 REMEMBERED = 1_000_000  # calls that again can repeat
 MAX_UNREAD = 1_000_000  # calls that a map starts by itself if nobody reads it; a longer range stands for "endless"
@@ -110,7 +109,8 @@ class TaskMap:
                     return
                 began = time.monotonic()
                 call = next(self._calls, None)
-                waited += time.monotonic() - began
+                took = time.monotonic() - began
+                waited += took
                 self._slow = self._slow or waited > SLOW_INPUT
                 if call is None:
                     self._exhausted = True
@@ -129,6 +129,8 @@ class TaskMap:
                 future._when_done(self._finished.add)
                 if self._closed:  # by another thread, which has not seen this future
                     self.close()
+                elif results_first and self._slow and len(self._open) == 1:
+                    concurrent.futures.wait([future], min(took / 4, SLOW_INPUT))  # it may be faster than the next item
         finally:
             if found:
                 found[0].queue.watcher.add(found)
@@ -361,42 +363,6 @@ def size_of(items):
 def arguments(item):
     """Returns the positional and the named arguments of a call."""
     return ((), item) if isinstance(item, dict) else (tuple(item), {})
-
-
-def cancel(futures):
-    """Cancels tasks, the last ones first, because the others have probably started."""
-    left = list(futures)
-
-    def work():
-        while left:
-            try:
-                future = left.pop()
-                future.cancel()
-            except IndexError:  # another thread has taken the last one
-                return
-            except Exception:
-                if future.is_queued():  # no node answers, or the token may not cancel tasks
-                    left.clear()
-
-    cancelling[:] = [thread for thread in cancelling if thread.is_alive()]
-    for _ in range(8):
-        thread = threading.Thread(target=work, name="pytasks cancel", daemon=True)
-        try:
-            thread.start()
-        except RuntimeError:  # the program ends, or has too many threads
-            work()
-            return
-        cancelling.append(thread)
-
-
-cancelling: list = []  # threads that cancel tasks
-
-
-@atexit.register
-def wait_for_cancelling():
-    end = time.monotonic() + CANCEL_AT_EXIT
-    for thread in cancelling:
-        thread.join(max(0, end - time.monotonic()))
 
 
 TaskMap.__module__ = "pytasks"

@@ -306,6 +306,16 @@ class Workflow:
             raise
         return True
 
+    def delete(self) -> None:
+        """Deletes a finished workflow with its tasks, results, logs and files. Raises a ClusterError if it still
+        runs."""
+        self.info()  # raises an error if there is no such workflow
+        try:
+            self._cluster._queue.nodes.request("DELETE", "/workflows/%s" % self.id)
+        except ClusterError as err:
+            if err.status != 404:  # if the answer to the first request was lost, the second one finds nothing
+                raise
+
     def rerun(self, step=None, *, changed: bool = False) -> "Workflow":
         """Runs the failed steps of a finished workflow again. With a step or its name, it runs that step; with
         changed=True, the steps whose code has changed. All steps after them run again, too. The others keep their

@@ -190,13 +190,13 @@ class Handler(BaseHTTPRequestHandler):
         else:
             self.error(404, "not_found", "There is nothing at %s." % path)
 
-    do_GET = do_POST = do_HEAD = handle_request
+    do_GET = do_POST = do_HEAD = do_DELETE = handle_request
 
     def workflows(self, path, body, fault):
         """Answers requests about workflows."""
         node, key = self.server, self.headers["Idempotency-Key"]
         with node.changed:
-            status, answer = node.keys.get(key) or node.workflows.answer(path, body)
+            status, answer = node.keys.get(key) or node.workflows.answer(path + "/delete" * (self.command == "DELETE"), body)
             if key is not None and status < 300:
                 node.keys[key] = status, answer
         if fault == "answer lost":

@@ -31,7 +31,11 @@ class Workflows:
         if id not in self.by_id:
             return 404, {"message": "There is no workflow %s." % id, "code": "not_found"}
         workflow = self.by_id[id]
-        if action == "cancel":
+        if action == "delete":
+            if workflow["status"] == "STARTED":
+                return 409, {"message": "The workflow is still running.", "code": "unfinished"}
+            del self.by_id[id]
+        elif action == "cancel":
             if workflow["status"] != "STARTED":
                 return 409, {"message": "The workflow has ended.", "code": "finished"}
             workflow["status"] = "REVOKED"

@@ -273,15 +273,29 @@ class Parameters(TestWithNode):
         self.assertEqual((len(flow.steps), flow.result()), (1, 7))
 
 
+class Workflows(TestWithNode):
+    def test_delete(self):
+        with workflow("w") as flow:
+            wait.submit()
+        self.assertRaisesRegex(ClusterError, "still running", flow.delete)
+        flow.cancel()
+        self.node.faults = [None, "answer lost"]
+        flow.delete()
+        self.assertRaisesRegex(ClusterError, "There is no workflow", flow.delete)
+
+
 class Ids(TestWithNode):
     GENERATED = "01a2b3c4-d5e6-7f00-8a1b-0123456789ab"
+    CREATED = datetime.datetime.fromtimestamp(0x01a2b3c4d5e6 / 1000, datetime.timezone.utc).isoformat()
 
     def make(self, *ids):
         for id in ids:
             add.options(id=id).remote(1)
+            self.node.tasks[id]["created_at"] = self.CREATED
 
     def test_chosen_id_is_not_completed(self):
-        chosen = "order-123", "12345", "deadbeef01", "3f2504e0-4f89-41d3-9a0c-0305e82c3301"
+        uuids = "3f2504e0-4f89-41d3-9a0c-0305e82c3301", "01900000-0000-7000-8000-000000000001"
+        chosen = "order-123", "12345", "deadbeef01", *uuids
         self.make(*chosen)
         for id in [*(id[:-1] for id in chosen), "3f25", "order-123#4", "order-123?", "x/../order-123"]:
             with self.subTest(id), self.assertRaises(ClusterError) as caught:

@@ -25,7 +25,7 @@ import unittest.mock
 from fake import SCHEMA, Node
 
 import pytasks
-from pytasks import TaskFailed, _backoff, _future, _map, _runtime, cluster, task
+from pytasks import TaskFailed, _backoff, _cancel, _future, _runtime, cluster, task
 from pytasks._http import Nodes, Response
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
@@ -63,7 +63,7 @@ class ClientTest(unittest.TestCase):
     def setUp(self):
         self.node = Node()
         self.addCleanup(self.node.close)
-        self.addCleanup(_map.wait_for_cancelling)
+        self.addCleanup(_cancel.wait_for_cancelling)
         pytasks.connect(self.node.url, token="secret")
 
     def test_local(self):

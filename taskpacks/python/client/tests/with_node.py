@@ -9,7 +9,7 @@ import unittest.mock
 from fake import Node
 
 import pytasks
-from pytasks import _lost, _map, task
+from pytasks import _cancel, _lost, task
 
 PRELUDE = "import itertools, pytasks\n@pytasks.task(name='x.main.add')\ndef add(x, y=1): pass\n"
 
@@ -28,7 +28,7 @@ class TestWithNode(unittest.TestCase):
     def setUp(self):
         self.node = Node()
         self.addCleanup(self.node.close)
-        self.addCleanup(_map.wait_for_cancelling)
+        self.addCleanup(_cancel.wait_for_cancelling)
         self.addCleanup(self.end_tasks)
         self.addCleanup(_lost.take)
         pytasks.connect(self.node.url, token="secret")

@@ -1,0 +1,47 @@
+"""Cancels many tasks in the background."""
+
+from __future__ import annotations
+
+import atexit
+import threading
+import time
+from typing import Any, Iterable
+
+THREADS = 8
+CANCEL_AT_EXIT = 10  # how long the end of the program waits until tasks are cancelled, in seconds
+
+cancelling: list[threading.Thread] = []
+
+
+def cancel(futures: Iterable[Any]) -> None:
+    """Cancels tasks, the last ones first, because the others have probably started."""
+    left = list(futures)
+
+    def work() -> None:
+        while True:
+            try:
+                future = left.pop()
+            except IndexError:
+                return
+            try:
+                future.cancel()
+            except Exception:
+                if future.is_queued():  # no node answers, or the token may not cancel tasks
+                    left.clear()
+
+    cancelling[:] = [thread for thread in cancelling if thread.is_alive()]
+    for _ in range(THREADS):
+        thread = threading.Thread(target=work, name="pytasks cancel", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # the program ends, or has too many threads
+            work()
+            return
+        cancelling.append(thread)
+
+
+@atexit.register
+def wait_for_cancelling() -> None:
+    end = time.monotonic() + CANCEL_AT_EXIT
+    for thread in cancelling:
+        thread.join(max(0, end - time.monotonic()))
