@@ -290,7 +290,7 @@ class TaskMap:
         """Says that the program has stopped reading before all calls ran."""
         if self._looped and (self._most is None or self._most > MAX_UNREAD):
             return  # leaving the loop is the only way to end an endless map
-        unfinished = sum(not future.done() for future in list(self._open)) if cancels else 0
+        unfinished = sum(not future.done() or not future.is_queued() for future in list(self._open)) if cancels else 0
         if not unfinished and (self._exhausted or self._started == self._most):
             return
         self._settled = True
