@@ -203,7 +203,7 @@ func TestOptionsRefused(t *testing.T) {
 		{`"where":{"zone":"` + strings.Repeat("x", 64) + `"}`, []string{"where"}},
 		{`"where":{"a":"1","b":"1","c":"1","d":"1","e":"1","f":"1","g":"1","h":"1","i":"1"}`, []string{"where"}},
 		{`"cpu":0`, []string{"cpu"}},
-		{`"cpu":"2"`, []string{"cpu"}},
+		{`"cpu":"two"`, []string{"cpu"}},
 		{`"cpu":-1,"memory":-1,"gpu":-1`, []string{"cpu", "memory", "gpu"}},
 		{`"cpu":1e9,"memory":"2000TiB","gpu":1001`, []string{"cpu", "memory", "gpu"}},
 		{`"memory":"much","gpu":0.5`, []string{"memory", "gpu"}},

@@ -24,14 +24,14 @@ type durationShape struct{}
 
 func (durationShape) JSONSchema() string {
 	return `{"anyOf":[{"type":"number"},{"type":"string"}],` +
-		`"description":"Seconds (1.5), or a string with a unit (\"90s\", \"1h30m\")."}`
+		`"description":"Seconds (1.5), or a string with a unit (\"90s\", \"1h30m\", \"7d\", \"PT90M\", \"01:30:00\")."}`
 }
 
 // timeShape is a point in time in a body.
 type timeShape struct{}
 
 func (timeShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"number"},{"type":"string"}],"description":"RFC 3339, or seconds since 1970."}`
+	return `{"anyOf":[{"type":"number"},{"type":"string"}],"description":"ISO 8601 with an offset, or seconds since 1970."}`
 }
 
 // newExpiresShape and newDeadlineShape describe when a new task ends by itself.
@@ -97,8 +97,8 @@ func (newWhereShape) JSONSchema() string {
 type newCPUShape struct{}
 
 func (newCPUShape) JSONSchema() string {
-	return `{"type":"number","minimum":0.001,"default":1,` +
-		`"description":"How many CPUs the task needs; fractions are allowed."}`
+	return `{"anyOf":[{"type":"number","minimum":0.001},{"type":"string"}],"default":1,` +
+		`"description":"How many CPUs the task needs: 2, 0.5 or, in thousandths, \"500m\"."}`
 }
 
 // newGPUShape describes how many GPUs a new task needs.
@@ -314,6 +314,8 @@ type taskErrorShape struct {
 	Type      string `json:"type"`
 	Message   string `json:"message"`
 	Traceback string `json:"traceback,omitempty"`
+
+	Exception json.RawMessage `json:"exception,omitempty" doc:"For Python: the classes, args and attributes of the exception, from which the Python client rebuilds it."`
 }
 
 type pastAttemptShape struct {

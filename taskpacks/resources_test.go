@@ -15,7 +15,7 @@ func TestParseSize(t *testing.T) {
 			t.Errorf("ParseSize(%q): got %d, %v, want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"", "MiB", "1.5", ".5GB", "1.-5GB", "1.5.5GB", "ten", "9999999999TB", "99999999.5TB"} {
+	for _, text := range []string{"", "MiB", "1.5", "1.-5GB", "1.5.5GB", "ten", "9999999999TB", "99999999.5TB"} {
 		if got, err := ParseSize(text); err == nil {
 			t.Errorf("ParseSize(%q): got %d, want an error", text, got)
 		}

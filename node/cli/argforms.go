@@ -30,7 +30,7 @@ func (s *paramSchema) parseArgument(text, file string) (value json.RawMessage, w
 		return value, "", err
 	case err != nil && looksLikeJSON(text) && file != "" && s.takesStructures():
 		return nil, "", fmt.Errorf("cannot be read from %s: %w", file, broken)
-	case err != nil || value[0] != '"' || slices.ContainsFunc(s.Enum, isText):
+	case err != nil || value[0] != '"' || s.hasChoice(text):
 		return value, "", err
 	case isJSONFile(file) && s.takesStructures() && !isText(s.Default):
 		return nil, "", fmt.Errorf("cannot be read from %s: %w", file, broken)
@@ -60,6 +60,14 @@ func (s *paramSchema) parseArgument(text, file string) (value json.RawMessage, w
 }
 
 func isText(value json.RawMessage) bool { return len(value) > 0 && value[0] == '"' }
+
+// hasChoice reports whether a text is one of the values that the schema lists.
+func (s *paramSchema) hasChoice(text string) bool {
+	return slices.ContainsFunc(s.alternatives(), func(m *paramSchema) bool {
+		_, ok := parseEnum(m.Enum, text)
+		return ok
+	})
+}
 
 // isAny reports whether the schema accepts every value.
 func (s *paramSchema) isAny() bool { return s.Type == "" && s.Enum == nil && s.AnyOf == nil }

@@ -52,7 +52,7 @@ type Program struct {
 
 // Execute runs a command line and returns the exit code of the process.
 func (p Program) Execute(ctx context.Context, args []string) int {
-	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, getenv: os.Getenv, Program: p}
+	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, getenv: getenv, Program: p}
 	return c.execute(ctx, args)
 }
 

@@ -35,6 +35,19 @@ func nameOfText(file string) string {
 	return file
 }
 
+// getenv is os.Getenv without the carriage return that a file of variables from Windows leaves at the
+// end of each value. It stays if a path with that name exists: a node may have made its data directory there.
+func getenv(name string) string {
+	value := os.Getenv(name)
+	trimmed, found := strings.CutSuffix(value, "\r")
+	if found {
+		if _, err := os.Lstat(value); err == nil {
+			return value
+		}
+	}
+	return trimmed
+}
+
 func withoutLineEnd(text string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(text, "\n"), "\r")
 }

@@ -96,7 +96,7 @@ func TestWorkflowCommands(t *testing.T) {
 		body  string // that was sent
 	}{
 		{line: "run " + file, out: workflowID + "\n",
-			body: `{"name":"nightly","steps":[{"args":{"day":"2026-12-24","ratio":1.5,"x":1},"name":"a","type":"test.main.add"}]}`},
+			body: `{"name":"nightly","steps":[{"name":"a","type":"test.main.add","args":{"day":"2026-12-24","x":1,"ratio":1.5}}]}`},
 		{line: "run " + file + " --json", out: `"status":"STARTED"`},
 		{line: "run " + file + " --wait", out: "charge  SUCCESS  -      2s    [1,2]", err: "charge SUCCESS after 2s\n"},
 		{line: "run " + file + " --wait --json", out: `"status":"SUCCESS"`},

@@ -109,7 +109,7 @@ func TestConfigSourceErrors(t *testing.T) {
 		{"no YAML", nil, nil, "name: [", []string{"node.yaml"}},
 		{"number in the file", nil, nil, "cpus: many", []string{"cpus", `"many"`, "not a whole number"}},
 		{"number in the environment", nil, map[string]string{"PYTASKS_CPUS": "1.5"}, "", []string{"PYTASKS_CPUS", `"1.5"`, "not a whole number"}},
-		{"duration with a word", nil, map[string]string{"PYTASKS_DRAIN_TIMEOUT": "30 seconds"}, "", []string{"PYTASKS_DRAIN_TIMEOUT", "use 30s"}},
+		{"duration with a word", nil, map[string]string{"PYTASKS_DRAIN_TIMEOUT": "30 moments"}, "", []string{"PYTASKS_DRAIN_TIMEOUT", "use 30s"}},
 		{"size", []string{"--max-body", "16 apples"}, nil, "", []string{"--max-body", "512MiB"}},
 		{"size beyond 64 bits", []string{"--max-body", "99999999TiB"}, nil, "", []string{"--max-body", "not a size"}},
 		{"switch", nil, map[string]string{"PYTASKS_PPROF": "perhaps"}, "", []string{"PYTASKS_PPROF", "neither true nor false"}},

@@ -54,9 +54,9 @@ func Duration(text string) (time.Duration, error) {
 		return d, nil
 	}
 	sign, rest := cutSign(strings.ReplaceAll(text, "_", ""))
-	if hex, _ := strings.CutSuffix(rest, "d"); strings.ContainsAny(hex, "xX") { // released nodes accept 0x1p4
-		if n, err := strconv.ParseFloat(hex, 64); err == nil {
-			rest = strconv.FormatFloat(n, 'e', -1, 64) + rest[len(hex):]
+	if digits, _ := strings.CutSuffix(rest, "d"); !onlyNumber.MatchString(digits) { // released nodes accept 0x1p4 and 1e0003
+		if n, err := strconv.ParseFloat(digits, 64); err == nil && !strings.ContainsAny(digits[:1], "+-") {
+			rest = strconv.FormatFloat(n, 'e', -1, 64) + rest[len(digits):]
 		}
 	}
 	total, err := nanoseconds(rest, sign < 0)

@@ -20,7 +20,7 @@ func TestReadMetadata(t *testing.T) {
 		{"# /// script\r\n# dependencies = [\"a\"]\r\n# ///\r\nimport a\r\n", []string{"a"}, "", ""},
 		{"# /// script\n# dependencies = [\"a\"]\nimport a\n", nil, "", ""}, // it has no end
 		{"# /// other\n# dependencies = [\"a\"]\n# ///\n", nil, "", ""},
-		{"# /// script\n# dependencies = a\n# ///\n", nil, "", "sim.py: the block that begins with # /// script is not valid"},
+		{"# /// script\n# dependencies = a\n# ///\n", nil, "", "sim.py: line 2: the block that begins with # /// script is not valid"},
 		{"# /// script\n# x = 1\n# ///\n\n# /// script\n# x = 1\n# ///\n", nil, "", "two blocks"},
 	} {
 		dir := folder(t, "sim", map[string]string{"sim.py": tt.source})

@@ -109,10 +109,12 @@ def parse_size(value: object) -> int:
 
 def parse_cpu(value: object) -> float:
     """Returns the CPUs of a number, or of a text such as "0.5" or, in thousandths, "500m"."""
-    match = re.fullmatch("(%s)(m?)" % NUMBER, value.strip()[:MAX_LENGTH + 1]) if isinstance(value, str) else None
-    cpus = as_number(float(match[1]) / (1000 if match[2] else 1) if match else value)
-    if cpus is None or match and len(match[0]) > MAX_LENGTH:
-        raise refusal(value, "is not a number of CPUs; use 2, 0.5 or 500m")
+    problem = "is not a number of CPUs; use 2, 0.5 or 500m"
+    sign, text = split_sign(value, problem) if isinstance(value, str) else (1, "")
+    match = re.fullmatch("(%s)(m?)" % NUMBER, text)
+    cpus = as_number(sign * float(match[1]) / (1000 if match[2] else 1) if match else value)
+    if cpus is None:
+        raise refusal(value, problem)
     return cpus
 
 
