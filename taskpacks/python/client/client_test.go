@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -27,8 +28,13 @@ func pythons(t *testing.T) (found []string) {
 
 // TestClient runs the tests in Python. They need no cluster.
 func TestClient(t *testing.T) {
+	files, err := filepath.Glob("tests/test_*.py")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found the tests %q, %v", files, err)
+	}
 	for _, python := range pythons(t) {
-		for _, file := range []string{"test_client.py", "test_code.py", "test_edits.py", "test_scripts.py", "test_workflows.py"} {
+		for _, path := range files {
+			file := filepath.Base(path)
 			t.Run(python+" "+file, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
