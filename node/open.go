@@ -38,7 +38,7 @@ import (
 // registerPacks registers the packs of this program, and checks that the node can find those of
 // --packs.
 func (n *Node) registerPacks(compiled []taskpacks.Pack) (err error) {
-	if n.compiled, err = taskpacks.NewRegistry(compiled...); err != nil {
+	if n.compiled, err = taskpacks.NewRegistry(packs.WithProgramCode(compiled)...); err != nil {
 		return fmt.Errorf("task packs: %w", err)
 	}
 	for _, name := range n.cfg.Packs {
