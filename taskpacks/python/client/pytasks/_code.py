@@ -8,14 +8,17 @@ are four exceptions. Each holds only while the code that counts cannot see the t
    source can see them. A task with such code gets no digest, and the node uses the release of the pack instead.
 2. Docstrings, and definitions whose name is nowhere in the code that counts. A definition is a function or a constant
    at the top level that has no other effect (see _parts.py), in a module that was imported without an error.
-3. Documents at the top of the pack, tests, and the comments in requirements.txt. Only code that opens files sees them.
+3. Documents at the top of the pack, tests, and the comments in requirements.txt.
 4. The options of the task's own @task that say when and where it runs.
+
+The files that a script includes are copied to where its tasks run, so they count byte for byte.
 """
 
 from __future__ import annotations
 
 import ast
 import hashlib
+import json
 import os
 import re
 import sys
@@ -33,6 +36,7 @@ MAX_SOURCE = 2 << 20  # bytes of Python code. Larger packs get no digests, becau
 DOCUMENT = re.compile(r"(?i)(readme|changelog|licen[cs]e|notice)(\.md|\.rst)?")
 TEST = re.compile(r"(.*/)?test_[^/]*\.py")
 BINARY_MODULES = (".so", ".pyd", ".pyc")
+MANIFEST = "package.json"
 ENTRY = "init"  # the node calls this function of a pack by its name
 
 
@@ -108,6 +112,13 @@ class Files:
         with open(self.folder + path, "rb") as file:
             return file.read()
 
+    def included(self) -> set[str]:
+        """Returns the paths of the files that a script includes."""
+        try:
+            return set(json.loads(self.read(MANIFEST))["include"])
+        except (OSError, ValueError, KeyError, TypeError):
+            return set()  # the manifest of a script is always valid
+
     def parse(self, path: str) -> ast.Module | None:
         """Returns the syntax tree of a file, or None if this version of Python cannot import it."""
         try:
@@ -121,22 +132,23 @@ class Files:
             return None
 
     def hash(self, parsed: Iterable[str]) -> tuple[bytes, bytes]:
-        """Returns two hashes of everything but the text of the parsed files: for code that cannot open files, and for
-        code that can."""
-        closed, opened = (hashlib.sha256(ascii(list(self.modules.items())).encode()) for _ in range(2))
-        skipped = set(parsed)
+        """Returns two hashes of everything but the text of the parsed files: for Sight.NAMES and for Sight.CODE."""
+        included = self.included()
+        start = ascii((list(self.modules.items()), sorted(included))).encode()
+        narrow, wide = hashlib.sha256(start), hashlib.sha256(start)
+        skipped = set(parsed) - included
         for path in self.paths:
-            if path == "package.json":
+            if path == MANIFEST:
                 continue
             entry = ascii((path, os.stat(self.folder + path).st_mode & 0o100)).encode()
             content = b"" if path in skipped or path.endswith("/") else self.hash_file(path)
-            opened.update(entry + content)
-            if path == "requirements.txt":
+            wide.update(entry + content)
+            if path == "requirements.txt" and path not in included:
                 lines = (re.sub(rb"(^|\s)#.*", b"", line).strip() for line in self.read(path).splitlines())
                 content = hashlib.sha256(b"\n".join(filter(None, lines))).digest()
-            if not DOCUMENT.fullmatch(path) and path not in self.tests:
-                closed.update(entry + content)
-        return closed.digest(), opened.digest()
+            if path in included or not DOCUMENT.fullmatch(path) and path not in self.tests:
+                narrow.update(entry + content)
+        return narrow.digest(), wide.digest()
 
     def hash_file(self, path: str) -> bytes:
         result = hashlib.sha256()
@@ -152,7 +164,7 @@ class Pack:
     def __init__(self, files: Files, package: str, script: str) -> None:
         self.files = files
         trees = {path: tree for path, tree in ((path, files.parse(path)) for path in files.sources) if tree}
-        self.closed_hash, self.opened_hash = files.hash(trees)
+        self.narrow_hash, self.wide_hash = files.hash(trees)
         self.docs = ascii([ast.get_docstring(tree, clean=False) for tree in trees.values()]).encode()
         # We know nothing about the code in the other Python files, so using their names switches everything off.
         self.unread = {stem(path) for path in files.paths if path.endswith(".py") and path not in trees}
@@ -198,7 +210,7 @@ class Pack:
         if not isinstance(code, types.CodeType):
             return ""
         # If the function is not a definition, a statement that always counts has created it.
-        reached = self.reach({code.co_name}, self.always)
+        reached = self.reach({code.co_name, getattr(fn, "__name__", "")}, self.always)
         parts = [part for part in self.parts if part.name in reached]
         sight = max((part.sight for part in parts), default=Sight.SOURCE)
         if sight == Sight.CODE or self.has_binaries:
@@ -208,7 +220,7 @@ class Pack:
             return ""
 
         with_docs, own_path = sight == Sight.CODE, self.files.path_of(code.co_filename)
-        result = hashlib.sha256(self.closed_hash if sight == Sight.NAMES else self.opened_hash)
+        result = hashlib.sha256(self.wide_hash if with_docs else self.narrow_hash)
         result.update(self.docs if with_docs else b"")
         for part in parts:
             result.update(ascii(part.path).encode())

@@ -15,10 +15,9 @@ from ._uses import Uses
 class Sight(enum.IntEnum):
     """What code can see. Each value includes those before it."""
 
-    NAMES = 0  # the definitions whose names it uses
-    FILES = 1  # any file that is not code, also the README
-    CODE = 2  # all definitions and docstrings
-    SOURCE = 3  # every byte of the pack, and the name of its release
+    NAMES = 0  # the definitions whose names it uses, and data files
+    CODE = 1  # all definitions, docstrings, documents and tests
+    SOURCE = 2  # every byte of the pack, and the name of its release
 
 
 def _names(text: str) -> frozenset[str]:
@@ -32,17 +31,17 @@ MODULES = {
         dataclasses datetime decimal difflib enum errno fnmatch fractions functools graphlib hashlib heapq hmac html
         ipaddress itertools json math numbers operator pprint queue random re reprlib secrets statistics string struct
         textwrap threading time typing typing_extensions unicodedata urllib.parse uuid zlib zoneinfo
-        os.environ os.getenv os.cpu_count os.getpid
         sys.byteorder sys.exit sys.float_info sys.getrecursionlimit sys.maxsize sys.platform sys.setrecursionlimit
         sys.stderr sys.stdin sys.stdout sys.version sys.version_info warnings.filterwarnings warnings.simplefilter
         warnings.warn
         pytasks.Call pytasks.ClusterError pytasks.Permanent pytasks.Retry pytasks.TaskCancelled pytasks.TaskFailed
         pytasks.TaskFuture pytasks.TaskStopped pytasks.TaskTimeout pytasks.current pytasks.progress pytasks.task
     """), Sight.NAMES),
+    # These open files. But a task does not run in the folder of its pack, and needs __file__ or the like to find it.
     **dict.fromkeys(_names("""
         asyncio bz2 codecs concurrent configparser csv glob gzip http io logging lzma multiprocessing os pathlib shutil
         socket sqlite3 ssl tarfile tempfile tomllib urllib xml zipfile numpy pandas requests scipy pytasks.File
-    """), Sight.FILES),
+    """), Sight.NAMES),
     **dict.fromkeys(_names("logging.config numpy.testing string.Formatter"), Sight.CODE),
     **dict.fromkeys(_names("""
         __main__ bdb builtins cProfile code codeop ctypes dis doctest faulthandler gc imp importlib importlib_resources
@@ -50,21 +49,18 @@ MODULES = {
         sys timeit trace traceback tracemalloc unittest warnings zipimport
     """), Sight.SOURCE),
 }
-BUILTINS = {
-    "open": Sight.FILES,
-    **dict.fromkeys(_names("""
-        breakpoint compile delattr dir eval exec getattr globals hasattr help locals setattr vars
-    """), Sight.SOURCE),
-}
-# Attributes, methods and their keywords, whatever object they belong to.
+# The built-in functions that give Sight.SOURCE. A call such as getattr(x, "name") counts as x.name.
+BUILTINS = _names("breakpoint compile delattr dir eval exec getattr globals hasattr help locals setattr vars")
+# Attributes, methods and their keywords, whatever object they belong to. The level of logging is among them, because
+# nodes take it from the block under if __name__ == "__main__".
 ATTRIBUTES = {
     **dict.fromkeys(_names("allow_pickle eval query read_pickle"), Sight.CODE),  # of numpy and pandas
     **dict.fromkeys(_names("""
         _getframe _sys ag_code ag_frame attrgetter builtins cr_code cr_frame create_subprocess_exec
         create_subprocess_shell execl execle execlp execlpe execv execve execvp execvpe f_back f_code f_globals f_lineno
-        f_locals findCaller formatException get_stack gi_code gi_frame inspect lineno methodcaller pathname popen
-        posix_spawn posix_spawnp print_stack spawnl spawnle spawnlp spawnlpe spawnv spawnve spawnvp spawnvpe sys system
-        tb_frame tb_lineno traceback
+        f_locals findCaller formatException get_stack getEffectiveLevel gi_code gi_frame inspect isEnabledFor lineno
+        methodcaller pathname popen posix_spawn posix_spawnp print_stack spawnl spawnle spawnlp spawnlpe spawnv spawnve
+        spawnvp spawnvpe sys system tb_frame tb_lineno traceback
     """), Sight.SOURCE),
 }
 # Reading any other name of this form, such as __file__ or __dict__, gives Sight.SOURCE.
@@ -78,13 +74,13 @@ SPECIAL_NAMES = {
         __qualname__ __repr__ __setitem__ __slots__ __str__ __sub__ __version__ __wrapped__
     """), Sight.NAMES),
 }
-SOURCE_TEXT = re.compile(r"\.py\b|\bpackage\.json\b|\b(lineno|pathname)\b")  # files, and formats for logging
+LOG_FIELDS = _names("lineno pathname")  # in the text of a format
 
 
 def sight_of(uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: AbstractSet[str]) -> Sight:
     """Returns what some code can see. imported says what the names in the pack stand for that come from outside, such
     as {"np": {"numpy"}}, with "*" for star imports. modules has the names that stand for the pack's own modules."""
-    found = [BUILTINS.get(name, Sight.NAMES) for name in uses.variables]
+    found = [Sight.SOURCE for _ in uses.variables & BUILTINS]
     stars = [source[:-len(".*")] for source in imported.get("*", ())]
     attributes = uses.attributes | uses.keywords | (uses.variables if stars else set())
     found += [ATTRIBUTES.get(name, Sight.NAMES) for name in attributes]
@@ -98,7 +94,7 @@ def sight_of(uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: Abst
             found.append(Sight.CODE)
     if "__del__" in uses.assigned:  # even a variable that nobody reads keeps an object alive
         found.append(Sight.CODE)
-    if ("__name__",) in uses.chains and "__name__" in uses.assigned or any(map(SOURCE_TEXT.search, uses.texts)):
+    if ("__name__",) in uses.chains and "__name__" in uses.assigned or uses.words & LOG_FIELDS:
         found.append(Sight.SOURCE)
     return max(found, default=Sight.NAMES)
 

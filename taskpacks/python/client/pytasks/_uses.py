@@ -21,12 +21,11 @@ class Uses:
         self.variables: set[str] = set()  # the global variables and built-in names that it reads
         self.attributes: set[str] = set()  # also the names in imports
         self.assigned: set[str] = set()  # the variables and attributes that it sets or deletes, except by an import
-        self.texts: set[str] = set()  # its strings
+        self.words: set[str] = set()  # in its strings
         self.others: set[str] = set()  # the names of its functions, classes and methods, and the like
         self.keywords: set[str] = set()  # the names of the arguments in its calls
         self.imports: list[tuple[str, str]] = []  # the name that an import sets, and its source, such as ".a.b"
         self.visit(node, frozenset())
-        self.words = {word for text in self.texts for word in WORD.findall(text)}
         self.names = self.variables | self.attributes | self.assigned | self.words | self.others
 
     def visit(self, node: ast.AST, local: frozenset[str]) -> None:
@@ -39,7 +38,8 @@ class Uses:
             inside = []
         elif isinstance(node, ast.Constant):
             if isinstance(node.value, (str, bytes)):
-                self.texts.add(node.value if isinstance(node.value, str) else node.value.decode("latin-1"))
+                text = node.value if isinstance(node.value, str) else node.value.decode("latin-1")
+                self.words.update(WORD.findall(text))
         elif isinstance(node, ast.Call) and is_fixed_access(node):
             name = getattr(node.args[1], "value")
             self.attributes.add(name)

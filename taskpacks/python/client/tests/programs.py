@@ -94,7 +94,7 @@ DYNAMIC = [
         "sorted(os.listdir(top + '/data'))", "os.access(top + '/data/authors.csv', os.X_OK)",
     )
 ]
-RELATIVE = [  # these need the folder of the program as the current one
+RELATIVE = [  # only for scripts, which can include files
     "def get_N(): return open('README.md').read()",
     "import pathlib\ndef get_N(): return pathlib.Path('data', 'authors.csv').read_text()",
     "import os\ndef get_N(): return sorted(os.listdir('data')), os.access('data/authors.csv', os.X_OK)",
@@ -114,10 +114,13 @@ def fill(rng, text, number):
 def generate(rng, features):
     """Returns a program with three features, whose tasks use some of them."""
     code = {name: [] for name in (*MODULES, "plugin")}
-    calls = []
+    calls, more = [], {}
     for number in 1, 2, 3:
         home = rng.choice(MODULES)
-        base, _, effect = fill(rng, rng.choice(features), number).partition("\n---\n")
+        feature = rng.choice(features)
+        if feature in RELATIVE:
+            more["package.json"] = '{"include": ["README.md", "data/authors.csv"]}'
+        base, _, effect = fill(rng, feature, number).partition("\n---\n")
         code[home].append(base)
         other = "main" if home == "main" else rng.choice([home, "main", "plugin"])
         if other == home:
@@ -137,14 +140,15 @@ def generate(rng, features):
     return {
         **{name.replace(".", "/") + ".py": "\n".join(filter(None, lines)) + "\n" for name, lines in code.items()},
         "later.py": "value_0 = 1\ndef other_0(): return 2\n", "shop/__init__.py": "", "README.md": "Text 1.\n",
-        "data/authors.csv": "1,2\n",
+        "data/authors.csv": "1,2\n", **more,
     }
 
 
 def edit(rng, files):
     """Returns a copy of a program with one change."""
     files = dict(files)
-    path = rng.choices(list(files), [len(text) ** 0.5 + 1 for text in files.values()])[0]
+    paths = [path for path in files if path != "package.json"]  # the client writes it
+    path = rng.choices(paths, [len(files[path]) ** 0.5 + 1 for path in paths])[0]
     text = files[path]
     blocks = re.split(r"(?m)^(?=[^\s])(?!else|except)", re.sub(r"(?m)^(@.*)\n", "\\1\0", text))
     i, j = rng.randrange(len(blocks)), rng.randrange(len(blocks))
@@ -261,7 +265,9 @@ def main(seed, programs, edits):
         for _ in range(programs):
             last, printed = None, 0
             for answers in versions(rng, folder, features, 50 * edits):
-                if None not in answers.values() and (last is None or (answers != last) == (printed % 2 == 1)):
+                # Nodes refuse a pack that defines a task twice.
+                works = None not in answers.values() and folder.files["main.py"].count("@task") == len(TASKS)
+                if works and (last is None or (answers != last) == (printed % 2 == 1)):
                     print(json.dumps({"files": folder.files, "answers": answers}))
                     last, printed = answers, printed + 1
                 if printed > edits:

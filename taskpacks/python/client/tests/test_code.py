@@ -196,9 +196,9 @@ EDITS = [  # a file, a text in it, what replaces it, and the tasks whose code ch
     ("shop/rates.py", "RATE = 14", "RATE = 140", "in_package"),
     ("shop/rates.py", "rate = 15", "rate = 150", ""),
     ("later.py", "def rest", "# a comment\ndef rest", ""),
-    ("requirements.txt", "numpy", "# for speed\nnumpy  # fast", "opens"),
-    ("README.md", "shop", "large shop", "opens"),
-    ("test_main.py", "main", "main, sys", "opens"),
+    ("requirements.txt", "numpy", "# for speed\nnumpy  # fast", ""),
+    ("README.md", "shop", "large shop", ""),
+    ("test_main.py", "main", "main, sys", ""),
     ("package.json", '"1"', '"2"', ""),
 
     # Whatever runs during the import counts for all tasks.
@@ -262,14 +262,14 @@ class CodeTest(unittest.TestCase):
             "from pytasks import task\n@task\ndef f(x: 'int' = 1, *, y=2.5):\n    for a, *b in [(1, 2)]: pass\n"
             "    return f'{x!r:>{y}} {x}' 'a' u'\\xe4\\u1234', b'c', {1, 2}, {'d': 1j}, x[1:2, ::3], x[-1], lambda z: (yield), ..., None\n"
         )
-        self.assertEqual(codes({"main.py": text}), {"f": "8e7fb02fbb28b172"})
+        self.assertEqual(codes({"main.py": text}), {"f": "91330c5c1f5d2e18"})
 
     def test_unknown(self):
         """If a function may use anything in the pack, it has no digest, and the node takes the release."""
         for line in (
             "return eval('a')", "return globals()['a']", "import importlib; return importlib.import_module('a')",
             "return sys.modules['a']", "return Exception.__subclasses__()", "import old",
-            "return run(['python', 'old.py'])", "return __file__", "return getattr(f, sys.version)",
+            "import subprocess; subprocess.run('a')", "return __file__", "return getattr(f, sys.version)",
             "return getattr(f, '__code__')", "return '{0.__globals__}'.format(f)", "s = sys; return s.modules",
             "import os; return os.sys.path", "import os; return os.system('a')", "from inspect import stack as s; s()",
             "import traceback; return traceback.format_exc()", "return f().tb_lineno", "return vars(f)",
@@ -281,9 +281,20 @@ class CodeTest(unittest.TestCase):
         """A library that we do not know may find any function or docstring, but it does not depend on comments."""
         text = "import pickle\nfrom pytasks import task\n@task\ndef f(x): return pickle.loads(x)\n@task\ndef g(): pass\n"
         first = codes({"main.py": text})
-        for more, want in ("# a comment", ["f", "g"]), ("def h(): pass", ["g"]):
-            second = codes({"main.py": text + more})
-            self.assertEqual([name for name in first if first[name] == second[name]], want, more)
+        for change, want in (
+            ({"main.py": text + "# a comment"}, ["f", "g"]), ({"main.py": text + "def h(): pass"}, ["g"]),
+            ({"main.py": "'A text.'\n" + text}, ["g"]), ({"README.md": ""}, ["g"]), ({"test_a.py": ""}, ["g"]),
+        ):
+            second = codes({"main.py": text, **change})
+            self.assertEqual([name for name in first if first[name] == second[name]], want, change)
+
+    def test_included(self):
+        """A task can open the files that its script includes, whatever their names are."""
+        for path in "README.md", "test_a.py", "plugin.py", "requirements.txt":
+            files = {"main.py": "from pytasks import task\n@task\ndef f(name): return open(name).read()\n", path: "# a"}
+            self.assertEqual(codes(files), codes({**files, path: "# b"}), path)
+            files["package.json"] = '{"include": ["%s"]}' % path
+            self.assertNotEqual(codes(files), codes({**files, path: "# b"}), path)
 
     def test_large(self):
         text = "from pytasks import task\n@task\ndef f(): pass\n#"
