@@ -8,25 +8,23 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
 )
 
 // cacheOption reads the option cache, and returns how old the result of an equal call may be. 0
 // means that the task must run.
 func (p *optionParser) cacheOption(value []byte) time.Duration {
-	switch string(value) {
-	case "true", `"true"`:
+	text, _ := forms.PortableAge(valueText(value))
+	switch text {
+	case "true":
 		return taskpacks.AnyAge
-	case "false", `"false"`:
+	case "false":
 		return 0
 	}
-	text, ok := rawjson.Text(value)
-	if !ok {
-		text = value
-	}
-	age, ok := parseDuration(string(text))
-	if !ok || age < time.Millisecond || age > maxDuration {
-		p.refuse("cache", value, `true, false, or how old a result may be, such as "7d"`)
+	age, err := forms.Duration(text)
+	if err != nil || age < time.Millisecond || age > maxDuration {
+		p.refuseForm("cache", value, `true, false, or how old a result may be, such as "7d"`, err)
 	}
 	return age
 }

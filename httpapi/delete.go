@@ -35,12 +35,6 @@ func (c *call) deleteTask() {
 		c.refuse(p)
 		return
 	}
-	if t.Step != nil {
-		if _, err := c.api.Workflows.Workflow(fsm.Key(t.Step.Workflow).String()); codeOf(err) != codeNotFound {
-			c.refuse(&problem{code: "conflict", message: errOfWorkflow.Error()})
-			return
-		}
-	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.deleteOne(c.withActor(ctx), id); err != nil {

@@ -27,7 +27,7 @@ func TestDeleteTask(t *testing.T) {
 		{"deleted by the first try", ann, func(*fsm.Task) {}, fsm.ErrNotFound, 200, "DELETED"},
 		{"without the scope", eve, func(*fsm.Task) {}, nil, 403, "To delete it, you need the `tasks:write` scope"},
 		{"running", ann, func(t *fsm.Task) { t.Status = fsm.Status_STARTED }, nil, 409, "cancel it first"},
-		{"of a workflow", ann, func(t *fsm.Task) { t.Step = &fsm.StepRef{} }, nil, 409, "belongs to a workflow"},
+		{"of a workflow", ann, func(t *fsm.Task) { t.Step = &fsm.StepRef{} }, fsm.ErrInvalid, 409, "belongs to a workflow"},
 		{"running again", ann, func(*fsm.Task) {}, fsm.ErrUnfinished, 409, "cancel it first"},
 		{"in doubt", ann, func(*fsm.Task) {}, fsm.ErrUnknown, 503, `"code":"unknown"`},
 		{"upgrade", ann, func(*fsm.Task) {}, fsm.ErrUpgradeNeeded, 409, "upgrade_needed"},

@@ -55,12 +55,14 @@ def once():
 // shop is a cluster with reuseSource as the pack "shop".
 type shop struct {
 	harness.Cluster
-	t *testing.T
+	t     *testing.T
+	token string // of an administrator
 }
 
 func startShop(t *testing.T, nodes int, flags ...string) shop {
 	harness.NeedPython(t)
-	s := shop{harness.StartCluster(t, nodes, append(flags, "--cpus", "2")...), t}
+	s := shop{Cluster: harness.StartCluster(t, nodes, append(flags, "--cpus", "2")...), t: t}
+	s.token = strings.TrimSpace(s.Cluster[0].CLI("token"))
 	dir := filepath.Join(t.TempDir(), "shop")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -74,7 +76,8 @@ func startShop(t *testing.T, nodes int, flags ...string) shop {
 }
 
 func (s shop) set(name, value string) {
-	s.Cluster[0].Request(200, http.MethodPost, "/env", fmt.Sprintf(`{"name":%q,"value":%q,"pack":"shop"}`, name, value))
+	body := fmt.Sprintf(`{"name":%q,"value":%q,"pack":"shop"}`, name, value)
+	s.Cluster[0].Request(200, http.MethodPost, "/env", body, harness.Bearer(s.token)...)
 }
 
 func (s shop) start(steps string) string {
