@@ -52,7 +52,7 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 		return nil, err
 	}
 	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, len(e.Commands))}}
-	s.now = max(s.now, e.NowMs)
+	s.now, a.byHolder = max(s.now, e.NowMs), s.Level() >= Level3
 	a.openRates()
 	outs := make([]*Outcome, len(e.Commands))
 	for i, c := range e.Commands {
@@ -72,17 +72,6 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 	s.mu.Unlock()
 	s.publish(a.changes)
 	return outs, nil
-}
-
-// storeFinished records which tasks the entry has finished, so that a later Purge finds them.
-func (a *applier) storeFinished() {
-	store := func(ms int64, tasks []byte) {
-		if len(tasks) > 0 {
-			a.active.finished = append(a.active.finished, keyValue{finishedKey(ms, a.changes.Index), tasks})
-		}
-	}
-	store(a.now, a.finishedTasks)
-	store(a.now+postponeMs, a.postponedTasks)
 }
 
 // flushIfNeeded writes the memtable to the store if it has grown too large, or if the entry has a
@@ -128,19 +117,21 @@ func (s *State) publish(c Changes) {
 // applier applies the commands of one log entry, with the state's mu held.
 type applier struct {
 	*State
-	changes        Changes
-	finishedTasks  []byte        // tasks that the entry finished, see appendFinished
-	postponedTasks []byte        // finished tasks that a Purge of the entry had to keep
-	scheduleTick   *ScheduleTick // set while a schedule creates tasks; nil otherwise
-	actor          *Actor        // of the current command; nil if the cluster itself sent it
-	auditDetail    string        // what the current command changed, for the audit log
-	err            error         // see keepError
-	endedSteps     []*Task       // finished tasks of workflows, see continueWorkflows
-	copied         int           // bytes of cached results that the entry has copied, see maxCopied
+	changes         Changes
+	byHolder        bool             // the level was at least Level3 before the entry: see finishedKey
+	finishedRecords []finishedRecord // see fileFinished
+	splitMixed      bool             // a Purge of the entry has split records, see taskPurge.split
+	scheduleTick    *ScheduleTick    // set while a schedule creates tasks; nil otherwise
+	command         *Command         // the current one
+	actor           *Actor           // of the current command; nil if the cluster itself sent it
+	auditDetail     string           // what the current command changed, for the audit log
+	err             error            // see keepError
+	endedSteps      []*Task          // finished tasks of workflows, see continueWorkflows
+	copied          int              // bytes of cached results that the entry has copied, see maxCopied
 }
 
 func (a *applier) applyCommand(c *Command) (*Outcome, error) {
-	a.auditDetail = ""
+	a.command, a.auditDetail = c, ""
 	if a.actor = c.Actor; len(c.Actor.GetUser()) > maxUserName {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
@@ -176,9 +167,12 @@ func (a *applier) putTask(old, t *Task) {
 	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil {
 		a.active.addBlobs(t)
 	}
+	a.uploads.countTask(t, 1)
+	a.uploads.countTask(old, -1)
 	if t.Status.Final() {
-		a.finished.add(t)
-		a.finishedTasks = appendFinished(a.finishedTasks, t)
+		r := resultOf(t)
+		a.finished.add(&r, a.workflows)
+		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
 		if t.Step != nil {
 			a.endedSteps = append(a.endedSteps, t)
 		}

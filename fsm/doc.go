@@ -49,8 +49,8 @@
 //
 // A client can send a script, which becomes a release like any other. Its tasks name that release,
 // so several people can have a script with the same name. A script never becomes the current release
-// of a pack that somebody installed. Each version has a list of its users, so that a retry can run
-// the newest version of the same user. Each change of a script makes a new release, so unused
+// of a pack that somebody installed. The pack records which versions each user has run, so that a retry
+// can run the latest version of the same user. Each change of a script makes a new release, so unused
 // scripts are removed when another one arrives: see scripts.go.
 //
 // # Schedules
@@ -116,6 +116,12 @@
 // Requests for tasks and workflows are a separate class of the audit log with its own size limit, so
 // that many tasks cannot push out the records of who changed permissions. All records that one log
 // entry adds to a class are stored and purged together.
+//
+// # Limits that users share
+//
+// The state counts what each user has: unfinished tasks, finished ones, Idempotency-Keys and uploads. A
+// Purge takes from the users who have most, and the leader admits those who have little: see shares.go.
+// Like all counts, these are derived from the records when the store is opened.
 //
 // # Adding a command
 //

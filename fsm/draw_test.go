@@ -113,12 +113,12 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		}).Draw(rt, "rotation"))
 	case 21:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return clockStep(rapid.SampledFrom([]int64{0, -5000, 5000, -86_400_000}).Draw(rt, "ahead"))
 	case 22:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		name, pack := drawVariable(rt)
 		old := m.env[[2]string{name, pack}].GetVersion()
@@ -126,40 +126,40 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		return envPut(name, pack, rapid.SampledFrom([]string{"v1", "v2", "v3", "v4", ""}).Draw(rt, "value"), version)
 	case 23:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		name, pack := drawVariable(rt)
 		return envRemove(name, rapid.SampledFrom([]string{pack, pack, ""}).Draw(rt, "pack or all"))
 	case 24:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return filePut(rapid.SampledFrom([]*Blob{blobOf("a", 700), blobOf("d", 0), {Digest: []byte("short")}, nil}).Draw(rt, "upload"),
 			rapid.Int64Range(0, 600).Draw(rt, "keep"))
 	case 30, 31, 32:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return drawSchedule(rt, m, kind)
 	case 35:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		key, _ := drawTask(rt, m, Status_SUCCESS, Status_FAILURE, Status_REVOKED)
 		return taskDelete(rapid.SampledFrom([]string{key.String(), key.String(), "a", "b"}).Draw(rt, "id"))
 	case 33:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return drawLimitPut(rt)
 	case 34:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return &Command{Kind: &Command_LimitRemove{&LimitRemove{Type: rapid.SampledFrom(drawnLimits).Draw(rt, "limited type")}}}
 	case 25, 26, 27, 28, 29:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return drawWorkflow(rt, m, kind)
 	case 39:
@@ -169,7 +169,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		return drawWorkflow(rt, m, kind)
 	case 36, 37, 38:
 		if m.level < Level2 {
-			return levelRaise(Level2)
+			return drawRaise(rt)
 		}
 		return drawWebhook(rt, m, kind)
 	case 20:
@@ -185,6 +185,11 @@ func drawKind(rt *rapid.T, m *model) *Command {
 	default:
 		return nodePacks(drawPlace(rt, m), rapid.SampledFrom([]string{"", "p", "p,p@1"}).Draw(rt, "manifest"))
 	}
+}
+
+// drawRaise draws the command that ends Level1.
+func drawRaise(rt *rapid.T) *Command {
+	return levelRaise(rapid.Uint32Range(Level2, MaxLevel).Draw(rt, "new level"))
 }
 
 func drawVariable(rt *rapid.T) (name, pack string) {
@@ -306,6 +311,9 @@ func drawSubmit(rt *rapid.T, m *model) *Command {
 
 func drawNew(rt *rapid.T, m *model) *NewTask {
 	n := task(rapid.IntRange(1, drawnKeys).Draw(rt, "new key"))
+	for m.level >= Level3 && m.wasDeleted[Key(n.Key)] {
+		n.Key[0]++ // only the owner of a deleted task can send its key again, but the actor is drawn later
+	}
 	n.CustomId = rapid.SampledFrom([]string{"", "", "", "a", "", "", "b", "", "", "", strings.Repeat("n", 1025)}).Draw(rt, "name")
 	n.Type = rapid.SampledFrom([]string{"p.f", "p.g", "q.f"}).Draw(rt, "type")
 	if len(m.packs) > 0 && rapid.Bool().Draw(rt, "released") {

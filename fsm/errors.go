@@ -32,6 +32,8 @@ var (
 	ErrKeyReused  = &Error{"key_reused",
 		"this Idempotency-Key was used for another request; use a new key for a new request"}
 	ErrQueueFull = &Error{"queue_full", "the queue is full; try again later"}
+	// ErrTooLarge means that waiting for room in the queue would not help.
+	ErrTooLarge  = &Error{"too_large", "these tasks do not fit into the queue together; send fewer at a time"}
 	ErrDiskFull  = &Error{"disk_full", "a voting node is short of disk space; free some there, then try again"}
 	ErrNameTaken = &Error{"name_taken", "another node of this cluster has this name; choose another --name"}
 	ErrPackBusy  = &Error{"pack_busy",
@@ -94,4 +96,15 @@ func (c Code) Err() error {
 		return err
 	}
 	return ErrInvalid
+}
+
+// Err returns the error of an outcome, nil for OK. It has the leader's message, if there is one.
+func (o *Outcome) Err() error {
+	switch {
+	case o.TooLarge:
+		return ErrTooLarge.WithMessage(o.Message)
+	case o.Code == Code_QUEUE_FULL && o.Message != "":
+		return ErrQueueFull.WithMessage(o.Message)
+	}
+	return o.Code.Err()
 }

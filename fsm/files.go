@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -16,31 +15,6 @@ const (
 	// MaxFileName and MaxFileType limit the texts of a File, in bytes.
 	MaxFileName, MaxFileType = 255, 127
 )
-
-// upload is the record of a file that a user has uploaded. It is in bucketBlobs, next to the references
-// of tasks.
-type upload struct {
-	size, expiresMs int64 // in bytes; by the cluster's time
-}
-
-// uploadKey identifies an upload. If two users upload the same file, each has an upload.
-type uploadKey struct {
-	digest [digestLen]byte
-	owner  string // "" for a caller without a user account
-}
-
-// key returns the key in bucketBlobs. It has no task, and ends with the owner.
-func (k uploadKey) key() []byte {
-	return append(blobRef{digest: k.digest, kind: blobUpload}.key(), k.owner...)
-}
-
-func parseUpload(key, val []byte) (uploadKey, *upload, error) {
-	if len(key) < blobKeyLen || len(val) != 16 {
-		return uploadKey{}, nil, store.Damaged("the record %x of an upload has the wrong length", key)
-	}
-	u := &upload{int64(binary.BigEndian.Uint64(val)), int64(binary.BigEndian.Uint64(val[8:]))}
-	return uploadKey{[digestLen]byte(key), string(key[blobKeyLen:])}, u, nil
-}
 
 func validFiles(files []*File) bool {
 	return len(files) <= MaxFiles && !slices.ContainsFunc(files, func(f *File) bool {
@@ -59,71 +33,45 @@ func cloneFiles(files []*File) []*File {
 	return out
 }
 
-// filePut records an upload, or keeps an earlier one for longer.
-func (a *applier) filePut(c *FilePut) (*Outcome, error) {
-	if !c.Blob.validFile() {
-		return &Outcome{Code: Code_INVALID}, nil
-	}
-	key := uploadKey{[digestLen]byte(c.Blob.Digest), a.taskOwner()}
-	u := &upload{size: c.Blob.Size, expiresMs: a.now + c.KeepMs}
-	if old := a.uploads[key]; old != nil {
-		u.expiresMs = max(u.expiresMs, old.expiresMs)
-	}
-	a.uploads[key], a.active.uploads[key] = u, u
-	return &Outcome{}, nil
+// fileRefs returns the references of eachFile.
+func (t *Task) fileRefs() (refs []fileRef) {
+	t.eachFile(func(r blobRef, b *Blob) { refs = append(refs, fileRef{r.digest, b.Size}) })
+	return refs
 }
 
-// purgeUploads deletes uploads that have expired.
-func (a *applier) purgeUploads(_ store.Tx, c *Purge) (deleted uint32, err error) {
-	var expired []uploadKey
-	for key, u := range a.uploads {
-		if u.expiresMs <= a.now {
-			expired = append(expired, key)
-		}
-	}
-	if len(expired) > int(c.Limit) { // all nodes must delete the same ones
-		slices.SortFunc(expired, func(x, y uploadKey) int { return bytes.Compare(x.key(), y.key()) })
-		expired = expired[:c.Limit]
-	}
-	for _, key := range expired {
-		delete(a.uploads, key)
-		a.active.uploads[key] = nil
-	}
-	return uint32(len(expired)), nil
-}
-
-func (m *memtable) writeUploads(tx store.Tx) error {
-	return writeRecords(tx, bucketBlobs, m.uploads, uploadKey.key, func(u *upload) ([]byte, error) {
-		if u == nil {
-			return nil, nil
-		}
-		return append(u64(uint64(u.size)), u64(uint64(u.expiresMs))...), nil
-	})
-}
-
-// fileStats are the files that finished tasks refer to.
+// fileStats counts references to files. The zero value has none.
 type fileStats struct {
-	refs  map[[digestLen]byte]int // number of references to each file
-	bytes int64                   // size of all files, each counted once
+	refs  map[[digestLen]byte]fileCount
+	bytes int64 // size of all files, each counted once
 }
 
-func (s *fileStats) add(r blobRef, size int64) {
-	if s.refs[r.digest]++; s.refs[r.digest] == 1 {
+type fileCount struct {
+	count int // of references
+	size  int64
+}
+
+// change adds references to a file, or removes some if by is negative.
+func (s *fileStats) change(digest [digestLen]byte, size int64, by int) {
+	if s.refs == nil {
+		s.refs = map[[digestLen]byte]fileCount{}
+	}
+	f, known := s.refs[digest]
+	if !known {
+		f.size = size
 		s.bytes += size
 	}
-}
-
-func (s *fileStats) remove(r blobRef, size int64) {
-	if s.refs[r.digest]--; s.refs[r.digest] == 0 {
-		delete(s.refs, r.digest)
-		s.bytes -= size
+	if f.count += by; f.count > 0 {
+		s.refs[digest] = f
+		return
 	}
+	delete(s.refs, digest)
+	s.bytes -= f.size
 }
 
-// loadFiles reads the uploads, and the files of finished tasks. All tasks that are not in unfinished
-// are finished.
-func loadFiles(tx store.Tx, unfinished map[Key]*unfinishedTask) (map[uploadKey]*upload, fileStats, error) {
-	uploads, files := map[uploadKey]*upload{}, fileStats{refs: map[[digestLen]byte]int{}}
+// loadFiles reads the uploads, and returns the files of each finished task. All tasks that are not in
+// unfinished are finished.
+func loadFiles(tx store.Tx, unfinished map[Key]*unfinishedTask, uploads *uploads) (map[Key][]fileRef, error) {
+	files := map[Key][]fileRef{}
 	err := tx.Bucket(bucketBlobs).Each(func(key, val []byte) error {
 		r, size, err := parseBlobRef(key, val)
 		switch {
@@ -131,14 +79,14 @@ func loadFiles(tx store.Tx, unfinished map[Key]*unfinishedTask) (map[uploadKey]*
 			return err
 		case r.kind == blobUpload:
 			k, u, err := parseUpload(key, val)
-			uploads[k] = u
+			uploads.set(k, u)
 			return err
 		case r.kind.isFile() && unfinished[r.task] == nil:
-			files.add(r, size)
+			files[r.task] = append(files[r.task], fileRef{r.digest, size})
 		}
 		return nil
 	})
-	return uploads, files, err
+	return files, err
 }
 
 // FileUsage returns the size of the files that finished tasks refer to, and when the next upload
@@ -146,12 +94,8 @@ func loadFiles(tx store.Tx, unfinished map[Key]*unfinishedTask) (map[uploadKey]*
 func (s *State) FileUsage() (bytes, uploadMs int64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, u := range s.uploads {
-		if uploadMs == 0 || u.expiresMs < uploadMs {
-			uploadMs = u.expiresMs
-		}
-	}
-	return s.finished.files.bytes, uploadMs
+	first, _ := s.uploads.byExpiry.Min()
+	return s.finished.files.bytes, first.ms
 }
 
 // FindFile returns the size of a file that a user may refer to. The user, or a caller without a user
@@ -162,7 +106,7 @@ func (s *State) FindFile(digest [32]byte, user string, mayUse func(owner string)
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, owner := range []string{user, ""} {
-		if u := s.uploads[uploadKey{digest, owner}]; u != nil && u.expiresMs > s.now && mayUse(owner) {
+		if u := s.uploads.byKey[uploadKey{digest, owner}]; u != nil && u.expiresMs > s.now && mayUse(owner) {
 			return u.size, nil
 		}
 	}

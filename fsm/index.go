@@ -118,6 +118,7 @@ type index struct {
 	cachedBytes int                     // size of the cached records, see cacheRecord
 	packs       map[string]*packTasks   // by PackKey
 	types       map[typeKey]*internedType
+	owners      map[string]*ownerTasks // by user
 
 	// Pending tasks.
 	queues     map[QueueKey]*taskQueue
@@ -131,6 +132,7 @@ type index struct {
 	keys     map[string]*limitKey  // by name
 	limits   map[string]*typeLimit // by task type, "pack.*" or "*"
 	rates    rates
+	byOwner  bool                              // the level is at least Level3, see sharedkeys.go
 	keyNodes *btree.FreeListG[*unfinishedTask] // shared by the trees of all limit keys, to save memory
 
 	// due has the tasks that are SCHEDULED or in RETRY, by due time. It also has the STARTED steps with
@@ -155,6 +157,7 @@ func newIndex() *index {
 		tasks:      map[Key]*unfinishedTask{},
 		packs:      map[string]*packTasks{},
 		types:      map[typeKey]*internedType{},
+		owners:     map[string]*ownerTasks{},
 		queues:     map[QueueKey]*taskQueue{},
 		lines:      map[lineKey]*Line{},
 		keys:       map[string]*limitKey{},
@@ -299,7 +302,7 @@ func (x *index) forgetRelease(pack, release string) {
 func (x *index) link(l *unfinishedTask) {
 	x.counts[l.status]++
 	l.line.queue.pack.count++
-	x.bytes += int64(l.bytes) + l.blobBytes
+	x.countSize(l, 1)
 	if l.endsMs != 0 {
 		x.ending.ReplaceOrInsert(l)
 	}
@@ -327,7 +330,7 @@ func (x *index) link(l *unfinishedTask) {
 func (x *index) unlink(l *unfinishedTask, started bool) {
 	x.counts[l.status]--
 	l.line.queue.pack.count--
-	x.bytes -= int64(l.bytes) + l.blobBytes
+	x.countSize(l, -1)
 	if l.endsMs != 0 {
 		x.ending.Delete(l)
 	}
@@ -340,6 +343,14 @@ func (x *index) unlink(l *unfinishedTask, started bool) {
 	default:
 		x.due.Delete(l)
 	}
+}
+
+// countSize adds a task to the totals of the index and of its owner if by is 1, and removes it if by is -1.
+func (x *index) countSize(l *unfinishedTask, by int64) {
+	size := by * (int64(l.bytes) + l.blobBytes)
+	x.bytes += size
+	l.line.owner.bytes += size
+	l.line.owner.count += by
 }
 
 // queueFor returns the queue for certain needs, and adds it if necessary.

@@ -34,6 +34,7 @@ func (c *comparison) check(s *State, want *model) {
 	c.limits(s, want)
 	c.events(s, want)
 	c.webhooks(s, want)
+	c.portions(s, want)
 }
 
 // steps checks the changes of records without the model: a finished task never changes, and

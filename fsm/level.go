@@ -134,6 +134,9 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 		return nil, err
 	}
 	a.level.Store(max(a.level.Load(), c.Level))
+	if a.Level() >= Level3 && !a.index.byOwner {
+		a.index.separateOwners()
+	}
 	return &Outcome{}, nil
 }
 

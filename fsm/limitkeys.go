@@ -10,9 +10,11 @@ import (
 type limitKey struct {
 	slots
 	name   string
-	tasks  int         // number of unfinished tasks
-	limit  *Limit      // of the newest task
-	queues []*keyQueue // pending tasks, by line
+	tasks  int             // number of unfinished tasks
+	limit  *Limit          // of the newest task
+	queues []*keyQueue     // pending tasks, by line
+	groups []runningGroup  // running tasks, see sharedkeys.go
+	paces  map[pace]*slots // the rates with pending tasks, or whose next task is due in the future
 	// changed means that the limit may let more or fewer tasks start than at the last update.
 	changed bool
 }
@@ -68,7 +70,7 @@ func (x *index) keyQueueFor(k *limitKey, line *Line) *keyQueue {
 
 // enqueue adds a pending task. Call update afterwards.
 func (k *keyedTask) enqueue(x *index, l *unfinishedTask) {
-	k.key.pending++
+	k.countPending(x, 1)
 	k.queue = x.keyQueueFor(k.key, l.line)
 	k.queue.tasks.ReplaceOrInsert(l)
 }
@@ -76,7 +78,7 @@ func (k *keyedTask) enqueue(x *index, l *unfinishedTask) {
 // dequeue removes a pending task. If it has started, the key's next task goes to the end of the line. Call
 // update afterwards.
 func (k *keyedTask) dequeue(x *index, l *unfinishedTask, started bool) {
-	k.key.pending--
+	k.countPending(x, -1)
 	q := k.queue
 	q.tasks.Delete(l)
 	if q.first == l {
@@ -102,7 +104,7 @@ func (x *index) update(k *limitKey, line *Line) {
 		x.updateQueue(q)
 	}
 	x.rates.updateAwaited(&k.slots)
-	if k.tasks == 0 && k.nextUs == 0 {
+	if k.tasks == 0 && k.nextUs == 0 && len(k.paces) == 0 {
 		delete(x.keys, k.name)
 	}
 }
@@ -112,7 +114,7 @@ func (x *index) update(k *limitKey, line *Line) {
 func (x *index) updateQueue(q *keyQueue) {
 	k := q.key
 	first, _ := q.tasks.Min()
-	if first != nil && k.free(first.keyed.limit.Running, first.keyed.limit.Rate, x.rates.nowUs) == 0 {
+	if first != nil && x.freeOfKey(k, q.line.Owner, first.keyed.limit) == 0 {
 		first = nil
 	}
 	if first != q.first {

@@ -202,6 +202,12 @@ func loadLimits(tx store.Tx, x *index) error {
 			x.rates.set(&limit.slots, int64(readU64(val)))
 		} else if kind+"/" == keyRate {
 			x.rates.set(&x.keyFor(name).slots, int64(readU64(val)))
+		} else if kind+"/" == paceRate {
+			p, name, err := parsePaceID(name)
+			if err != nil {
+				return store.Damaged("the rate %q: %w", key, err)
+			}
+			x.rates.set(x.keyFor(name).paceFor(p), int64(readU64(val)))
 		}
 		return nil
 	})
@@ -223,9 +229,10 @@ type LimitUse struct {
 	ChangedBy string // as in TypeLimit; "" for a key
 }
 
-func (x *index) useOfKey(k *limitKey, l *Limit) LimitUse {
-	u := LimitUse{Key: k.name, Limit: l.Running, Rate: l.Rate, Free: k.free(l.Running, l.Rate, x.rates.nowUs)}
-	return x.withSlots(u, &k.slots)
+func (x *index) useOfKey(k *limitKey, owner string, l *Limit) LimitUse {
+	s := x.slotsFor(k, owner, l)
+	u := LimitUse{Key: k.name, Limit: l.Running, Rate: l.Rate, Free: s.free(l.Running, l.Rate, x.rates.nowUs)}
+	return x.withSlots(u, &s)
 }
 
 func (x *index) useOfType(l *typeLimit) LimitUse {
@@ -258,7 +265,7 @@ func (s *State) LimitsOf(k Key) (uses []LimitUse) {
 		uses = append(uses, s.index.useOfType(limit))
 	}
 	if l.keyed != nil {
-		uses = append(uses, s.index.useOfKey(l.keyed.key, l.keyed.limit))
+		uses = append(uses, s.index.useOfKey(l.keyed.key, l.line.Owner, l.keyed.limit))
 	}
 	return uses
 }
@@ -291,7 +298,7 @@ func (x *index) mayStart(t *Task) bool {
 	}
 	l := x.tasks[Key(t.Key)]
 	return x.freeOfType(l.line.key.taskType) > 0 &&
-		(l.keyed == nil || l.keyed.key.free(l.keyed.limit.Running, l.keyed.limit.Rate, x.rates.nowUs) > 0)
+		(l.keyed == nil || x.freeOfKey(l.keyed.key, l.line.Owner, l.keyed.limit) > 0)
 }
 
 // freeOfType returns how many more tasks of a type may start now.
@@ -309,16 +316,15 @@ func (a *applier) countStart(t *Task) {
 		return
 	}
 	l := a.index.tasks[Key(t.Key)]
-	count := func(s *slots, r *Rate) {
-		if r != nil {
-			a.setNext(s, r.nextAfter(max(s.nextUs, a.index.rates.nowUs)))
+	for _, limit := range l.line.key.taskType.limits {
+		if r := limit.record.Rate; r != nil {
+			a.setNext(&limit.slots, r.nextAfter(max(limit.nextUs, a.index.rates.nowUs)))
 		}
 	}
-	for _, limit := range l.line.key.taskType.limits {
-		count(&limit.slots, limit.record.Rate)
-	}
 	if l.keyed != nil {
-		count(&l.keyed.key.slots, l.keyed.limit.Rate)
+		if r := l.keyed.limit.Rate; r != nil {
+			a.countKeyStart(l.keyed.key, l.line.Owner, r)
+		}
 		a.index.update(l.keyed.key, nil)
 		a.forgetRates()
 	}

@@ -15,6 +15,7 @@ type Line struct {
 
 	key     lineKey
 	queue   *taskQueue
+	owner   *ownerTasks
 	count   int // unfinished tasks
 	running int // tasks that run on a node
 	pending int // pending tasks
@@ -52,6 +53,11 @@ func (x *index) lineFor(t *Task) *Line {
 	line := &Line{Queue: q.key, Type: ty.name, Priority: key.priority, Owner: key.owner, key: key, queue: q}
 	x.lines[key], x.newestLine = line, line
 	q.count++
+	if line.owner = x.owners[key.owner]; line.owner == nil {
+		line.owner = new(ownerTasks)
+		x.owners[key.owner] = line.owner
+	}
+	line.owner.lines++
 	return line
 }
 
@@ -69,6 +75,9 @@ func (x *index) forgetIfUnused(line *Line) {
 		return
 	}
 	delete(x.lines, line.key)
+	if line.owner.lines--; line.owner.lines == 0 {
+		delete(x.owners, line.Owner)
+	}
 	line.queue.count--
 	if line.queue.count == 0 && !line.Queue.isPlain() { // there is no limit on the number of different needs
 		delete(x.queues, line.Queue)
@@ -136,8 +145,7 @@ func (x *index) countRunning(l *unfinishedTask, by int) {
 		limit.running += by
 	}
 	if l.keyed != nil {
-		l.keyed.key.running += by
-		l.keyed.key.changed = true
+		l.keyed.key.countRunning(l.line.Owner, l.keyed.limit, by)
 	}
 }
 

@@ -18,7 +18,7 @@ var (
 	bucketMeta      = []byte("meta")      // see the meta keys
 	bucketLive      = []byte("live")      // task key -> Task, unfinished
 	bucketDone      = []byte("done")      // task key -> Task, finished
-	bucketFinished  = []byte("expiry")    // finished_ms, log index -> tasks that the entry finished, see appendFinished
+	bucketFinished  = []byte("expiry")    // finishedKey -> finished tasks, see appendFinished
 	bucketFailed    = []byte("failed")    // task key -> nothing; for tasks with the status FAILURE or REVOKED
 	bucketNames     = []byte("names")     // custom id -> task key
 	bucketKeys      = []byte("keys")      // Idempotency-Key -> IdempotencyRecord
@@ -362,11 +362,6 @@ func decodeIdempotencyRecord(val []byte) (*IdempotencyRecord, error) {
 		return nil, store.Damaged("decode Idempotency-Key: %w", err)
 	}
 	return r, nil
-}
-
-// finishedKey returns a key of bucketFinished. Keys sort by time.
-func finishedKey(ms int64, index uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 0, 16), uint64(ms)), index)
 }
 
 // appendFinished appends a task to a value of bucketFinished: its key, status and size.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -22,10 +23,14 @@ func (m *model) filePut(c *FilePut) *Outcome {
 	return &Outcome{}
 }
 
-// purgeUploads deletes uploads that have expired, in the order of their digests and owners.
+// purgeUploads deletes uploads that have expired, in the order of their digests and owners. From Level3 on,
+// those that expired first go first.
 func (m *model) purgeUploads(c *Purge) {
 	deleted := 0
 	keys := slices.SortedFunc(maps.Keys(m.uploads), func(a, b [2]string) int { return strings.Compare(a[0]+a[1], b[0]+b[1]) })
+	if m.byHolder {
+		slices.SortStableFunc(keys, func(a, b [2]string) int { return cmp.Compare(m.uploads[a][1], m.uploads[b][1]) })
+	}
 	for _, key := range keys {
 		if m.uploads[key][1] <= m.now && deleted < int(c.Limit) {
 			delete(m.uploads, key)

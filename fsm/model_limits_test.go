@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -16,21 +17,36 @@ func (m *model) limitsOf(t *Task) (uses []LimitUse) {
 			uses = append(uses, m.useOfType(m.limits[name]))
 		}
 	}
-	if l := t.Limit; l != nil {
-		uses = append(uses, m.limitUse(LimitUse{Key: l.Key, Limit: l.Running, Rate: l.Rate}, "key/"+l.Key,
-			func(t *Task) bool { return t.Limit.GetKey() == l.Key }))
+	if t.Limit != nil {
+		uses = append(uses, m.useOfKey(t))
 	}
 	return uses
 }
 
+// useOfKey returns the limit of a task's key. From Level3 on, the running tasks of other users count only
+// if they have the same limit.
+func (m *model) useOfKey(t *Task) LimitUse {
+	l := t.Limit
+	next := max(m.next["key/"+l.Key], m.next[paceID(l)])
+	return m.limitUse(LimitUse{Key: l.Key, Limit: l.Running, Rate: l.Rate}, next, func(o *Task) bool {
+		return o.Limit.GetKey() == l.Key && (m.level < Level3 || o.Status == Status_PENDING || o.Owner == t.Owner ||
+			l.Running > 0 && o.Limit.Running == l.Running)
+	})
+}
+
+// paceID returns the key in m.next for the tasks with the same limit key and rate.
+func paceID(l *Limit) string {
+	return fmt.Sprint(l.Key, " ", l.Rate.GetTasks(), " ", l.Rate.GetPerMs())
+}
+
 func (m *model) useOfType(l *TypeLimit) LimitUse {
 	u := LimitUse{Type: l.Type, Limit: l.Running, Rate: l.Rate, Paused: l.Paused, ChangedMs: l.ChangedMs, ChangedBy: l.ChangedBy}
-	return m.limitUse(u, "type/"+l.Type, func(t *Task) bool {
+	return m.limitUse(u, m.next["type/"+l.Type], func(t *Task) bool {
 		return l.Type == t.Type || l.Type == "*" || strings.HasSuffix(l.Type, ".*") && strings.HasPrefix(t.Type, l.Type[:len(l.Type)-1])
 	})
 }
 
-func (m *model) limitUse(u LimitUse, id string, counts func(*Task) bool) LimitUse {
+func (m *model) limitUse(u LimitUse, nextUs int64, counts func(*Task) bool) LimitUse {
 	for _, t := range m.tasks {
 		switch {
 		case !counts(t):
@@ -45,12 +61,12 @@ func (m *model) limitUse(u LimitUse, id string, counts func(*Task) bool) LimitUs
 		u.Free = max(0, int(u.Limit)-u.Running)
 	}
 	if u.Rate != nil {
-		starts, next, now := 0, max(m.next[id], m.now*1000), m.now*1000
+		starts, next, now := 0, max(nextUs, m.now*1000), m.now*1000
 		for ; next-earlyUs <= now && starts < u.Free; starts++ {
 			next += interval(u.Rate)
 		}
 		u.Free = min(u.Free, starts)
-		if opens := m.next[id] - earlyUs; opens > now {
+		if opens := nextUs - earlyUs; opens > now {
 			u.OpensMs = (opens + 999) / 1000
 		}
 	}
@@ -80,10 +96,16 @@ func (m *model) mayStart(t *Task) bool {
 
 // nextStart returns when the first pending task that waits for a rate can start, or 0 if there is none.
 func (m *model) nextStart() (ms int64) {
-	for _, t := range m.tasks {
+	for _, t := range m.inOrder(func(t *Task) bool { return t.Status == Status_PENDING }) {
 		for _, u := range m.limitsOf(t) {
-			if t.Status == Status_PENDING && u.OpensMs != 0 && (ms == 0 || u.OpensMs < ms) {
-				ms = u.OpensMs
+			ids := []string{"type/" + u.Type}
+			if u.Key != "" {
+				ids = []string{"key/" + u.Key, paceID(t.Limit)}
+			}
+			for _, id := range ids {
+				if opens := m.next[id] - earlyUs; opens > m.now*1000 && (ms == 0 || (opens+999)/1000 < ms) {
+					ms = (opens + 999) / 1000
+				}
 			}
 		}
 	}
@@ -95,10 +117,24 @@ func (m *model) countStart(t *Task) {
 	for _, u := range m.limitsOf(t) {
 		id := "type/" + u.Type
 		if u.Key != "" {
-			id = "key/" + u.Key
+			if id = "key/" + u.Key; m.level >= Level3 {
+				id = paceID(t.Limit)
+			}
 		}
 		if u.Rate != nil {
 			m.next[id] = max(m.next[id], m.now*1000) + interval(u.Rate)
+		}
+	}
+	if t.Limit.GetRate() == nil || m.level < Level3 {
+		return
+	}
+	waiting := m.inOrder(func(o *Task) bool {
+		return o != t && o.Status == Status_PENDING && o.Owner == t.Owner && o.Limit.GetKey() == t.Limit.Key
+	})
+	for i, o := range waiting {
+		isFirst := !slices.ContainsFunc(waiting[:i], func(before *Task) bool { return sameLine(before, o) })
+		if id := paceID(o.Limit); isFirst && o.Limit.Rate != nil {
+			m.next[id] = max(m.next[id], m.now*1000+min(interval(t.Limit.Rate), interval(o.Limit.Rate)))
 		}
 	}
 }
@@ -147,7 +183,8 @@ func (m *model) limitRemove(taskType string) *Outcome {
 func drawLimit(rt *rapid.T) *Limit {
 	return rapid.SampledFrom([]*Limit{
 		nil, nil, nil, nil, {Key: "a", Running: 1}, {Key: "a", Running: 1}, {Key: "a", Running: 2}, {Key: "b", Rate: drawnRate},
-		{Key: "b", Running: 1, Rate: drawnRate}, {Key: "c"}, {Running: 1}, {Key: "b", Rate: &Rate{Tasks: 1}},
+		{Key: "b", Running: 1, Rate: drawnRate}, {Key: "b", Rate: &Rate{Tasks: 1, PerMs: 2000}},
+		{Key: "c"}, {Running: 1}, {Key: "b", Rate: &Rate{Tasks: 1}},
 	}).Draw(rt, "task limit")
 }
 

@@ -25,12 +25,24 @@ func (m *model) takes(n *NewTask) bool {
 			if m.now >= r.UsedMs+600_000 {
 				p.Releases[i].UsedMs = m.now
 			}
+			byUser := m.current.GetSubmit() != nil || m.current.GetWorkflowStart() != nil
+			last := slices.DeleteFunc(slices.Clone(p.Runs), func(r *ScriptRun) bool { return r.User != m.sub })
+			if byUser && (len(last) == 0 || last[len(last)-1].Release != r.Release) {
+				m.ran(p, r.Release)
+			}
 			if !slices.Contains(r.Users, m.sub) {
 				p.Releases[i].Users = append(p.Releases[i].Users, m.sub)
 			}
 		})
 	}
 	return true
+}
+
+// ran records that the sender of the command has run a script.
+func (m *model) ran(p *Pack, release string) {
+	if run := (&ScriptRun{User: m.sub, Release: release}); m.level >= Level3 {
+		p.Runs = append(slices.DeleteFunc(p.Runs, func(r *ScriptRun) bool { return proto.Equal(r, run) }), run)
+	}
 }
 
 // referring returns the unfinished tasks that need a release: pending ones by priority, then
@@ -67,6 +79,9 @@ func (m *model) changePack(name string, f func(*Pack)) {
 		p = proto.CloneOf(old)
 	}
 	f(p)
+	p.Runs = slices.DeleteFunc(p.Runs, func(run *ScriptRun) bool {
+		return !slices.ContainsFunc(p.Releases, func(r *PackRelease) bool { return r.Release == run.Release })
+	})
 	if len(p.Releases) == 0 {
 		delete(m.packs, name)
 		return
@@ -129,6 +144,9 @@ func (m *model) packPut(c *PackPut) *Outcome {
 				r.Users = []string{m.sub}
 			}
 			p.Releases = append(p.Releases, r)
+		}
+		if script {
+			m.ran(p, c.Release)
 		}
 		if script && current {
 			return

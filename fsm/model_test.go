@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -27,14 +26,17 @@ type model struct {
 	users   map[string]*User // records are replaced, never changed
 	removed map[string]bool  // names of removed users
 
-	schedules map[string]*Schedule // records are replaced, never changed
-	ticking   *ScheduleTick        // the tick that is queueing tasks now, or nil
-	workflows map[Key]*Workflow    // records are replaced, never changed
-	postponed map[Key]uint64       // finished tasks that a purge had to keep: index of the purge
-	deleted   []finishedAt         // positions of deleted tasks: a purge that gets there still counts them
-	justEnded []Key                // tasks that the command has finished
-	outcomes  map[string]Key       // finished tasks whose outcome is kept for equal ones
-	ranges    byte                 // number of keys that were drawn for workflows
+	schedules  map[string]*Schedule // records are replaced, never changed
+	ticking    *ScheduleTick        // the tick that is queueing tasks now, or nil
+	workflows  map[Key]*Workflow    // records are replaced, never changed
+	wasDeleted map[Key]bool         // keys of the tasks that users have deleted
+	splitting  bool                 // a purge of the current entry has split records
+	filed      map[Key]finishedAt   // where a purge finds each finished task
+	byHolder   bool                 // the level was at least Level3 before the current entry
+	deleted    []finishedAt         // positions of deleted tasks: a purge that gets there still counts them
+	justEnded  []Key                // tasks that the command has finished
+	outcomes   map[string]Key       // finished tasks whose outcome is kept for equal ones
+	ranges     byte                 // number of keys that were drawn for workflows
 
 	limits map[string]*TypeLimit // by task type
 	next   map[string]int64      // when the next start is due, in µs, by limit
@@ -51,14 +53,15 @@ type model struct {
 	audits   []noted                    // in the order of the log
 	number   int                        // position of the command in its entry
 	sub      string                     // user who sent the command
-	what     string                     // what the command changed, for the audit log
+	current  *Command
+	what     string // what the command changed, for the audit log
 }
 
 func newModel() *model {
 	return &model{
 		times: map[uint64]int64{}, tasks: map[Key]*Task{}, ended: map[Key]uint64{}, keys: map[string]*IdempotencyRecord{}, nodes: map[uint32]*Node{},
 		schedules: map[string]*Schedule{}, webhooks: map[string]*Webhook{}, limits: map[string]*TypeLimit{}, next: map[string]int64{},
-		workflows: map[Key]*Workflow{}, postponed: map[Key]uint64{}, outcomes: map[string]Key{},
+		workflows: map[Key]*Workflow{}, wasDeleted: map[Key]bool{}, filed: map[Key]finishedAt{}, outcomes: map[string]Key{},
 		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][2]int64{}, level: 1,
 	}
 }
@@ -66,7 +69,7 @@ func newModel() *model {
 // begin starts an entry.
 func (m *model) begin(index uint64, now int64) {
 	m.index, m.now, m.number = index, max(m.now, now), 0
-	m.times[index] = m.now
+	m.times[index], m.byHolder, m.splitting = m.now, m.level >= Level3, false
 }
 
 // clock returns the time by the members' clocks.
@@ -74,7 +77,7 @@ func (m *model) clock() int64 { return m.now - m.ahead }
 
 // command applies the next command of the entry and returns the expected outcome.
 func (m *model) command(c *Command) *Outcome {
-	m.sub, m.what = c.Actor.GetUser(), ""
+	m.sub, m.what, m.current = c.Actor.GetUser(), "", c
 	out := &Outcome{Code: Code_INVALID}
 	if len(m.sub) <= 64 {
 		out = m.obey(c)
@@ -209,6 +212,7 @@ func (m *model) change(t *Task, f func(*Task)) Status {
 		t.FinishedMs = m.clock()
 		m.keepOutcome(t)
 		m.ended[key] = m.index
+		m.file(t, m.now, m.index)
 		m.justEnded = append(m.justEnded, key)
 		if t.Parts.GetFirstKey() != nil {
 			_, failed := m.partsOf(t)
@@ -511,19 +515,6 @@ func (m *model) tick(c *Tick) *Outcome {
 	return &Outcome{}
 }
 
-// finishedAt is where a purge finds a finished task: by time, then by log index.
-type finishedAt struct {
-	ms    int64
-	index uint64
-}
-
-func (m *model) finishedAt(k Key) finishedAt {
-	if later := m.postponed[k]; later != 0 {
-		return finishedAt{m.times[later] + 600_000, later}
-	}
-	return finishedAt{m.times[m.ended[k]], m.ended[k]}
-}
-
 func (m *model) delete(id string) *Outcome {
 	t := m.byID(id)
 	switch {
@@ -541,65 +532,9 @@ func (m *model) delete(id string) *Outcome {
 func (m *model) deleteFinished(t *Task) {
 	k := Key(t.Key)
 	m.keepsOutcome(t, true)
-	m.deleted = append(m.deleted, m.finishedAt(k))
-	delete(m.tasks, k)
-	delete(m.ended, k)
-	delete(m.postponed, k)
-}
-
-// purge deletes finished tasks, the oldest first, until the rest is within the limits. Tasks that
-// finished in the same log entry are deleted together. Those that finished in the entry of the purge
-// count, but stay. Tasks of an unfinished workflow are checked again ten minutes later.
-func (m *model) purge(c *Purge) *Outcome {
-	count, size := uint64(len(m.ended)), uint64(0)
-	for k := range m.ended {
-		size += uint64(finishedSize(m.tasks[k]))
-	}
-	together := map[finishedAt][]Key{}
-	for k := range m.ended {
-		together[m.finishedAt(k)] = append(together[m.finishedAt(k)], k)
-	}
-	for _, p := range m.deleted {
-		together[p] = append(together[p], Key{})
-	}
-	maps.DeleteFunc(together, func(p finishedAt, _ []Key) bool { return p.index == m.index })
-	seen := uint32(0)
-	for _, p := range slices.SortedFunc(maps.Keys(together), func(a, b finishedAt) int { return cmp.Or(cmp.Compare(a.ms, b.ms), cmp.Compare(a.index, b.index)) }) {
-		since := c.FinishedBeforeMs
-		if count > c.MaxCount || size > c.MaxBytes || c.MaxFileBytes != 0 && m.fileBytes() > c.MaxFileBytes {
-			since = max(since, m.now+1)
-		}
-		if p.ms >= since || seen >= c.Limit {
-			break
-		}
-		m.deleted = slices.DeleteFunc(m.deleted, func(d finishedAt) bool { return d == p })
-		for _, k := range together[p] {
-			seen++
-			if k == (Key{}) {
-				continue
-			}
-			if w := m.workflows[keyOf(m.tasks[k].Step.GetWorkflow())]; w != nil && (w.Status == Status_STARTED || w.FinishedMs+w.ClockOffsetMs >= since) {
-				m.postponed[k] = m.index
-				continue
-			}
-			if m.keepsOutcome(m.tasks[k], since > m.now) {
-				m.postponed[k] = m.index
-				continue
-			}
-			count, size = count-1, size-uint64(finishedSize(m.tasks[k]))
-			if w := m.workflows[keyOf(m.tasks[k].Step.GetWorkflow())]; w != nil && bytes.Equal(w.LastTask, k[:]) {
-				delete(m.workflows, Key(w.Key))
-			}
-			delete(m.tasks, k)
-			delete(m.ended, k)
-			delete(m.postponed, k)
-		}
-		m.forgetEvents(p.index)
-	}
-	m.purgeAudits(c)
-	m.purgeUploads(c)
-	m.purgeEvents(c)
-	return &Outcome{Count: uint64(seen)}
+	m.deleted = append(m.deleted, m.filed[k])
+	m.wasDeleted[k] = true
+	m.forget(k)
 }
 
 // finishedSize returns the size of a finished task in bytes, including its blobs.

@@ -40,7 +40,7 @@ func (p *Pack) find(release string) *PackRelease {
 func (p *Pack) clone() *Pack {
 	return &Pack{
 		Name: p.Name, Releases: slices.Clone(p.Releases),
-		Current: p.Current, Previous: p.Previous, Removing: p.Removing,
+		Current: p.Current, Previous: p.Previous, Removing: p.Removing, Runs: slices.Clone(p.Runs),
 	}
 }
 
@@ -101,6 +101,7 @@ func (a *applier) dropReleases(p *Pack, gone func(*PackRelease) bool) {
 			return false
 		}
 		a.index.forgetRelease(p.Name, r.Release)
+		p.Runs = slices.DeleteFunc(p.Runs, func(run *ScriptRun) bool { return run.Release == r.Release })
 		return true
 	})
 }
@@ -111,7 +112,7 @@ func (a *applier) packTasks(pack, release string) int {
 }
 
 // releaseInstalled reports whether the release that a new task needs is installed. If it is a
-// script, releaseInstalled also records this use, see scriptUsed.
+// script, releaseInstalled also records this use, see scriptUsed and scriptRun.
 func (a *applier) releaseInstalled(n *NewTask) bool {
 	if n.Release == "" {
 		return true // compiled into the nodes; the task waits if no node has it
@@ -122,6 +123,7 @@ func (a *applier) releaseInstalled(n *NewTask) bool {
 		return false
 	}
 	a.scriptUsed(p, r)
+	a.scriptRun(n, r)
 	return true
 }
 

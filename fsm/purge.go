@@ -2,61 +2,14 @@ package fsm
 
 import (
 	"bytes"
-	"encoding/binary"
 
 	"pytasks/fsm/store"
 )
 
-// finishedStats are the number and size of the finished tasks that are kept.
-type finishedStats struct {
-	counts [Status_REVOKED + 1]int
-	bytes  int64
-	files  fileStats
-}
-
-// add counts a task that has finished.
-func (f *finishedStats) add(t *Task) {
-	f.counts[t.Status]++
-	f.bytes += t.storedBytes()
-	t.eachFile(func(r blobRef, b *Blob) { f.files.add(r, b.Size) })
-}
-
-// remove undoes add, when the task is deleted.
-func (f *finishedStats) remove(t *Task) {
-	f.counts[t.Status]--
-	f.bytes -= t.storedBytes()
-	t.eachFile(func(r blobRef, b *Blob) { f.files.remove(r, b.Size) })
-}
-
-// load counts the finished tasks. It subtracts those that users have deleted, which are still in
-// bucketFinished: see taskDelete.
-func (f *finishedStats) load(tx store.Tx) error {
-	for _, part := range []struct {
-		bucket []byte
-		sign   int
-	}{{bucketFinished, 1}, {bucketDeleted, -1}} {
-		err := tx.Bucket(part.bucket).Each(func(_, v []byte) error {
-			return eachFinished(v, func(_ Key, status Status, size int64) error {
-				if !status.Final() || status > Status_REVOKED {
-					return store.Damaged("a finished task has the status %d", status)
-				}
-				f.counts[status] += part.sign
-				f.bytes += int64(part.sign) * size
-				return nil
-			})
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// purge deletes finished tasks that are too old, and the oldest of the others until the rest is
-// within the limits. Tasks that finished in the same log entry are deleted together. The tasks of a
-// workflow are kept until the workflow has finished, and from then on as if they had finished with
-// it. purge does the same with Idempotency-Keys and audit records. It also deletes expired uploads,
-// and events: see purgeEvents.
+// purge deletes finished tasks that are too old, and more of them until the rest is within the limits.
+// Tasks that finished in the same log entry are deleted together. The tasks of a workflow are kept until
+// the workflow has finished, and from then on as if they had finished with it. purge does the same with
+// Idempotency-Keys and audit records. It also deletes expired uploads, and events: see purgeEvents.
 //
 // purge only needs to look in the store, because the memtable was written before this log entry:
 // see flushIfNeeded. The outcome's Count tells the leader whether there may be more to delete.
@@ -77,105 +30,216 @@ func (a *applier) purge(c *Purge) (*Outcome, error) {
 	return &Outcome{Count: uint64(most)}, err
 }
 
-// postponeMs is how long purges skip a finished task that one of them had to keep. Otherwise, each
-// purge would look at the same tasks again while a limit is exceeded.
+// postponeMs is the shortest time for which purges skip a finished task that is too old, but had to be
+// kept. Otherwise, each purge would look at the same tasks again.
 const postponeMs = 10 * 60_000
+
+// taskPurge deletes the finished tasks for one Purge.
+type taskPurge struct {
+	*applier
+	*Purge
+	tx        store.Tx
+	seen      uint32          // how many tasks it has looked at
+	gone      map[string]bool // records that are still in the store, although this log entry has removed them
+	workflows workflowCache
+}
 
 // purgeTasks returns how many finished tasks it has looked at.
 func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
-	count := 0
-	for _, n := range a.finished.counts {
-		count += n
+	p := &taskPurge{applier: a, Purge: c, tx: tx, gone: setOf(a.active.purgedFinished), workflows: workflowCache{}}
+	if !a.byHolder {
+		err = p.deleteOldest()
+		return p.seen, err
 	}
-	cur := tx.Bucket(bucketFinished).Cursor()
-	k, v := cur.First()
-	if n := len(a.active.purgedFinished); n > 0 { // continue after an earlier command of this entry
-		cur.Seek(a.active.purgedFinished[n-1])
-		k, v = cur.Next()
+	if err = p.deleteAged(p.limits()); err != nil || !p.exceeds(a.finished.total.kept.usage()) {
+		return p.seen, err
 	}
-	workflows := workflowCache{}
-	for ; k != nil && seen < c.Limit; k, v = cur.Next() {
-		finished, keepSince := int64(binary.BigEndian.Uint64(k)), c.FinishedBeforeMs
-		if uint64(count) > c.MaxCount || uint64(a.finished.bytes) > c.MaxBytes ||
-			c.MaxFileBytes > 0 && uint64(a.finished.files.bytes) > c.MaxFileBytes {
-			keepSince = max(keepSince, a.now+1) // too many or too large: age does not matter
-		}
-		if finished >= keepSince || c.KeepFromIndex > 0 && readU64(k[8:]) >= c.KeepFromIndex {
-			break
-		}
-		err := eachFinished(v, func(key Key, status Status, size int64) error {
-			seen++
-			if skip, err := a.skipDeleted(tx, key, status, size); skip || err != nil {
-				return err
-			}
-			t, err := a.task(key)
-			if err != nil {
-				return err
-			}
-			if t == nil {
-				return store.Damaged("finished task %s has no record", key)
-			}
-			w, err := workflows.of(a, t)
-			if err != nil {
-				return err
-			}
-			keep := w.needsTasks(keepSince)
-			if !keep {
-				keep, err = a.purgeOutcome(t, keepSince > a.now)
-			}
-			if err != nil {
-				return err
-			}
-			if keep {
-				a.postponedTasks = appendFinished(a.postponedTasks, t)
-				return nil
-			}
-			if bytes.Equal(w.GetLastTask(), t.Key) {
-				a.active.workflows[Key(w.Key)] = nil
-			}
-			a.forgetTask(t)
-			count--
-			return nil
-		})
-		if err != nil {
-			return seen, err
-		}
-		a.active.purgedFinished = append(a.active.purgedFinished, bytes.Clone(k))
-		if err := a.forgetEvents(tx, readU64(k[8:])); err != nil {
-			return seen, err
-		}
+	if a.finished.mixed > 0 || a.splitMixed {
+		err = p.split()
+	} else {
+		err = p.deleteExcess(p.limits())
 	}
-	return seen, nil
+	return p.seen, err
 }
 
-func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
-	keys := tx.Bucket(bucketKeys)
-	cur := tx.Bucket(bucketKeyExpiry).Cursor()
-	for k, _ := cur.First(); k != nil && uint32(len(a.active.purgedExpiries)) < c.Limit; k, _ = cur.Next() {
-		expires := int64(binary.BigEndian.Uint64(k))
-		overLimit := c.MaxKeys > 0 && uint64(a.keyStats.count) > c.MaxKeys ||
-			c.MaxKeyBytes > 0 && uint64(a.keyStats.bytes) > c.MaxKeyBytes
-		if expires > a.now && !overLimit {
-			return deleted, nil
-		}
-		name := string(k[8:])
-		a.active.purgedExpiries = append(a.active.purgedExpiries, append([]byte(nil), k...))
-		deleted++
-		if _, changed := a.active.keys[name]; changed {
+func setOf(keys [][]byte) map[string]bool {
+	set := make(map[string]bool, len(keys))
+	for _, k := range keys {
+		set[string(k)] = true
+	}
+	return set
+}
+
+// exceeds reports whether the finished tasks are too many or too large.
+func (c *Purge) exceeds(u Usage) bool {
+	return uint64(u.Count) > c.MaxCount || uint64(u.Bytes) > c.MaxBytes ||
+		c.MaxFileBytes > 0 && uint64(u.FileBytes) > c.MaxFileBytes
+}
+
+// limits returns the limits of the Purge, and how much each user keeps of them.
+func (p *taskPurge) limits() *fairLimits[ownerResults] {
+	total := &p.finished.total.kept
+	l := &fairLimits[ownerResults]{owners: p.finished.owners}
+	l.add(&total.count, p.MaxCount, func(o *ownerResults) int64 { return o.kept.count })
+	l.add(&total.bytes, p.MaxBytes, func(o *ownerResults) int64 { return o.kept.bytes })
+	if p.MaxFileBytes > 0 {
+		l.add(&total.files.bytes, p.MaxFileBytes, func(o *ownerResults) int64 { return o.kept.files.bytes })
+	}
+	return l
+}
+
+// each calls visit for the records of bucketFinished from a time on, until visit returns false or the purge
+// has looked at enough tasks. It returns the time of the first record that visit has not accepted.
+func (p *taskPurge) each(fromMs int64, visit func(at *finishedKey, val []byte) (bool, error)) (int64, error) {
+	cur := p.tx.Bucket(bucketFinished).Cursor()
+	var at finishedKey
+	for k, val := cur.Seek(u64(uint64(fromMs))); k != nil; k, val = cur.Next() {
+		if p.gone[string(k)] {
 			continue
 		}
-		val, ok := keys.Get([]byte(name))
-		if !ok {
-			return deleted, store.Damaged("Idempotency-Key %q expires, but has no record", name)
+		var err error
+		if at, err = parseFinishedKey(k); err != nil || p.seen >= p.Limit {
+			return at.ms, err
 		}
-		r, err := decodeIdempotencyRecord(val)
-		if err != nil {
-			return deleted, err
-		}
-		if r.ExpiresMs == expires { // not replaced since
-			a.active.keys[name] = nil
-			a.keyStats.remove(name, len(val))
+		if more, err := visit(&at, val); !more || err != nil {
+			return at.ms, err
 		}
 	}
-	return deleted, nil
+	return never, nil
+}
+
+// isHeld reports whether a record must stay because of its events.
+func (p *taskPurge) isHeld(at *finishedKey) bool {
+	return p.KeepFromIndex > 0 && at.index >= p.KeepFromIndex
+}
+
+// deleteOldest is the purge below Level3. It deletes the oldest tasks, whoever owns them.
+func (p *taskPurge) deleteOldest() error {
+	_, err := p.each(0, func(at *finishedKey, val []byte) (bool, error) {
+		keepSince := p.FinishedBeforeMs
+		if p.exceeds(p.finished.all()) {
+			keepSince = max(keepSince, p.now+1) // age does not matter
+		}
+		if at.ms >= keepSince || p.isHeld(at) {
+			return false, nil
+		}
+		return true, p.delete(at, val, keepSince, p.now+postponeMs)
+	})
+	return err
+}
+
+// deleteAged deletes the tasks that are too old.
+func (p *taskPurge) deleteAged(limits *fairLimits[ownerResults]) error {
+	_, err := p.each(0, func(at *finishedKey, val []byte) (bool, error) {
+		switch {
+		case at.ms >= p.FinishedBeforeMs || p.isHeld(at):
+			return false, nil
+		case !at.mixed && limits.isOver(at.owner):
+			return true, p.deleteYoung(at, val)
+		}
+		return true, p.delete(at, val, p.FinishedBeforeMs, max(p.now, p.FinishedBeforeMs+postponeMs))
+	})
+	return err
+}
+
+// deleteExcess deletes the oldest tasks of the users who have most, until the rest is within the limits.
+func (p *taskPurge) deleteExcess(limits *fairLimits[ownerResults]) error {
+	over, fromMs := limits.over(), int64(never)
+	for _, o := range over {
+		fromMs = min(fromMs, o.sinceMs)
+	}
+	untilMs, err := p.each(fromMs, func(at *finishedKey, val []byte) (bool, error) {
+		if !limits.isOver(at.owner) {
+			return limits.exceeded(), nil
+		}
+		if p.isHeld(at) {
+			return false, nil
+		}
+		o := over[at.owner]
+		o.sinceMs = max(o.sinceMs, min(at.ms, p.now))
+		return true, p.deleteYoung(at, val)
+	})
+	for name, o := range over {
+		if limits.isOver(name) { // so it has lost every record on the way
+			o.sinceMs = max(o.sinceMs, min(untilMs, p.now))
+		}
+	}
+	return err
+}
+
+// deleteYoung deletes the tasks of a record whatever their age. Pinned tasks move behind all others.
+func (p *taskPurge) deleteYoung(at *finishedKey, val []byte) error {
+	return p.delete(at, val, never, p.now)
+}
+
+// delete removes a record of bucketFinished and deletes its tasks, except for those that count as finished
+// at keepSince or later. It files these again, at the time againMs.
+func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64) error {
+	err := p.remove(at, val, func(t *Task) error {
+		w, err := p.workflows.of(p.applier, t)
+		if err != nil {
+			return err
+		}
+		keep := w.needsTasks(keepSince)
+		if !keep {
+			if keep, err = p.purgeOutcome(t, keepSince > p.now); err != nil {
+				return err
+			}
+		}
+		if keep {
+			r := resultOf(t)
+			p.fileFinished(&r, Key(t.Key), againMs, p.changes.Index)
+			return nil
+		}
+		if bytes.Equal(w.GetLastTask(), t.Key) {
+			p.active.workflows[Key(w.Key)] = nil
+		}
+		p.forgetTask(t)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return p.forgetEvents(p.tx, at.index)
+}
+
+// split replaces records from before Level3 with one for each holder. Until the last one is split, a purge
+// cannot tell whose tasks it would pass over, so it deletes only by age.
+func (p *taskPurge) split() error {
+	p.splitMixed = true
+	untilMs, err := p.each(p.finished.mixedSinceMs, func(at *finishedKey, val []byte) (bool, error) {
+		if !at.mixed {
+			return p.finished.mixed > 0, nil
+		}
+		return true, p.remove(at, val, func(t *Task) error {
+			r := resultOf(t)
+			p.fileFinished(&r, Key(t.Key), at.ms, at.index)
+			return nil
+		})
+	})
+	p.finished.mixedSinceMs = untilMs
+	return err
+}
+
+// remove removes a record of bucketFinished. It calls f for each of its tasks that no user has deleted.
+func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) error {
+	key := at.bytes()
+	p.active.purgedFinished, p.gone[string(key)] = append(p.active.purgedFinished, key), true
+	if at.mixed {
+		p.finished.mixed--
+	}
+	return eachFinished(val, func(key Key, status Status, size int64) error {
+		p.seen++
+		if skip, err := p.skipDeleted(p.tx, key, status, size); skip || err != nil {
+			return err
+		}
+		t, err := p.task(key)
+		if err != nil {
+			return err
+		}
+		if t == nil {
+			return store.Damaged("finished task %s has no record", key)
+		}
+		return f(t)
+	})
 }

@@ -261,7 +261,7 @@ func (q *Queue) do(ctx context.Context, cmd *Command) (*Outcome, error) {
 	if r.err != nil {
 		return nil, r.err
 	}
-	return r.out, r.out.Code.Err()
+	return r.out, r.out.Err()
 }
 
 // Submit queues tasks, all or none. The outcome has their ids in the same order.

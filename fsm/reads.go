@@ -296,10 +296,3 @@ func (s *State) Oldest() (finishedMs, keyMs int64) {
 	})
 	return finishedMs, keyMs
 }
-
-// IdempotencyKeys returns how many Idempotency-Keys are stored, and how many bytes they take.
-func (s *State) IdempotencyKeys() (count int, bytes int64) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.keyStats.count, s.keyStats.bytes
-}

@@ -312,9 +312,18 @@ func (n *NewTask) valid() bool {
 func (a *applier) putSchedule(name string, s *Schedule) {
 	a.changes.Schedules = true
 	a.active.schedules[name] = s
-	if s == nil {
+	i, found := slices.BinarySearchFunc(a.scheduleList, name, func(s *Schedule, name string) int {
+		return cmp.Compare(s.Name, name)
+	})
+	switch {
+	case s == nil:
 		delete(a.schedules, name)
+		a.scheduleList = slices.Delete(a.scheduleList, i, i+1)
 		return
+	case found:
+		a.scheduleList[i] = s
+	default:
+		a.scheduleList = slices.Insert(a.scheduleList, i, s)
 	}
 	a.schedules[name] = s
 	a.active.bytes += s.SizeVT()
@@ -361,5 +370,9 @@ func (s *State) Schedule(name string) *Schedule {
 func (s *State) Schedules() []*Schedule {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.SortedFunc(maps.Values(s.schedules), func(a, b *Schedule) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.Clone(s.scheduleList)
+}
+
+func sortedSchedules(byName map[string]*Schedule) []*Schedule {
+	return slices.SortedFunc(maps.Values(byName), func(a, b *Schedule) int { return cmp.Compare(a.Name, b.Name) })
 }

@@ -8,10 +8,13 @@ import (
 // Limits for scripts, for all packs together. Apply uses them, so they must be the same on all
 // nodes.
 const (
-	// keptScripts is how many scripts are kept. There can be more, up to maxScripts, if unfinished
-	// tasks need them. Each node opens all of them when it starts.
+	// keptScripts is how many scripts are kept that no task needs. Below Level3, it includes those that
+	// unfinished tasks need. Each node opens all scripts when it starts.
 	keptScripts = 100
-	maxScripts  = 500
+	// keptForRetries is how many more are kept because tasks have failed on them, from Level3 on.
+	keptForRetries = 200
+	// maxScripts is how many scripts unfinished tasks may need. From Level3 on, each user has a Share on top.
+	maxScripts = 500
 	// scriptUnusedMs is how long an unused script is kept.
 	scriptUnusedMs = 30 * 24 * 3600_000
 	// usedStepMs is the time between two updates of PackRelease.UsedMs. An update for every task would
@@ -19,48 +22,100 @@ const (
 	usedStepMs = 10 * 60_000
 )
 
+// storedScript is a release of a pack that is a script.
+type storedScript struct {
+	pack string
+	*PackRelease
+}
+
 // putScript stores the record of pack p, to which a client has just sent the script r. Then it
-// removes scripts that were not used for a long time, and if there are still too many, those that
-// were used least recently. If a client needs one of them, it sends it again.
+// removes scripts that were not used for a long time, and more of them if there are still too many. If a
+// client needs one of them, it sends it again.
 func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
-	type script struct {
-		pack string
-		*PackRelease
-	}
-	var unneeded []script
-	total := 1
+	var needed, failed, spare []storedScript
 	for _, other := range a.packs {
 		for _, s := range other.Releases {
-			if !s.Script || other.Name == p.Name && s.Release == r.Release {
-				continue
-			}
-			total++
-			if a.packTasks(other.Name, s.Release) == 0 {
-				unneeded = append(unneeded, script{other.Name, s})
+			switch {
+			case !s.Script || other.Name == p.Name && s.Release == r.Release:
+			case a.packTasks(other.Name, s.Release) > 0:
+				needed = append(needed, storedScript{other.Name, s})
+			case a.Level() >= Level3 && a.finished.failed[packRelease{other.Name, s.Release}] > 0:
+				failed = append(failed, storedScript{other.Name, s})
+			default:
+				spare = append(spare, storedScript{other.Name, s})
 			}
 		}
 	}
-	if total-len(unneeded) > maxScripts {
+	if len(needed) >= maxScripts && (a.Level() < Level3 || !hasShare(needed, a.actor.GetUser())) {
 		return &Outcome{Code: Code_PACK_BUSY}
 	}
 	if current := p.find(p.Current); current == nil || current.Script {
 		p.setCurrent(r.Release)
 	}
-	a.putPack(p)
-	slices.SortFunc(unneeded, func(a, b script) int { // the order of a map is random
-		return cmp.Or(cmp.Compare(a.UsedMs, b.UsedMs), cmp.Compare(a.InstalledIndex, b.InstalledIndex),
-			cmp.Compare(a.pack, b.pack), cmp.Compare(a.Release, b.Release))
-	})
-	for _, s := range unneeded {
-		if total <= keptScripts && s.UsedMs > a.now-scriptUnusedMs {
-			break
-		}
-		total--
-		p := a.packs[s.pack].clone()
-		a.dropReleases(p, func(r *PackRelease) bool { return r.Release == s.Release })
-		a.putPack(p)
+	if a.Level() >= Level3 {
+		p.addRun(a.taskOwner(), r.Release)
 	}
+	a.putPack(p)
+
+	slices.SortFunc(spare, usedEarlier)
+	for len(spare) > 0 && (spare[0].UsedMs <= a.now-scriptUnusedMs ||
+		a.Level() < Level3 && 1+len(needed)+len(spare) > keptScripts) {
+		a.dropScript(spare[0])
+		spare = spare[1:]
+	}
+	a.trimScripts(spare, keptScripts-1)
+	slices.SortFunc(failed, usedEarlier)
+	a.trimScripts(failed, keptForRetries)
 	return &Outcome{}
+}
+
+// usedEarlier orders scripts by their last use. The order is total, because that of a map is random.
+func usedEarlier(a, b storedScript) int {
+	return cmp.Or(cmp.Compare(a.UsedMs, b.UsedMs), cmp.Compare(a.InstalledIndex, b.InstalledIndex),
+		cmp.Compare(a.pack, b.pack), cmp.Compare(a.Release, b.Release))
+}
+
+// scriptsByUser returns how many of the scripts each user has.
+func scriptsByUser(scripts []storedScript) map[string]int {
+	counts := map[string]int{}
+	for _, s := range scripts {
+		for _, user := range s.Users {
+			counts[user]++
+		}
+	}
+	return counts
+}
+
+// hasShare reports whether a user may add a script although unfinished tasks need too many.
+func hasShare(needed []storedScript, user string) bool {
+	counts := scriptsByUser(needed)
+	counts[user]++
+	return int64(counts[user]) <= Share(maxScripts, len(counts))
+}
+
+// trimScripts removes scripts until keep of them are left. It takes the first one of the user who has most.
+// A script with several users counts as one of the user who has fewest.
+func (a *applier) trimScripts(scripts []storedScript, keep int) {
+	for len(scripts) > keep {
+		counts, chosen, most := scriptsByUser(scripts), 0, 0
+		for i, s := range scripts {
+			fewest := len(scripts)
+			for _, user := range s.Users {
+				fewest = min(fewest, counts[user])
+			}
+			if fewest > most {
+				chosen, most = i, fewest
+			}
+		}
+		a.dropScript(scripts[chosen])
+		scripts = slices.Delete(scripts, chosen, chosen+1)
+	}
+}
+
+func (a *applier) dropScript(s storedScript) {
+	p := a.packs[s.pack].clone()
+	a.dropReleases(p, func(r *PackRelease) bool { return r.Release == s.Release })
+	a.putPack(p)
 }
 
 // scriptUsed records that the actor has queued a task for r, if r is a script.

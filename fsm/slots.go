@@ -16,6 +16,7 @@ type slots struct {
 	// that is past.
 	nextUs int64
 	key    *limitKey // the limit key of these slots; nil for a task type
+	pace   pace      // the rate of these slots if they are in key.paces; zero otherwise
 }
 
 // earlyUs is how much earlier than nextUs a task may start, in µs. Assigning a task takes a moment.
@@ -81,6 +82,7 @@ func (r *rates) latestKey() (latest *slots) {
 // Prefixes of slots.id.
 const (
 	keyRate  = "key/"
+	paceRate = "pace/"
 	typeRate = "type/"
 )
 
@@ -109,6 +111,7 @@ func (r *rates) set(s *slots, nextUs int64) {
 		r.all.ReplaceOrInsert(s)
 		r.updateAwaited(s)
 	}
+	s.forgetIfUnused()
 }
 
 // updateAwaited must be called after s.pending has changed.

@@ -99,33 +99,35 @@ type State struct {
 	write func(*memtable, *store.DB) error // replaced by tests
 
 	mu             sync.RWMutex
-	db             *store.DB             // guarded by mu
-	active         *memtable             // guarded by mu
-	flushing       *memtable             // guarded by mu; being written to the store, or nil
-	flushDone      chan struct{}         // guarded by mu; closed when flushing has been written
-	index          *index                // guarded by mu
-	nodes          map[uint32]*Node      // guarded by mu
-	packs          map[string]*Pack      // guarded by mu; by name
-	users          map[string]*User      // guarded by mu; by name
-	schedules      map[string]*Schedule  // guarded by mu; by name
-	workflows      map[Key]*Workflow     // guarded by mu; those that have not finished
-	workflowBytes  int64                 // guarded by mu; see Workflow.listBytes; of those that have not finished
-	auth           authState             // guarded by mu
-	audit          auditEncoder          // guarded by mu
-	events         eventState            // guarded by mu
-	finished       finishedStats         // guarded by mu
-	uploads        map[uploadKey]*upload // guarded by mu
-	keyStats       idempotencyStats      // guarded by mu
-	applied        uint64                // guarded by mu
-	storedIndex    uint64                // guarded by mu; index of the last log entry that the store includes
-	now            int64                 // guarded by mu; the cluster's time, see Now
-	clockOffset    int64                 // guarded by mu; see ClockOffset
-	lastOrder      uint64                // guarded by mu; Task.Order of the newest task
-	level          atomic.Uint32         // changed with mu held
-	newestKey      Key                   // guarded by mu; no task key in the store is higher
-	restores       atomic.Uint64         // how often a restore has replaced the store; changed with mu held
-	appliedChanged chan struct{}         // guarded by mu; closed when applied grows, if hasWaiters
-	hasWaiters     bool                  // guarded by mu; a goroutine waits for appliedChanged
+	db             *store.DB                  // guarded by mu
+	active         *memtable                  // guarded by mu
+	flushing       *memtable                  // guarded by mu; being written to the store, or nil
+	flushDone      chan struct{}              // guarded by mu; closed when flushing has been written
+	index          *index                     // guarded by mu
+	nodes          map[uint32]*Node           // guarded by mu
+	packs          map[string]*Pack           // guarded by mu; by name
+	users          map[string]*User           // guarded by mu; by name
+	schedules      map[string]*Schedule       // guarded by mu; by name
+	scheduleList   []*Schedule                // guarded by mu; the same, sorted by name
+	workflows      map[Key]*Workflow          // guarded by mu; those that have not finished
+	workflowBytes  int64                      // guarded by mu; see Workflow.listBytes; of those that have not finished
+	workflowsOf    map[string]*ownerWorkflows // guarded by mu; the same by owner
+	auth           authState                  // guarded by mu
+	audit          auditEncoder               // guarded by mu
+	events         eventState                 // guarded by mu
+	finished       finishedStats              // guarded by mu
+	uploads        *uploads                   // guarded by mu
+	keyStats       idempotencyStats           // guarded by mu
+	applied        uint64                     // guarded by mu
+	storedIndex    uint64                     // guarded by mu; index of the last log entry that the store includes
+	now            int64                      // guarded by mu; the cluster's time, see Now
+	clockOffset    int64                      // guarded by mu; see ClockOffset
+	lastOrder      uint64                     // guarded by mu; Task.Order of the newest task
+	level          atomic.Uint32              // changed with mu held
+	newestKey      Key                        // guarded by mu; no task key in the store is higher
+	restores       atomic.Uint64              // how often a restore has replaced the store; changed with mu held
+	appliedChanged chan struct{}              // guarded by mu; closed when applied grows, if hasWaiters
+	hasWaiters     bool                       // guarded by mu; a goroutine waits for appliedChanged
 
 	auditBytes [auditClasses]int64         // guarded by mu; size of each class
 	crashed    bool                        // guarded by mu; the store is no longer written, see SimulateCrash
@@ -137,26 +139,6 @@ type State struct {
 	wg      sync.WaitGroup
 	closed  sync.Once
 }
-
-// idempotencyStats are the number and size of the stored Idempotency-Keys.
-type idempotencyStats struct {
-	count int
-	bytes int64 // in the store
-}
-
-func (r *idempotencyStats) add(key string, size int) {
-	r.count++
-	r.bytes += keyBytes(key, size)
-}
-
-func (r *idempotencyStats) remove(key string, size int) {
-	r.count--
-	r.bytes -= keyBytes(key, size)
-}
-
-// keyBytes returns the size of an Idempotency-Key whose record has the given size. The key is in
-// two buckets.
-func keyBytes(key string, size int) int64 { return int64(2*len(key) + 8 + size) }
 
 // Open opens the state in cfg.Dir, or creates an empty one. If the store is damaged, or may have
 // lost writes because the machine went down, Open discards it. The log and its snapshots rebuild
@@ -230,7 +212,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 	x, nodes, packs, users := newIndex(), map[uint32]*Node{}, map[string]*Pack{}, map[string]*User{}
 	schedules := map[string]*Schedule{}
 	var finished finishedStats
-	var uploads map[uploadKey]*upload
+	uploads := newUploads()
 	var workflows map[Key]*Workflow
 	var auth authState
 	var audits [auditClasses]int64
@@ -260,7 +242,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 				newest = Key(k)
 			}
 		}
-		x.rates.nowUs = now * 1000
+		x.rates.nowUs, x.byOwner = now*1000, level >= Level3
 		if err := loadLimits(tx, x); err != nil {
 			return err
 		}
@@ -268,6 +250,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 			t, err := decodeTask(v)
 			if err == nil {
 				x.set(t)
+				uploads.countTask(t, 1)
 				x.tasks[Key(t.Key)].inStore = true
 			}
 			return err
@@ -275,7 +258,8 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 		if err != nil {
 			return err
 		}
-		if uploads, finished.files, err = loadFiles(tx, x.tasks); err != nil {
+		files, err := loadFiles(tx, x.tasks, uploads)
+		if err != nil {
 			return err
 		}
 		x.countFailedParts(tx)
@@ -301,13 +285,13 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 			return err
 		}
 		err = tx.Bucket(bucketKeys).Each(func(k, v []byte) error {
-			keys.add(string(k), len(v))
+			keys.add(string(k), len(v), 0)
 			return nil
 		})
 		if err != nil {
 			return err
 		}
-		return finished.load(tx)
+		return finished.load(tx, workflows, files)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
@@ -315,9 +299,10 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 	return func() {
 		s.db, s.index, s.nodes, s.packs, s.users, s.auth, s.finished = db, x, nodes, packs, users, auth, finished
 		s.auditBytes, s.keyStats, s.uploads, s.schedules, s.workflows = audits, keys, uploads, schedules, workflows
-		s.events, s.workflowBytes = events, 0
+		s.scheduleList = sortedSchedules(schedules)
+		s.events, s.workflowBytes, s.workflowsOf = events, 0, map[string]*ownerWorkflows{}
 		for _, w := range workflows {
-			s.workflowBytes += w.listBytes()
+			s.countWorkflow(w, 1)
 		}
 		s.applied, s.storedIndex, s.lastOrder, s.now, s.clockOffset = applied, applied, lastOrder, now, clockOffset
 		s.active, s.flushing, s.newestKey = newMemtable(0), nil, newest

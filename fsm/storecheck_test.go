@@ -76,9 +76,10 @@ func checkStore(t failer, s *State, want *model) {
 	checkKeys(t, got, want)
 	kept := idempotencyStats{}
 	for key, val := range got[string(bucketKeys)] {
-		kept.add(key, len(val))
+		kept.add(key, len(val), 0)
 	}
-	if s.keyStats != kept {
+	sameUsage := func(a, b *ownerKeys) bool { return a.keyUsage == b.keyUsage }
+	if s.keyStats.keyUsage != kept.keyUsage || !maps.EqualFunc(s.keyStats.owners, kept.owners, sameUsage) {
 		t.Fatalf("the state counts %+v Idempotency-Keys, the store has %+v", s.keyStats, kept)
 	}
 	packs := map[string]string{}

@@ -96,7 +96,7 @@ func (a *applier) rememberKey(key string, hash []byte, keepMs int64, ids []strin
 	}
 	r := &IdempotencyRecord{BodyHash: hash, Ids: ids, ExpiresMs: a.now + keepMs}
 	a.active.keys[key] = r
-	a.keyStats.add(key, r.SizeVT())
+	a.keyStats.add(key, r.SizeVT(), r.ExpiresMs)
 	return nil
 }
 

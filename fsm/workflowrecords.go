@@ -21,12 +21,13 @@ func (a *applier) putWorkflow(old, w *Workflow) {
 	if w.Status.Final() || a.workflows[key] == nil { // its status has changed
 		a.addEvent(w.Key, w.Status, 0, isWorkflowBit)
 	}
-	a.workflowBytes -= a.workflows[key].listBytes()
+	a.countWorkflow(a.workflows[key], -1)
+	a.finished.pin(key, !w.Status.Final())
 	if w.Status.Final() {
 		delete(a.workflows, key)
 	} else {
 		a.workflows[key] = w
-		a.workflowBytes += w.listBytes()
+		a.countWorkflow(w, 1)
 	}
 	a.active.workflows[key] = w
 	a.active.bytes += w.SizeVT()

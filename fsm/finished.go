@@ -1,0 +1,338 @@
+package fsm
+
+import (
+	"encoding/binary"
+	"strings"
+
+	"pytasks/fsm/store"
+)
+
+// This file counts the finished tasks: in total, by owner and by workflow. The tasks of an unfinished
+// workflow are pinned: no purge deletes them. All others are kept until a purge does.
+
+// Usage is a number of tasks and their size.
+type Usage struct {
+	Count     int64
+	Bytes     int64 // as in Counts
+	FileBytes int64 // of the files that they refer to, each counted once
+}
+
+// holding counts some finished tasks.
+type holding struct {
+	count, bytes int64
+	files        fileStats
+}
+
+func (h *holding) usage() Usage { return Usage{h.count, h.bytes, h.files.bytes} }
+
+// change adds a task if by is 1, and removes it if by is -1.
+func (h *holding) change(r *result, by int) {
+	h.count += int64(by)
+	h.bytes += int64(by) * r.size
+	for _, f := range r.files {
+		h.files.change(f.digest, f.size, by)
+	}
+}
+
+// merge adds all tasks of another holding if by is 1, and removes them if by is -1.
+func (h *holding) merge(other *holding, by int) {
+	h.count += int64(by) * other.count
+	h.bytes += int64(by) * other.bytes
+	for digest, f := range other.files.refs {
+		h.files.change(digest, f.size, by*f.count)
+	}
+}
+
+// holdings counts kept and pinned tasks apart.
+type holdings struct{ kept, pinned holding }
+
+func (h *holdings) side(pinned bool) *holding {
+	if pinned {
+		return &h.pinned
+	}
+	return &h.kept
+}
+
+// ownerResults are the finished tasks of one user.
+type ownerResults struct {
+	holdings
+	// sinceMs is where a purge starts to look for them: bucketFinished has no earlier record of this user.
+	// It only saves time, and may differ between nodes.
+	sinceMs int64
+}
+
+// workflowResults are the finished tasks of one workflow.
+type workflowResults struct {
+	holding
+	owner  *ownerResults
+	pinned bool
+}
+
+// holder is whom a finished task belongs to.
+type holder struct {
+	owner    string
+	workflow Key // zero if it belongs to none
+}
+
+func holderOf(t *Task) holder {
+	h := holder{owner: t.Owner}
+	copy(h.workflow[:], t.Step.GetWorkflow())
+	return h
+}
+
+// result is what finishedStats needs to know about a finished task.
+type result struct {
+	holder
+	status Status
+	size   int64 // Task.storedBytes
+	files  []fileRef
+	failed packRelease // the release on which it has failed; zero for other tasks and compiled packs
+}
+
+// fileRef is a reference to a file.
+type fileRef struct {
+	digest [digestLen]byte
+	size   int64
+}
+
+type packRelease struct{ pack, release string }
+
+func resultOf(t *Task) result {
+	r := result{holder: holderOf(t), status: t.Status, size: t.storedBytes(), failed: failedOn(t)}
+	if t.Files != nil || t.ResultFiles != nil {
+		r.files = t.fileRefs()
+	}
+	return r
+}
+
+func failedOn(t *Task) packRelease {
+	if t.Status != Status_FAILURE || t.Release == "" {
+		return packRelease{}
+	}
+	return packRelease{PackOf(t.Type), t.Release}
+}
+
+// finishedStats are the number and size of the finished tasks that have a record.
+type finishedStats struct {
+	counts    [Status_REVOKED + 1]int
+	bytes     int64
+	files     fileStats
+	total     holdings
+	owners    map[string]*ownerResults
+	workflows map[Key]*workflowResults
+	failed    map[packRelease]int // number of tasks that have failed on a release
+
+	mixed        int   // records of bucketFinished without a holder, see finishedKey
+	mixedSinceMs int64 // none of them is earlier; it only saves time, and may differ between nodes
+}
+
+// add counts a task that has finished. unfinished has the workflows that pin their tasks.
+func (f *finishedStats) add(r *result, unfinished map[Key]*Workflow) {
+	o := f.owners[r.owner]
+	if o == nil {
+		o = new(ownerResults)
+		f.owners[strings.Clone(r.owner)] = o
+	}
+	if r.workflow != (Key{}) && f.workflows[r.workflow] == nil {
+		f.workflows[r.workflow] = &workflowResults{owner: o, pinned: unfinished[r.workflow] != nil}
+	}
+	f.change(r, o, 1)
+}
+
+// remove undoes add, when the task is deleted.
+func (f *finishedStats) remove(t *Task) {
+	r, o := resultOf(t), f.owners[t.Owner]
+	f.change(&r, o, -1)
+	if o.kept.count+o.pinned.count == 0 {
+		delete(f.owners, t.Owner)
+	}
+}
+
+func (f *finishedStats) change(r *result, o *ownerResults, by int) {
+	f.counts[r.status] += by
+	f.bytes += int64(by) * r.size
+	for _, file := range r.files {
+		f.files.change(file.digest, file.size, by)
+	}
+	pinned := false
+	if r.workflow != (Key{}) {
+		w := f.workflows[r.workflow]
+		if w.change(r, by); w.count == 0 {
+			delete(f.workflows, r.workflow)
+		}
+		pinned = w.pinned
+	}
+	f.total.side(pinned).change(r, by)
+	o.side(pinned).change(r, by)
+	if r.failed != (packRelease{}) {
+		if f.failed[r.failed] += by; f.failed[r.failed] == 0 {
+			delete(f.failed, r.failed)
+		}
+	}
+}
+
+// pin moves the finished tasks of a workflow to the other side when it ends, or runs again.
+func (f *finishedStats) pin(workflow Key, pinned bool) {
+	w := f.workflows[workflow]
+	if w == nil || w.pinned == pinned {
+		return
+	}
+	w.pinned = pinned
+	for _, h := range []*holdings{&f.total, &w.owner.holdings} {
+		h.side(!pinned).merge(&w.holding, -1)
+		h.side(pinned).merge(&w.holding, 1)
+	}
+}
+
+// load counts the finished tasks. It leaves out those that users have deleted, which are still in
+// bucketFinished: see taskDelete. files has the files of each finished task.
+func (f *finishedStats) load(tx store.Tx, unfinished map[Key]*Workflow, files map[Key][]fileRef) error {
+	f.owners, f.workflows = map[string]*ownerResults{}, map[Key]*workflowResults{}
+	f.failed = map[packRelease]int{}
+	type entry struct {
+		key    Key
+		status Status
+		size   int64
+	}
+	deleted := map[entry]int{}
+	err := tx.Bucket(bucketDeleted).Each(func(_, val []byte) error {
+		return eachFinished(val, func(key Key, status Status, size int64) error {
+			deleted[entry{key, status, size}]++
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+	done := tx.Bucket(bucketDone)
+	return tx.Bucket(bucketFinished).Each(func(k, val []byte) error {
+		at, err := parseFinishedKey(k)
+		if err != nil {
+			return err
+		}
+		if at.mixed {
+			f.mixed++
+		}
+		return eachFinished(val, func(key Key, status Status, size int64) error {
+			if !status.Final() || status > Status_REVOKED {
+				return store.Damaged("a finished task has the status %d", status)
+			}
+			if e := (entry{key, status, size}); deleted[e] > 0 {
+				deleted[e]--
+				return nil
+			}
+			r := result{holder: at.holder, status: status, size: size, files: files[key]}
+			if at.mixed || status == Status_FAILURE {
+				record, ok := done.Get(key[:])
+				if !ok {
+					return store.Damaged("finished task %s has no record", key)
+				}
+				if err := r.readRecord(record); err != nil {
+					return err
+				}
+			}
+			f.add(&r, unfinished)
+			return nil
+		})
+	})
+}
+
+// readRecord sets the fields that only the encoded record of the task has.
+func (r *result) readRecord(val []byte) error {
+	var t Task
+	if err := t.UnmarshalVTUnsafe(val); err != nil { // arguments and results are not copied
+		return store.Damaged("decode task record: %w", err)
+	}
+	on := failedOn(&t)
+	r.holder, r.failed = holderOf(&t), packRelease{strings.Clone(on.pack), strings.Clone(on.release)}
+	return nil
+}
+
+// finishedKey is a key of bucketFinished. Keys sort by time. Each record has tasks that finished in one
+// log entry, or that a purge had to keep.
+type finishedKey struct {
+	ms    int64
+	index uint64
+	// mixed is true for the records from before Level3, which have the tasks of all users. Later records
+	// have those of one holder, so a purge can pass over them without reading any task.
+	mixed bool
+	holder
+}
+
+const mixedKeyLen = 16
+
+func (k *finishedKey) bytes() []byte {
+	key := make([]byte, 0, mixedKeyLen+1+len(k.workflow)+len(k.owner))
+	key = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(key, uint64(k.ms)), k.index)
+	switch {
+	case k.mixed:
+		return key
+	case k.workflow == Key{}:
+		key = append(key, 0)
+	default:
+		key = append(append(key, byte(len(k.workflow))), k.workflow[:]...)
+	}
+	return append(key, k.owner...)
+}
+
+func parseFinishedKey(key []byte) (k finishedKey, err error) {
+	if len(key) < mixedKeyLen || len(key) > mixedKeyLen && len(key) <= mixedKeyLen+int(key[mixedKeyLen]) {
+		return k, store.Damaged("the finished tasks have a record with the key %x", key)
+	}
+	k.ms, k.index, k.mixed = int64(readU64(key[:8])), readU64(key[8:mixedKeyLen]), len(key) == mixedKeyLen
+	if !k.mixed {
+		n, rest := key[mixedKeyLen], key[mixedKeyLen+1:]
+		copy(k.workflow[:], rest[:n])
+		k.owner = string(rest[n:])
+	}
+	return k, nil
+}
+
+// finishedRecord is a record of bucketFinished that the current log entry adds.
+type finishedRecord struct {
+	key   finishedKey
+	tasks []byte // see appendFinished
+}
+
+// fileFinished records where a purge finds a finished task: at a time and a log index.
+func (a *applier) fileFinished(r *result, task Key, ms int64, index uint64) {
+	key := finishedKey{ms: ms, index: index, mixed: !a.byHolder}
+	if a.byHolder {
+		key.holder = r.holder
+	}
+	i := len(a.finishedRecords) - 1 // most tasks belong with the one before them
+	for i >= 0 && a.finishedRecords[i].key != key {
+		i--
+	}
+	if i < 0 {
+		i, a.finishedRecords = len(a.finishedRecords), append(a.finishedRecords, finishedRecord{key: key})
+	}
+	record := &a.finishedRecords[i]
+	record.tasks = appendFinishedEntry(record.tasks, task, r.status, r.size)
+}
+
+// storeFinished puts the records of fileFinished into the memtable.
+func (a *applier) storeFinished() {
+	for _, r := range a.finishedRecords {
+		if r.key.mixed {
+			a.finished.mixed++
+		}
+		a.active.finished = append(a.active.finished, keyValue{r.key.bytes(), r.tasks})
+	}
+}
+
+// Kept returns the finished tasks to which the limits of a Purge apply. From Level3 on, the tasks of
+// unfinished workflows are not among them.
+func (s *State) Kept() Usage {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if s.Level() >= Level3 {
+		return s.finished.total.kept.usage()
+	}
+	return s.finished.all()
+}
+
+// all returns the kept and the pinned tasks together.
+func (f *finishedStats) all() Usage {
+	return Usage{f.total.kept.count + f.total.pinned.count, f.bytes, f.files.bytes}
+}
