@@ -32,9 +32,9 @@ func (c *call) explain() {
 	switch {
 	case t.Status.Final():
 		v.Reason = "has ended"
-	case t.WaitsForSteps(), t.Parts != nil:
+	case (t.WaitsForSteps() || t.Parts != nil) && t.Explanation.GetAdvice() == "":
 		v.Reason = c.explainStep(t)
-	case t.Status == fsm.Status_STARTED:
+	case t.Status == fsm.Status_STARTED && t.Parts == nil:
 		v.Reason = fmt.Sprintf("attempt %d is on node %s", t.Attempt, c.api.Tasks.NodeName(t.NodeBoot.GetNode()))
 	case t.Explanation == nil:
 		v.Reason = "no leader answers, and without one no task starts"

@@ -50,7 +50,7 @@ func (l *leader) localTask(ctx context.Context, id string) (*fsm.Task, error) {
 // withDetails adds what only the leader knows: the progress of the current attempt, or why the task
 // has not started yet.
 func (l *leader) withDetails(t *fsm.Task) *fsm.Task {
-	if t.Status == fsm.Status_STARTED {
+	if t.Status == fsm.Status_STARTED && t.Parts == nil {
 		if p := l.sched.Progress(fsm.Key(t.Key), t.Attempt); p != nil {
 			return t.WithProgress(p)
 		}

@@ -241,10 +241,20 @@ func (a *assigner) wouldWait(task fsm.PendingTask) bool {
 	return would
 }
 
-// limitID identifies a limit: either the key is set or the task type.
-type limitID struct{ key, taskType string }
+// limitID identifies a limit: either the key is set or the task type. Users share a key only for the same
+// limit, so the tasks with one limit must not use up the slots of those with another.
+type limitID struct {
+	key, taskType  string
+	running, tasks uint32
+	perMs          int64
+}
 
-func limitOf(u fsm.LimitUse) limitID { return limitID{u.Key, u.Type} }
+func limitOf(u fsm.LimitUse) limitID {
+	if u.Key == "" {
+		return limitID{taskType: u.Type}
+	}
+	return limitID{key: u.Key, running: u.Limit, tasks: u.Rate.GetTasks(), perMs: u.Rate.GetPerMs()}
+}
 
 // takeSlots counts a task for its limits. If one of them does not let the task start now, takeSlots
 // returns that limit and false.

@@ -33,6 +33,7 @@ type entry struct {
 	pending     []fsm.PendingTask // the assigned tasks that were pending before
 	slots       []limitID         // the limits of the tasks in pending, once for each task
 	submitted   int               // number of tasks that it queues
+	submissions []submission      // the same by user
 	ticks       []endedTick       // ticks of schedules that it ends
 	hasTick     bool
 	bytes       int
@@ -117,12 +118,12 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		return
 	}
 	if s := submitOf(c); s != nil {
-		if out := t.checkLimits(s, e); out != nil && !t.isRepeated(c, e) {
+		if out := t.checkLimits(admissionOf(c, s), e); out != nil && !t.isRepeated(c, e) {
 			o.request.outs[o.index] = out
 			t.metrics.refused.Add(float64(len(s.Tasks)))
 			return
 		}
-		e.submitted += len(s.Tasks)
+		e.countSubmitted(c.Actor.GetUser(), len(s.Tasks))
 	}
 	switch k := c.Kind.(type) {
 	case *fsm.Command_Submit:
@@ -172,18 +173,6 @@ func submitOf(c *fsm.Command) *fsm.Submit {
 	return nil
 }
 
-// checkLimits returns the outcome for a command that queues tasks if there is no room for them, or
-// else nil. Other commands are not refused: those that finish, cancel or purge tasks make room.
-func (t *term) checkLimits(s *fsm.Submit, e *entry) *fsm.Outcome {
-	if t.queueFull(s, e) || t.tooManyQueues(s) {
-		return &fsm.Outcome{Code: fsm.Code_QUEUE_FULL}
-	}
-	if n := t.workers.shortOfDisk(); n != nil {
-		return &fsm.Outcome{Code: fsm.Code_DISK_FULL, Node: n.Number}
-	}
-	return nil
-}
-
 // isRepeated reports whether the log already contains a Submit, or soon will. The client may repeat
 // it because the first answer was lost. Apply then answers as before, even if a limit has been
 // reached since: if the leader refused, the client would queue its tasks a second time later.
@@ -217,46 +206,9 @@ func (e *entry) hasSubmit(c *fsm.Command) bool {
 	return false
 }
 
-// maxQueues limits the queues in which tasks are ready to start, because the leader checks each of
-// them for every entry. maxAllQueues also counts those whose tasks run, or wait for a time or a
-// limit: all of them might become ready at once.
-const maxQueues, maxAllQueues = 1000, 10_000
-
-// tooManyQueues reports whether the tasks in a Submit need so many different labels and resources
-// that there would be too many queues.
-func (t *term) tooManyQueues(s *fsm.Submit) bool {
-	var queues map[fsm.QueueKey]int // those that exist, plus those of the Submit
-	for _, n := range s.Tasks {
-		if n.Where == "" && n.Resources == nil {
-			continue
-		}
-		if queues == nil {
-			queues = t.cfg.State.PendingCounts()
-		}
-		queue := t.queueOf(n)
-		exists, special := t.cfg.State.HasQueue(queue)
-		if queues[queue] == 0 && (len(queues) >= maxQueues || !exists && special >= maxAllQueues) {
-			return true
-		}
-		queues[queue]++
-	}
-	return false
-}
-
 // queueOf returns the queue in which a new task waits.
 func (t *term) queueOf(n *fsm.NewTask) fsm.QueueKey {
 	return fsm.QueueKey{Pack: t.packKeys.key(n.Type, n.Release), Where: n.Where, Needs: n.Resources.Needs()}
-}
-
-// queueFull reports whether the queue has no room for a Submit. Entries in flight count too.
-func (t *term) queueFull(s *fsm.Submit, e *entry) bool {
-	size := int64(0)
-	for _, n := range s.Tasks {
-		size += int64(len(n.Args)) + n.ArgsBlob.GetSize()
-	}
-	c := t.cfg.State.Counts()
-	return c.Live+t.flight.submittedTasks()+e.submitted+len(s.Tasks) > t.cfg.MaxQueued ||
-		c.LiveBytes+size > t.cfg.MaxQueuedBytes
 }
 
 // prepareFinish sets the delay before a failed attempt is retried, and records how long the attempt

@@ -29,6 +29,11 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 }
 
 func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
+	if t.wantsParts(task) {
+		if e := t.explainPinned(task); e != nil {
+			return e
+		}
+	}
 	switch task.Status {
 	case fsm.Status_SCHEDULED, fsm.Status_RETRY:
 		if task.Cache.GetWaiting() {

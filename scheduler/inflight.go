@@ -85,6 +85,16 @@ func (f *inFlight) submittedTasks() int {
 	return f.submitted
 }
 
+// submittedBy returns how many tasks the entries queue for a user.
+func (f *inFlight) submittedBy(owner string) (tasks int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for e := range f.entries {
+		tasks += e.submittedBy(owner)
+	}
+	return tasks
+}
+
 // hasSubmit reports whether an entry has a Submit with the same tasks, id or Idempotency-Key as c.
 func (f *inFlight) hasSubmit(c *fsm.Command) bool {
 	f.mu.Lock()

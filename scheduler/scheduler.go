@@ -90,14 +90,14 @@ type Config struct {
 	Schedules Schedules
 	// KeepFinished is how long finished tasks are kept. 0 means 24 hours.
 	KeepFinished time.Duration
-	// MaxFinished and MaxFinishedBytes limit the finished tasks. 0 means 1,000,000 tasks and 4 GiB.
+	// MaxFinished and MaxFinishedBytes limit the finished tasks, and separately those that unfinished
+	// workflows keep. The users who have most lose their oldest. 0 means 1,000,000 tasks and 4 GiB.
 	MaxFinished      int
 	MaxFinishedBytes int64
-	// MaxFileBytes limits the files of finished tasks. The oldest tasks are deleted first. 0 means
-	// 16 GiB.
+	// MaxFileBytes limits the files of finished tasks in the same way. 0 means 16 GiB.
 	MaxFileBytes int64
 	// MaxKeys and MaxKeyBytes limit the Idempotency-Keys that are kept, in addition to their age.
-	// The oldest are deleted first. 0 means 1,000,000 keys and 512 MiB.
+	// The users who have most lose their oldest. 0 means 1,000,000 keys and 512 MiB.
 	MaxKeys     int
 	MaxKeyBytes int64
 	// MaxEventBytes limits the events that are kept. They are also deleted with their tasks. 0
@@ -109,7 +109,7 @@ type Config struct {
 	// everything else. 0 means unlimited.
 	MaxAuditBytes int64
 	// MaxQueued and MaxQueuedBytes limit the unfinished tasks and their arguments. Submit is
-	// refused at the limit. 0 means 500,000 tasks and 1 GiB.
+	// refused at the limit, unless its user has less than an fsm.Share. 0 means 500,000 tasks and 1 GiB.
 	MaxQueued      int
 	MaxQueuedBytes int64
 	// Lease is how long a node may be silent before its tasks are requeued. 0 means 15 seconds.
@@ -147,6 +147,7 @@ func (c Config) withDefaults() Config {
 // they do nothing or return fsm.ErrNoLeader.
 type Scheduler struct {
 	cfg          Config
+	portions     Portions
 	metrics      *metrics
 	term         atomic.Pointer[term]        // nil on a follower
 	newestEntry  atomic.Pointer[appliedTime] // nil until an entry was applied
@@ -156,7 +157,7 @@ type Scheduler struct {
 // New returns a scheduler. It does nothing until Lead is called.
 func New(cfg Config) *Scheduler {
 	cfg = cfg.withDefaults()
-	s := &Scheduler{cfg: cfg, metrics: newMetrics(cfg.Registry), suspendedFor: suspended()}
+	s := &Scheduler{cfg: cfg, portions: portionsOf(cfg.State), metrics: newMetrics(cfg.Registry), suspendedFor: suspended()}
 	if cfg.Registry != nil {
 		cfg.Registry.MustRegister(&queueCollector{s})
 	}

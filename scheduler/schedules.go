@@ -71,23 +71,29 @@ func (t *term) endTicks(e *entry) {
 		return
 	}
 	ending := t.flight.schedules() // before the state, which may change in between
-	schedules, began := t.cfg.State.Schedules(), time.Now()
+	var due []*fsm.Schedule
+	for _, s := range t.cfg.State.Schedules() {
+		switch ms, ok := s.DueAt(offset); {
+		case ending[s.Name] || s.Paused:
+		case ok && ms <= e.now:
+			due = append(due, s)
+		default:
+			t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
+		}
+	}
 	// Begin with the one that was due first. Otherwise, the last ones might never have a turn.
-	slices.SortStableFunc(schedules, func(a, b *fsm.Schedule) int {
+	slices.SortStableFunc(due, func(a, b *fsm.Schedule) int {
 		dueA, _ := a.DueAt(offset)
 		dueB, _ := b.DueAt(offset)
 		return cmp.Compare(dueA, dueB)
 	})
-	for _, s := range schedules {
-		due, ok := s.DueAt(offset)
-		switch {
-		case ending[s.Name] || s.Paused:
-		case ok && due <= e.now && time.Since(began) > maxTickTime:
+	began := time.Now()
+	for _, s := range due {
+		if time.Since(began) > maxTickTime {
 			t.ticks.dueMs = e.now // in the next entry
 			return
-		default:
-			t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
 		}
+		t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
 	}
 }
 
@@ -116,10 +122,15 @@ func (t *term) endTick(e *entry, s *fsm.Schedule) (againMs int64) {
 		return due
 	}
 	if tasks := f.NewTasks(); len(tasks) > 0 {
-		if t.checkLimits(&fsm.Submit{Tasks: tasks}, e) != nil {
+		a := admission{&fsm.Submit{Tasks: tasks}, &fsm.Actor{User: s.Owner}, f.Workflow != nil}
+		switch out := t.checkLimits(a, e); {
+		case out.GetTooLarge():
+			f.Task, f.Workflow, f.Reason, f.Error = nil, nil, fsm.ReasonError, out.Message
+		case out != nil:
 			return e.now + retryTick.Milliseconds()
+		default:
+			e.countSubmitted(s.Owner, len(tasks))
 		}
-		e.submitted += len(tasks)
 	}
 	late := time.Duration(max(0, e.now-due)) * time.Millisecond
 	e.ticks = append(e.ticks, endedTick{s.Name, len(e.cmds), late})

@@ -273,7 +273,7 @@ func gathered(t *testing.T, r *prometheus.Registry, name, label string) string {
 func TestTickWaitsForRoom(t *testing.T) {
 	serveSchedules(t, Config{MaxQueued: 1}, func(t *testing.T, r *reign) {
 		n := r.task("q.f")
-		r.do(submit(n), put("s", "@every 10s"))
+		r.do(sentBy("ann", submit(n)), put("s", "@every 10s"))
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
 		if got := r.ran("s"); got != "" {

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"slices"
 
 	"pytasks/fsm"
 	"pytasks/fsm/results"
@@ -25,15 +26,52 @@ const (
 )
 
 // maxPartsAhead returns how many parts of a step may be unfinished now.
-func (t *term) maxPartsAhead() int {
-	c := t.cfg.State.Counts()
-	switch {
-	case c.Live >= t.cfg.MaxQueued || c.LiveBytes >= t.cfg.MaxQueuedBytes || t.workers.shortOfDisk() != nil:
+func (t *term) maxPartsAhead(step *fsm.Task) int {
+	if t.workers.shortOfDisk() != nil || t.explainPinned(step) != nil {
 		return 0
-	case c.Live >= t.cfg.MaxQueued/2 || c.LiveBytes >= t.cfg.MaxQueuedBytes/2:
+	}
+	p, maxTasks, maxBytes := t.portions.Queued(step.Owner), int64(t.cfg.MaxQueued), t.cfg.MaxQueuedBytes
+	share := fsm.Share(maxTasks, p.Users)
+	switch {
+	case p.Total.Count >= maxTasks && p.Own.Count >= share,
+		p.Total.Bytes >= maxBytes && p.Own.Bytes >= fsm.Share(maxBytes, p.Users):
+		return 0
+	case p.Total.Count >= maxTasks:
+		return int(min(fewPartsAhead, share))
+	case p.Total.Count >= maxTasks/2 || p.Total.Bytes >= maxBytes/2:
 		return fewPartsAhead
 	}
 	return maxPartsAhead
+}
+
+// explainPinned says why a step may not create parts, nil if it may. While a user's unfinished workflows keep
+// too many results, only the newest one continues. So a workflow of any size can end, and so can one that a
+// step of an older workflow has started and waits for.
+func (t *term) explainPinned(step *fsm.Task) *fsm.Explanation {
+	reason, newest := t.pinnedTooMuch(step.Owner)
+	if reason == "" || newest == fsm.Key(step.Step.Workflow) {
+		return nil
+	}
+	return &fsm.Explanation{
+		Reason: "waits with its parts: its owner's " + reason,
+		Advice: "Only the newest of them, " + newest.String() + ", creates parts. Wait until it has ended, or cancel it.",
+	}
+}
+
+// wantsParts reports whether it is the turn of a step, and it has parts left to create.
+func (t *term) wantsParts(task *fsm.Task) bool {
+	if !task.WaitsForSteps() {
+		return !task.Status.Final() && task.Parts.GetCreated() < task.Parts.GetTotal()
+	}
+	w, err := t.cfg.State.Workflow(fsm.Key(task.Step.Workflow).String())
+	if err != nil || int(task.Step.Step) >= len(w.Steps) {
+		return false
+	}
+	step := w.Steps[task.Step.Step]
+	return step.Each != nil && !slices.ContainsFunc(step.After, func(i uint32) bool {
+		_, _, isUnfinished := t.cfg.State.CurrentAttempt(fsm.Key(w.Steps[i].Task))
+		return isUnfinished
+	})
 }
 
 // addFirstSteps starts the steps of a new workflow that wait for nothing, in the entry that creates
@@ -78,11 +116,13 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 	for _, n := range c.NewParts {
 		n.NodeBoot = nil
 	}
-	e.submitted += len(c.NewParts)
 	if len(c.Key) != len(fsm.Key{}) {
 		return
 	}
 	step, err := t.cfg.State.TaskByKey(fsm.Key(c.Key))
+	if len(c.NewParts) > 0 {
+		e.countSubmitted(step.GetOwner(), len(c.NewParts))
+	}
 	if err != nil || step == nil || nodes.isLimited(step.Type, step.Limit) || step.Cache != nil || c.Cache != nil {
 		return
 	}

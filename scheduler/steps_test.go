@@ -110,7 +110,7 @@ func TestPartsAhead(t *testing.T) {
 	d, term := leadWorkflows(t, Config{MaxQueued: 10}, 1)
 	defer d.close()
 	for _, want := range []int{maxPartsAhead, fewPartsAhead, 0} {
-		if got := term.maxPartsAhead(); got != want {
+		if got := term.maxPartsAhead(&fsm.Task{}); got != want {
 			t.Errorf("with %d tasks, a step may have %d parts ahead, want %d", d.state.Counts().Live, got, want)
 		}
 		d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"), d.task("p.f"), d.task("p.f"))

@@ -92,7 +92,7 @@ func newTerm(s *Scheduler, number uint64) *term {
 	t.clock.heardFromMost = t.workers.heardFromMost
 	t.flight, t.reservations = newInFlight(), newReservations()
 	t.workflows = workflows.New(workflows.Config{
-		State: s.cfg.State, Blobs: s.cfg.Blobs, Do: t.do, MaxAhead: t.maxPartsAhead, Logger: t.log,
+		State: s.cfg.State, Blobs: s.cfg.Blobs, Do: t.do, MaxAheadOf: t.maxPartsAhead, Logger: t.log,
 	})
 	t.packsChanged.Store(true)
 	t.turns = newTurns()

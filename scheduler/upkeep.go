@@ -84,10 +84,10 @@ func (t *term) unfinishedRemoval() *fsm.PackRemove {
 func (t *term) nextPurge() *fsm.Purge {
 	now := t.clock.now()
 	before := now - t.cfg.KeepFinished.Milliseconds()
-	c := t.cfg.State.Counts()
+	kept := t.portions.Kept()
 	finished, key := t.cfg.State.Oldest()
 	keys, keyBytes := t.cfg.State.IdempotencyKeys()
-	fileBytes, upload := t.cfg.State.FileUsage()
+	_, upload := t.cfg.State.FileUsage()
 	maxKeys, maxKeyBytes := t.cfg.MaxKeys, t.cfg.MaxKeyBytes
 	maxFileBytes, maxEventBytes := t.cfg.MaxFileBytes, t.cfg.MaxEventBytes
 	if t.cfg.State.Level() < fsm.Level2 { // nodes of the previous release do not know these limits
@@ -99,9 +99,9 @@ func (t *term) nextPurge() *fsm.Purge {
 		// Clocks that are ahead for a moment must not delete anything.
 		auditBefore = min(now, now-t.cfg.State.ClockOffset()) - t.cfg.KeepAudit.Milliseconds()
 	}
-	if c.Finished <= t.cfg.MaxFinished && c.FinishedBytes <= t.cfg.MaxFinishedBytes &&
+	if kept.Count <= int64(t.cfg.MaxFinished) && kept.Bytes <= t.cfg.MaxFinishedBytes &&
 		(finished == 0 || finished >= before) && (key == 0 || key > now) &&
-		(upload == 0 || upload > now) && (maxFileBytes == 0 || fileBytes <= maxFileBytes) &&
+		(upload == 0 || upload > now) && (maxFileBytes == 0 || kept.FileBytes <= maxFileBytes) &&
 		(maxKeys == 0 || keys <= maxKeys) && (maxKeyBytes == 0 || keyBytes <= maxKeyBytes) &&
 		(maxEventBytes == 0 || t.cfg.State.EventUsage() <= maxEventBytes) &&
 		(oldestAudit == 0 || oldestAudit >= auditBefore) &&
@@ -113,6 +113,6 @@ func (t *term) nextPurge() *fsm.Purge {
 		FinishedBeforeMs: before, MaxCount: uint64(t.cfg.MaxFinished), MaxBytes: uint64(t.cfg.MaxFinishedBytes),
 		AuditBeforeMs: auditBefore, MaxAuditBytes: uint64(t.cfg.MaxAuditBytes),
 		MaxKeys: uint64(maxKeys), MaxKeyBytes: uint64(maxKeyBytes), MaxFileBytes: uint64(maxFileBytes),
-		MaxEventBytes: uint64(maxEventBytes),
+		MaxEventBytes: uint64(maxEventBytes), KeepFromIndex: t.portions.UncountedEvents(),
 	}
 }

@@ -1,0 +1,237 @@
+package scheduler
+
+import (
+	"fmt"
+
+	"pytasks/fsm"
+)
+
+// This file decides whether the cluster has room for new tasks. One user may fill a limit. Then the others
+// still get their fsm.Share of it, on top.
+
+// Portions is a State that knows what each user has, as fsm.State does. With any other State, the scheduler
+// treats all users as one.
+type Portions interface {
+	Queued(owner string) fsm.Portion
+	Queues(owner string) (ready, all fsm.Portion)
+	Pinned(owner string) (p fsm.Portion, newest fsm.Key)
+	Kept() fsm.Usage
+	UncountedEvents() (index uint64)
+}
+
+func portionsOf(s State) Portions {
+	if p, ok := s.(Portions); ok {
+		return p
+	}
+	return oneUser{s}
+}
+
+// oneUser implements Portions for a State that has only totals.
+type oneUser struct{ State }
+
+func allOf(u fsm.Usage) fsm.Portion { return fsm.Portion{Own: u, Total: u, Users: 1} }
+
+func (s oneUser) Queued(string) fsm.Portion {
+	c := s.Counts()
+	return allOf(fsm.Usage{Count: int64(c.Live), Bytes: c.LiveBytes})
+}
+
+func (s oneUser) Queues(string) (ready, all fsm.Portion) {
+	_, special := s.HasQueue(fsm.QueueKey{})
+	return allOf(fsm.Usage{Count: int64(len(s.PendingCounts()))}), allOf(fsm.Usage{Count: int64(special)})
+}
+
+func (s oneUser) Pinned(string) (fsm.Portion, fsm.Key) { return fsm.Portion{}, fsm.Key{} }
+
+func (s oneUser) Kept() fsm.Usage {
+	c := s.Counts()
+	files, _ := s.FileUsage()
+	return fsm.Usage{Count: int64(c.Finished), Bytes: c.FinishedBytes, FileBytes: files}
+}
+
+func (s oneUser) UncountedEvents() uint64 { return 0 }
+
+// admission is a command that queues tasks.
+type admission struct {
+	*fsm.Submit
+	actor      *fsm.Actor
+	isWorkflow bool // the tasks are its steps
+}
+
+// admissionOf describes a command whose tasks are s.
+func admissionOf(c *fsm.Command, s *fsm.Submit) admission {
+	return admission{s, c.Actor, c.GetSubmit() == nil && c.GetScheduleFire().GetTask() == nil}
+}
+
+// checkLimits returns the outcome for a command that queues tasks if there is no room for them, or
+// else nil. Other commands are not refused: those that finish, cancel or purge tasks make room.
+func (t *term) checkLimits(a admission, e *entry) *fsm.Outcome {
+	if out := t.checkQueue(a, e); out != nil {
+		return out
+	}
+	if out := t.checkNeeds(a); out != nil {
+		return out
+	}
+	// A task may be a step that waits for the new workflow. Refusing it would keep the results pinned for ever.
+	if a.isWorkflow && !a.actor.FromTask() {
+		if reason, _ := t.pinnedTooMuch(a.actor.GetUser()); reason != "" {
+			return &fsm.Outcome{Code: fsm.Code_QUEUE_FULL, Message: "Your " + reason +
+				". Wait until some of them have ended, or cancel them, before you start another one."}
+		}
+	}
+	if n := t.workers.shortOfDisk(); n != nil {
+		return &fsm.Outcome{Code: fsm.Code_DISK_FULL, Node: n.Number}
+	}
+	return nil
+}
+
+// budget is one limit of the queue, as one user finds it.
+type budget struct {
+	limit      int64
+	own, total int64 // in the state
+	users      int   // see fsm.Portion
+	// ownFlying and totalFlying are in entries that the state does not show yet.
+	ownFlying, totalFlying int64
+	unit                   string // what it counts, for messages
+	flag                   string // " (--flag)", or "" for a fixed limit
+}
+
+// check returns the outcome for a command that needs n more of the budget if they do not fit, or else nil.
+func (b budget) check(a admission, n int64) *fsm.Outcome {
+	share := fsm.Share(b.limit, b.users)
+	if b.total+b.totalFlying+n <= b.limit || b.own+b.ownFlying+n <= share {
+		return nil
+	}
+	out := &fsm.Outcome{Code: fsm.Code_QUEUE_FULL}
+	// A batch must not wait for the tasks of other users if a part of it would fit now.
+	room, advice := b.limit, "Make it smaller."
+	if !a.isWorkflow && len(a.Tasks) > 1 {
+		room, advice = max(share, b.limit-(b.total-b.own)), "Send fewer tasks at a time."
+	}
+	if out.TooLarge = n > room; out.TooLarge {
+		out.Message = fmt.Sprintf("This request has %d %s, and the queue has room for %d at most%s. "+
+			"Nothing was queued. %s", n, b.unit, room, b.flag, advice)
+		return out
+	}
+	out.Message = fmt.Sprintf("The queue is full: it has %d of at most %d %s%s, and %d are yours. "+
+		"Try again later, or cancel some of your tasks.", b.total+b.totalFlying, b.limit, b.unit, b.flag,
+		b.own+b.ownFlying)
+	return out
+}
+
+// checkQueue is checkLimits for the number and the size of unfinished tasks.
+func (t *term) checkQueue(a admission, e *entry) *fsm.Outcome {
+	owner, n, size := a.actor.GetUser(), int64(len(a.Tasks)), int64(0)
+	for _, n := range a.Tasks {
+		size += int64(len(n.Args)) + n.ArgsBlob.GetSize()
+	}
+	p := t.portions.Queued(owner)
+	tasks := budget{
+		limit: int64(t.cfg.MaxQueued), own: p.Own.Count, total: p.Total.Count, users: p.Users,
+		totalFlying: int64(t.flight.submittedTasks() + e.submitted), unit: "tasks", flag: " (--max-queued)",
+	}
+	if tasks.total+tasks.totalFlying+n > tasks.limit {
+		tasks.ownFlying = int64(t.flight.submittedBy(owner) + e.submittedBy(owner))
+	}
+	counted := tasks.check(a, n)
+	sized := budget{
+		limit: t.cfg.MaxQueuedBytes, own: p.Own.Bytes, total: p.Total.Bytes, users: p.Users,
+		unit: "bytes of arguments", flag: " (--max-queued-bytes)",
+	}.check(a, size)
+	if counted == nil || sized.GetTooLarge() {
+		return sized
+	}
+	return counted
+}
+
+// submission is a number of tasks that an entry queues for one user.
+type submission struct {
+	owner string
+	tasks int
+}
+
+// countSubmitted counts tasks that the entry queues.
+func (e *entry) countSubmitted(owner string, tasks int) {
+	e.submitted += tasks
+	if n := len(e.submissions); n > 0 && e.submissions[n-1].owner == owner {
+		e.submissions[n-1].tasks += tasks
+	} else {
+		e.submissions = append(e.submissions, submission{owner, tasks})
+	}
+}
+
+func (e *entry) submittedBy(owner string) (tasks int) {
+	for _, s := range e.submissions {
+		if s.owner == owner {
+			tasks += s.tasks
+		}
+	}
+	return tasks
+}
+
+// maxQueues limits the queues in which tasks are ready to start, because the leader checks each of
+// them for every entry. maxAllQueues also counts those whose tasks run, or wait for a time or a
+// limit: all of them might become ready at once.
+const maxQueues, maxAllQueues = 1000, 10_000
+
+// checkNeeds is checkLimits for the number of queues: tasks with different labels or resources wait in
+// different ones.
+func (t *term) checkNeeds(a admission) *fsm.Outcome {
+	var pending map[fsm.QueueKey]int // the queues with ready tasks, plus those of the command
+	var ready, special int           // queues before the command
+	var newReady, newSpecial int
+	for _, n := range a.Tasks {
+		if n.Where == "" && n.Resources == nil {
+			continue
+		}
+		if pending == nil {
+			pending = t.cfg.State.PendingCounts()
+			ready = len(pending)
+		}
+		queue := t.queueOf(n)
+		if pending[queue]++; pending[queue] > 1 {
+			continue
+		}
+		newReady++
+		var exists bool
+		if exists, special = t.cfg.State.HasQueue(queue); !exists {
+			newSpecial++
+		}
+	}
+	check := func(p fsm.Portion, limit int64, n int, unit string) *fsm.Outcome {
+		if n == 0 {
+			return nil
+		}
+		return budget{limit: limit, own: p.Own.Count, total: p.Total.Count, users: p.Users, unit: unit}.check(a, int64(n))
+	}
+	if newReady == 0 || ready+newReady <= maxQueues && special+newSpecial <= maxAllQueues {
+		return nil
+	}
+	const unit = "different combinations of where, cpu, memory and gpu"
+	readyQueues, allQueues := t.portions.Queues(a.actor.GetUser())
+	if out := check(readyQueues, maxQueues, newReady, unit+" that wait for a node"); out != nil {
+		return out
+	}
+	return check(allQueues, maxAllQueues, newSpecial, unit)
+}
+
+// pinnedTooMuch says how a user's unfinished workflows keep too many results, "" if they do not. No purge
+// deletes these results, so the limits for finished tasks apply to them separately, here. newest is the key of
+// the user's newest unfinished workflow.
+func (t *term) pinnedTooMuch(owner string) (reason string, newest fsm.Key) {
+	p, newest := t.portions.Pinned(owner)
+	for _, l := range []struct {
+		own, total, limit int64
+		unit, flag        string
+	}{
+		{p.Own.Count, p.Total.Count, int64(t.cfg.MaxFinished), "finished tasks", "--max-finished"},
+		{p.Own.Bytes, p.Total.Bytes, t.cfg.MaxFinishedBytes, "bytes of finished tasks", "--max-finished-bytes"},
+		{p.Own.FileBytes, p.Total.FileBytes, t.cfg.MaxFileBytes, "bytes of files", "--max-finished-file-bytes"},
+	} {
+		if l.total > l.limit && l.own > fsm.Share(l.limit, p.Users) {
+			return fmt.Sprintf("unfinished workflows keep %d %s, and all such workflows together may keep %d (%s)",
+				l.own, l.unit, l.limit, l.flag), newest
+		}
+	}
+	return "", newest
+}
