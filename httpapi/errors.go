@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 )
@@ -82,19 +83,19 @@ var errorAnswers = map[string]errorAnswer{
 	"upgrade_needed": {status: http.StatusConflict},
 	"events_gone":    {status: http.StatusGone},
 	codeTooLarge:     {status: http.StatusRequestEntityTooLarge},
+	codeUploadQuota:  {status: http.StatusRequestEntityTooLarge},
 	codeInvalid:      {status: http.StatusUnprocessableEntity},
 	codeBadPack:      {status: http.StatusUnprocessableEntity},
 	codeNoFile:       {status: http.StatusUnprocessableEntity},
 	"key_reused":     {status: http.StatusUnprocessableEntity},
 	codeTooMany:      {status: http.StatusTooManyRequests, retry: true},
-	"queue_full": {status: http.StatusTooManyRequests, retry: true,
-		message: "The queue is full. Try again later."},
-	codeInternal: {status: http.StatusInternalServerError, message: "Internal Server Error"},
-	"no_blob":    {status: http.StatusServiceUnavailable, retry: true},
-	"copying":    {status: http.StatusServiceUnavailable, retry: true},
-	"no_keys":    {status: http.StatusServiceUnavailable, retry: true},
-	codeDiskFull: {status: http.StatusServiceUnavailable, retry: true},
-	codeBusy:     {status: http.StatusServiceUnavailable, retry: true},
+	"queue_full":     {status: http.StatusTooManyRequests, retry: true},
+	codeInternal:     {status: http.StatusInternalServerError, message: "Internal Server Error"},
+	"no_blob":        {status: http.StatusServiceUnavailable, retry: true},
+	"copying":        {status: http.StatusServiceUnavailable, retry: true},
+	"no_keys":        {status: http.StatusServiceUnavailable, retry: true},
+	codeDiskFull:     {status: http.StatusServiceUnavailable, retry: true},
+	codeBusy:         {status: http.StatusServiceUnavailable, retry: true},
 	"no_pack": {status: http.StatusServiceUnavailable, retry: true,
 		message: "The pack changed during this request. Nothing was queued; try again."},
 	"no_leader": {status: http.StatusServiceUnavailable, retry: true,
@@ -180,7 +181,9 @@ func (c *call) fail(code string, err error, ids ...string) {
 		a = errorAnswers[code]
 	}
 	message := a.message
-	if message == "" {
+	if message == "" && textOf(err) == fsm.ErrQueueFull.Error() { // a leader of an earlier release gives no reason
+		message = "The queue is full. Try again later."
+	} else if message == "" {
 		message = textOf(err)
 	}
 	body := errorBody{Message: message, Code: code}

@@ -29,7 +29,8 @@ type Files interface {
 }
 
 const (
-	codeNoFile = "no_file"
+	codeNoFile      = "no_file"
+	codeUploadQuota = "upload_quota"
 	// uploadIdleTimeout is how long a client may take to send the next part of a file.
 	uploadIdleTimeout = time.Minute
 	// maxDiscard is how long a node receives the rest of a refused upload.

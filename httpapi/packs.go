@@ -240,7 +240,7 @@ func (c *call) readPackSource(from *PackSource) bool {
 			return false
 		}
 		text, ok := rawjson.Text(value)
-		if !ok {
+		if !ok && isSet(value) {
 			c.badQuery("the field " + string(key) + " must be a string")
 			return false
 		}

@@ -106,8 +106,8 @@ func (c *call) retryOf(old *fsm.Task) (*fsm.NewTask, *problem, error) {
 const latestRelease = "latest"
 
 // releaseFor returns the release for the retry of a task, or "" for the current release of its
-// pack. Without ?release=, a script runs in the same version again. "latest" means the newest
-// version that the owner of the task has run, because other users may have scripts with the same
+// pack. Without ?release=, a script runs in the same version again. "latest" means the version
+// that the owner of the task has run last, because other users may have scripts with the same
 // name.
 func (c *call) releaseFor(old *fsm.Task) string {
 	wanted := c.query.Get("release")

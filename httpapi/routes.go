@@ -191,7 +191,7 @@ func (a *api) routes() []route {
 			doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +
 				"deleted after an hour. Otherwise, it is kept as long as the task.",
 			params: []openapi.Param{fileNameParam}, body: anyFile, answer: fileView{},
-			errors: codes(bodyErrors, writeErrors, codeDiskFull, "upgrade_needed"),
+			errors: codes(bodyErrors, writeErrors, codeUploadQuota, codeDiskFull, "upgrade_needed"),
 		},
 		{
 			method: "GET", pattern: "/files/:sha256", needs: tokenOrSubmit, handle: (*call).file,
@@ -281,7 +281,7 @@ func (a *api) routes() []route {
 			method: "POST", pattern: "/schedules/:name/run", needs: tokenOrSubmit, handle: (*call).runSchedule,
 			id: "runSchedule", summary: "Run the task of a schedule now; ?wait= waits for its result",
 			params: []openapi.Param{waitParam}, answer: taskShape{}, or202: true,
-			errors: codes(scheduleErrors, "queue_full", codeDiskFull, "no_pack"),
+			errors: codes(scheduleErrors, "queue_full", codeTooLarge, codeDiskFull, "no_pack"),
 		},
 
 		{

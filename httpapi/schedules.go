@@ -1,11 +1,13 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -212,6 +214,13 @@ type scheduleChange struct {
 // plan returns the plan that a change describes, or everything that is wrong with it apart from the
 // task.
 func (s *scheduleChange) plan(now time.Time) (*fsm.SchedulePlan, []taskpacks.Fault) {
+	if !isSet(s.Task) {
+		s.Task = nil
+	}
+	if !isSet(s.Workflow) {
+		s.Workflow = nil
+	}
+	s.normalize()
 	var p optionParser
 	refuse := func(field, message string) {
 		p.faults = append(p.faults, taskpacks.Fault{Param: field, Code: "option", Message: field + ": " + message})
@@ -237,8 +246,7 @@ func (s *scheduleChange) plan(now time.Time) (*fsm.SchedulePlan, []taskpacks.Fau
 	if field, err := cron.Check(times); err != nil {
 		refuse(field, err.Error())
 	}
-	isObject := func(value []byte) bool { return len(value) > 0 && value[0] == '{' }
-	if isObject(s.Task) == isObject(s.Workflow) {
+	if (s.Task == nil) == (s.Workflow == nil) || !bytes.HasPrefix(slices.Concat(s.Task, s.Workflow), []byte("{")) {
 		refuse("task", `use an object such as {"type": "shop.main.cleanup", "args": {}}, or workflow instead`)
 	}
 	plan := newPlan(times)

@@ -186,7 +186,7 @@ func (c *call) checkBatch(list []byte, other *taskRequest) (count int, p *proble
 func (c *call) checkTopLevel(other *taskRequest) *problem {
 	faults := c.checkUnknown(other)
 	for _, name := range taskFields {
-		if *other.field(name) != nil {
+		if isSet(*other.field(name)) {
 			faults = append(faults, taskpacks.Fault{
 				Param: name, Code: "option",
 				Message: "the field " + name + ` belongs in each task, not next to "tasks"`,

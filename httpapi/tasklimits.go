@@ -32,8 +32,8 @@ type Limits interface {
 const (
 	maxLimitKey = 128 // characters
 	maxRunning  = 1_000_000
-	// maxKeyPeriod is the longest period of a rate for a key. All users share the keys, so a task
-	// with a rate of one per year could block the tasks of others for a year.
+	// maxKeyPeriod is the longest period of a rate for a key. Every node remembers the key for that
+	// long, and nobody can reset it.
 	maxKeyPeriod = 24 * time.Hour
 
 	wantRunning = "a whole number from 1 to 1000000"
@@ -216,7 +216,8 @@ func (l *limitChange) command(taskType string) (*fsm.LimitPut, []taskpacks.Fault
 	if isSet(l.Rate) {
 		put.Rate = p.rate("rate", l.Rate)
 	}
-	if put.Paused = string(l.Paused) == "true"; isSet(l.Paused) && !put.Paused && string(l.Paused) != "false" {
+	var ok bool
+	if put.Paused, ok = parseBool(l.Paused); isSet(l.Paused) && !ok {
 		p.refuse("paused", l.Paused, "true or false")
 	}
 	return put, p.faults

@@ -58,7 +58,7 @@ func TestTypeLimits(t *testing.T) {
 		{"PUT", "/limits/a.b", `{}`, ann, nil, 422, "changes nothing", ""},
 		{"PUT", "/limits/a.b", `{"running":0}`, ann, nil, 422, "running must be a whole number from 1", ""},
 		{"PUT", "/limits/a.b", `{"rate":"often"}`, ann, nil, 422, "10/m", ""},
-		{"PUT", "/limits/a.b", `{"paused":"yes"}`, ann, nil, 422, "true or false", ""},
+		{"PUT", "/limits/a.b", `{"paused":"maybe"}`, ann, nil, 422, "true or false", ""},
 		{"PUT", "/limits/a.b", `{"runing":5}`, ann, nil, 400, "running", ""},
 		{"PUT", "/limits/a*", `{"running":5}`, ann, nil, 422, "a* is not a task type", ""},
 		{"PUT", "/limits/a.b", `{"running":5}`, ann, fsm.ErrInvalid, 422, "already 1000 limits", `ann sets type:"a.b" running:5 keep_rate:true keep_paused:true`},

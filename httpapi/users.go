@@ -165,7 +165,7 @@ func (u *userChange) command(old *fsm.User) (*fsm.UserPut, *problem) {
 	}
 	put := &fsm.UserPut{
 		Name: u.Name, Scopes: old.GetScopes(), AllowedTasks: old.GetAllowedTasks(), Create: old == nil,
-		KeepRights: u.Scopes == nil && u.AllowedTasks == nil && old != nil,
+		KeepRights: u.Scopes == nil && !isSet(u.AllowedTasks) && old != nil,
 		Restore:    u.Restore && old == nil,
 	}
 	if u.Scopes != nil {
@@ -174,7 +174,7 @@ func (u *userChange) command(old *fsm.User) (*fsm.UserPut, *problem) {
 			faults = append(faults, err.Error())
 		}
 	}
-	if u.AllowedTasks != nil {
+	if isSet(u.AllowedTasks) {
 		allowed, ok := auth.ParseAllowed(u.AllowedTasks)
 		put.AllowedTasks = withoutDuplicates(allowed)
 		if !ok {

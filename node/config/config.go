@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"time"
@@ -103,6 +104,12 @@ type Config struct {
 	MaxResult int64
 	// MaxFile is the largest file that a task takes or returns, in bytes. Default: 1 GiB.
 	MaxFile int64
+	// MaxUploadBytes limits the files that all users have uploaded in the last hour, or that their
+	// unfinished tasks refer to. Default: 0, which means four times MaxUserUploadBytes.
+	MaxUploadBytes int64
+	// MaxUserUploadBytes is the same limit for each user. Default: 0, which means 32 GiB, or 32 times
+	// MaxFile if that is more.
+	MaxUserUploadBytes int64
 	// TaskTimeout limits each attempt of a task that has no timeout of its own. Default: 1h.
 	TaskTimeout time.Duration
 	// TaskMaxMemory is how many bytes the processes of one task may use together. If they use more,
@@ -269,4 +276,12 @@ func DefaultDataDir(uid int, getenv func(string) string) string {
 		return filepath.Join(home, ".local", "share", "pytasks")
 	}
 	return ""
+}
+
+// UploadQuota returns the limits for the uploads of each user and of all users, in bytes. The defaults grow
+// with MaxFile, so that a node that allows large files also has room for them.
+func (c *Config) UploadQuota() (perUser, total int64) {
+	const files, users = 32, 4
+	perUser = cmp.Or(c.MaxUserUploadBytes, files*min(max(c.MaxFile, 1<<30), 1<<50))
+	return perUser, cmp.Or(c.MaxUploadBytes, users*min(perUser, 1<<60))
 }

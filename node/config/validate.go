@@ -154,6 +154,10 @@ func (c *Config) checkNumbers() error {
 		return fmt.Errorf("--task-max-memory %d is less than an interpreter needs; use at least %dMiB, or 0 for no limit",
 			c.TaskMaxMemory, minTaskMemory>>20)
 	}
+	if c.MaxUploadBytes < 0 || c.MaxUserUploadBytes < 0 {
+		return fmt.Errorf("the quota %d for uploads is negative; use a size such as 32GiB, or 0 for the default",
+			min(c.MaxUploadBytes, c.MaxUserUploadBytes))
+	}
 	if c.WorkerMaxRSS < 0 {
 		return fmt.Errorf("--worker-max-rss %d is negative; use a size such as 512MiB, or 0 for no limit", c.WorkerMaxRSS)
 	}

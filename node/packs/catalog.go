@@ -16,6 +16,10 @@ import (
 // uses the installed pack, or else the one compiled into this program, or else one compiled into
 // other nodes, or else a script. It is safe for concurrent use, except for Update.
 type Catalog struct {
+	// Pack returns the latest record of a pack, as fsm.State.Pack does. Pack.Runs changes without an
+	// Update. nil means the records of the last Update. Set it before the catalog is used.
+	Pack func(name string) *fsm.Pack
+
 	compiled *taskpacks.Registry
 	log      *slog.Logger
 	types    atomic.Pointer[map[string]taskType]     // by name
@@ -151,11 +155,15 @@ func (c *Catalog) SpecIn(name, release string) (spec *taskpacks.Spec, installed 
 	return r.all()[name], installed
 }
 
-// NewerScript returns the newest version of a script that has the task type and that the user has
-// run or sent. It returns "" if that version is not newer than release. Callers without an account
-// cannot send scripts. For them, it looks for versions of the user who sent release.
+// NewerScript returns the version of a script that has the task type and that the user has run or sent
+// last. It returns "" if that version is release. Callers without an account cannot send scripts. For
+// them, it looks for versions of the user who sent release.
 func (c *Catalog) NewerScript(name, release, user string) string {
-	releases := (*c.packs.Load())[taskpacks.PackOf(name)].GetReleases()
+	p := (*c.packs.Load())[taskpacks.PackOf(name)]
+	if c.Pack != nil {
+		p = c.Pack(taskpacks.PackOf(name))
+	}
+	releases := p.GetReleases()
 	if user == "" {
 		i := slices.IndexFunc(releases, func(r *fsm.PackRelease) bool { return r.Release == release && len(r.Users) > 0 })
 		if i < 0 {
@@ -163,15 +171,19 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 		}
 		user = releases[i].Users[0]
 	}
-	for _, r := range slices.Backward(releases) {
-		if r.Release == release {
+	versions := p.LatestRuns(user)
+	for _, r := range slices.Backward(releases) { // below cluster level 3, only the order of their arrival is known
+		if r.Release == release || r.Script && slices.Contains(r.Users, user) {
+			versions = append(versions, r.Release)
+		}
+	}
+	for _, version := range versions {
+		if version == release {
 			break
 		}
-		if !r.Script || r.Removing || !slices.Contains(r.Users, user) {
-			continue
-		}
-		if spec, _ := c.SpecIn(name, r.Release); spec != nil {
-			return r.Release
+		i := slices.IndexFunc(releases, func(r *fsm.PackRelease) bool { return r.Release == version })
+		if spec, _ := c.SpecIn(name, version); spec != nil && !releases[i].Removing {
+			return version
 		}
 	}
 	return ""
@@ -192,6 +204,7 @@ func infoOf(r *fsm.PackRelease, pack string, log *slog.Logger) (info taskpacks.P
 	if err := json.Unmarshal(r.Info, &info); err != nil {
 		log.Warn("could not read the description of a pack", "pack", pack, "release", r.Release, "err", err)
 	}
+	completeCodes(&info, r.Release)
 	return info
 }
 

@@ -22,6 +22,9 @@ const (
 // Files stores the files that tasks take and return. They are blobs, and stay in files: no node has a
 // whole one in memory.
 type Files struct {
+	// Quota limits uploads. nil means no limit. Set it before the first upload.
+	Quota *Quota
+
 	blobs *Blobs
 	queue *fsm.Queue
 	state FileState
@@ -37,7 +40,7 @@ type FileState interface {
 
 // NewFiles returns the files of a node. max is the size limit for each, in bytes.
 func NewFiles(blobs *Blobs, queue *fsm.Queue, state FileState, max int64) *Files {
-	return &Files{blobs, queue, state, max}
+	return &Files{blobs: blobs, queue: queue, state: state, max: max}
 }
 
 // fileTooLargeError refuses a file above the limit.
@@ -71,6 +74,11 @@ func (f *Files) Keep(b *fsm.Blob) (release func()) { return f.blobs.pinRefs([]*f
 // Upload stores a file on a majority of the voters, and records that the actor in ctx may refer to
 // it. The caller has an hour to submit a task with it.
 func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
+	if f.Quota != nil {
+		counted := &quotaReader{Reader: r, quota: f.Quota, owner: fsm.ActorFrom(ctx).GetUser()}
+		defer counted.release()
+		r = counted
+	}
 	disk := f.blobs.cfg.Disk
 	b, err := f.save(r, func(size int64) error {
 		if disk.Low() || disk.Free()-size < disk.Minimum() {
