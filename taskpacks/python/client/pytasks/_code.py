@@ -243,6 +243,7 @@ class Names:
         beside = script.split("/")[:-1]
         tops = {path[0] for path in code} | {path[len(beside)] for path in code if path[:-1][:len(beside)] == beside}
         own = {name for path in code for name in path} | set(package.split("."))
+        self.modules.update(name for path in code for name in path[1:])  # as in shop.rates
         for use in uses:
             self.assigned |= use.assigned
             for name, source in use.imports:

@@ -139,6 +139,8 @@ def dump(node: object, with_docs: bool, out: list[str]) -> None:
         for field, value in ast.iter_fields(node):
             if field == "body" and not with_docs and has_docstring(node):
                 value = value[1:]
+            if isinstance(node, ast.JoinedStr):  # some versions of Python 3.12 add empty strings
+                value = [piece for piece in value if getattr(piece, "value", None) != ""]
             if value is not None and value != [] and field not in ("ctx", "kind", "type_comment"):
                 out.append(field.replace("dims", "elts") + "=")
                 dump(value, with_docs, out)

@@ -30,7 +30,7 @@ MODULES = {
         __future__ abc array base64 binascii bisect calendar cmath collections colorsys contextlib contextvars copy
         dataclasses datetime decimal difflib enum errno fnmatch fractions functools graphlib hashlib heapq hmac html
         ipaddress itertools json math numbers operator pprint queue random re reprlib secrets statistics string struct
-        textwrap threading time typing typing_extensions unicodedata urllib.parse uuid zlib zoneinfo
+        textwrap threading time typing typing_extensions unicodedata uuid zlib zoneinfo
         sys.byteorder sys.exit sys.float_info sys.getrecursionlimit sys.maxsize sys.platform sys.setrecursionlimit
         sys.stderr sys.stdin sys.stdout sys.version sys.version_info warnings.filterwarnings warnings.simplefilter
         warnings.warn
@@ -58,9 +58,9 @@ ATTRIBUTES = {
     **dict.fromkeys(_names("""
         _getframe _sys ag_code ag_frame attrgetter builtins cr_code cr_frame create_subprocess_exec
         create_subprocess_shell execl execle execlp execlpe execv execve execvp execvpe f_back f_code f_globals f_lineno
-        f_locals findCaller formatException get_stack getEffectiveLevel gi_code gi_frame inspect isEnabledFor lineno
-        methodcaller pathname popen posix_spawn posix_spawnp print_stack spawnl spawnle spawnlp spawnlpe spawnv spawnve
-        spawnvp spawnvpe sys system tb_frame tb_lineno traceback
+        f_locals findCaller formatException get_stack getEffectiveLevel getsource gi_code gi_frame inspect isEnabledFor
+        lineno methodcaller pathname popen posix_spawn posix_spawnp print_stack spawnl spawnle spawnlp spawnlpe spawnv
+        spawnve spawnvp spawnvpe sys system tb_frame tb_lineno traceback
     """), Sight.SOURCE),
 }
 # Reading any other name of this form, such as __file__ or __dict__, gives Sight.SOURCE.

@@ -259,10 +259,10 @@ def main(seed, programs, edits):
     """A node needs much longer for a version, so this prints only some: in turn, one whose answers differ from those
     before it, and one whose answers do not."""
     rng = random.Random(seed)
-    # Without a seed in the program, each process has other random numbers.
-    features = [text for text in STATIC * 2 + DYNAMIC if "random" not in text]
     with contextlib.closing(Folder()) as folder:
-        for _ in range(programs):
+        for i in range(programs):
+            # Without a seed in the program, each process has other random numbers.
+            features = [text for text in STATIC + (DYNAMIC if i % 3 == 2 else []) if "random" not in text]
             last, printed = None, 0
             for answers in versions(rng, folder, features, 50 * edits):
                 # Nodes refuse a pack that defines a task twice.

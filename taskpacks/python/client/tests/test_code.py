@@ -288,6 +288,13 @@ class CodeTest(unittest.TestCase):
             second = codes({"main.py": text, **change})
             self.assertEqual([name for name in first if first[name] == second[name]], want, change)
 
+    def test_module_as_value(self):
+        """Code that gets a module can use any name in it."""
+        for line, module in ("import shop.rates", "shop.rates"), ("import shop.rates as r", "r"):
+            main = "%s\nfrom pytasks import task\n@task\ndef f(text): return text.format(%s)\n" % (line, module)
+            first, second = (codes({"main.py": main, "shop/rates.py": "RATE = %d" % rate}) for rate in (1, 2))
+            self.assertNotEqual(first, second, line)
+
     def test_included(self):
         """A task can open the files that its script includes, whatever their names are."""
         for path in "README.md", "test_a.py", "plugin.py", "requirements.txt":
