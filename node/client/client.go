@@ -15,13 +15,14 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"pytasks/httpapi"
 	"pytasks/node/config"
+	"pytasks/taskpacks/textfile"
 )
 
 const (
@@ -32,6 +33,12 @@ const (
 	responseTimeout = 10 * time.Second
 	// defaultRetryAfter is the pause before a retry if the response has no Retry-After header.
 	defaultRetryAfter = 500 * time.Millisecond
+	// minWait is the shortest time that a wait takes if nothing happens. A node that is stopping, or a proxy,
+	// may answer at once, and callers wait in a loop.
+	minWait = 250 * time.Millisecond
+	// largeBody is the size in bytes from which a request asks whether the node takes its body. A node that
+	// refuses it closes the connection, and a client that is still sending may not see the reason.
+	largeBody = 1 << 20
 	// maxFetched limits the size of the response that Fetch reads, in bytes.
 	maxFetched = 64 << 20
 )
@@ -52,6 +59,8 @@ type Client struct {
 	http        *http.Client
 	preferred   atomic.Int32 // index in Addrs of the node that responded last
 	credentials credentials
+	renewals    renewals
+	logins      map[string]*url.Userinfo // for proxies: the users and passwords in Options.Addrs, by base URL
 }
 
 // Options configure a Client.
@@ -77,7 +86,12 @@ func New(o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	if strings.ContainsFunc(o.Token, unicode.IsControl) {
+		return nil, errors.New("the token contains a line break or another control character; " +
+			"pass only the token that `pytasks token` prints")
+	}
 	c := &Client{
+		logins:      map[string]*url.Userinfo{},
 		TLS:         tlsConfig,
 		http:        &http.Client{Transport: NewTransport(4, tlsConfig)},
 		RetryFor:    10 * time.Second,
@@ -87,6 +101,12 @@ func New(o Options) (*Client, error) {
 		base, err := BaseURL(addr)
 		if err != nil {
 			return nil, fmt.Errorf("--addr: %w", err)
+		}
+		if u, _ := url.Parse(base); u.User != nil { // messages and links contain Addrs
+			login := u.User
+			u.User = nil
+			base = u.String()
+			c.logins[base] = login
 		}
 		c.Addrs = append(c.Addrs, base)
 	}
@@ -102,7 +122,7 @@ func loadCA(file string) (*tls.Config, error) {
 	if file == "" {
 		return nil, nil
 	}
-	text, err := os.ReadFile(file)
+	text, err := textfile.ReadASCII(file)
 	if err != nil {
 		return nil, fmt.Errorf("--ca: %w", err)
 	}
@@ -117,11 +137,12 @@ func loadCA(file string) (*tls.Config, error) {
 // node. It uses no proxy, and no compression, which would cost more time than it saves.
 func NewTransport(connections int, tlsConfig *tls.Config) *http.Transport {
 	return &http.Transport{
-		TLSClientConfig:     tlsConfig,
-		DialContext:         (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-		DisableCompression:  true,
-		MaxIdleConnsPerHost: connections,
-		IdleConnTimeout:     90 * time.Second,
+		TLSClientConfig:       tlsConfig,
+		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
+		DisableCompression:    true,
+		MaxIdleConnsPerHost:   connections,
+		IdleConnTimeout:       90 * time.Second,
+		ExpectContinueTimeout: time.Second,
 	}
 }
 
@@ -133,9 +154,24 @@ func BaseURL(addr string) (string, error) {
 	}
 	u, err := url.Parse(full)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || u.RawQuery != "" || u.Fragment != "" {
-		return "", fmt.Errorf("%q is not the address of a node; write it like %s", addr, DefaultAddr)
+		return "", fmt.Errorf("%q is not the address of a node; write it like %s", Redact(addr), DefaultAddr)
 	}
 	return strings.TrimRight(full, "/"), nil
+}
+
+// Redact returns a URL for a message: without its user, password and query, even if it is not valid.
+func Redact(address string) string {
+	scheme, rest, ok := strings.Cut(address, "://")
+	if scheme += "://"; !ok {
+		scheme, rest = "", address
+	}
+	if at := strings.LastIndexByte(rest, '@'); at >= 0 {
+		rest = "..." + rest[at:]
+	}
+	if query := strings.IndexAny(rest, "?#"); query >= 0 {
+		rest = rest[:query+1] + "..."
+	}
+	return scheme + rest
 }
 
 // request is an API request that can go to any node.
@@ -153,6 +189,8 @@ type request struct {
 	progress     func(int)     // if set, called with the number of bytes of body that were sent
 	user         string        // log in with user and password instead of a token
 	password     string
+	token        string // replaces the client's token
+	from         int64  // get the body of the response from this byte on
 }
 
 // repeatable reports whether the request can be sent twice.
@@ -172,6 +210,10 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		late := fmt.Errorf("no response within %s", config.ShortDuration(limit))
 		ctx, cancel := context.WithTimeoutCause(ctx, limit, late)
 		defer cancel()
+		if r.wait+r.work > 0 {
+			defer c.keepRenewing(ctx, base)()
+		}
+		sent := time.Now()
 		resp, err := c.open(ctx, base, r)
 		if err != nil {
 			return err
@@ -183,9 +225,17 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		if c.OnStale != nil && resp.Header.Get(httpapi.StaleHeader) != "" {
 			c.OnStale(base)
 		}
+		if resp.StatusCode == http.StatusAccepted { // not finished
+			return pauseIfEarly(ctx, sent, r.wait)
+		}
 		return nil
 	})
 	return body, err
+}
+
+// pauseIfEarly makes a wait that has ended without news take at least minWait.
+func pauseIfEarly(ctx context.Context, sent time.Time, wait time.Duration) error {
+	return Pause(ctx, min(wait, minWait)-time.Since(sent))
 }
 
 // tryNodes calls send for one node after another until one responds. While all of them return 503,
@@ -203,6 +253,9 @@ func (c *Client) tryNodes(ctx context.Context, r request, send func(base string)
 		for i := range c.Addrs {
 			at := (first + i) % len(c.Addrs)
 			err := send(c.Addrs[at])
+			for errors.Is(err, errTokenRenewed) {
+				err = send(c.Addrs[at])
+			}
 			var refused *APIError
 			switch {
 			case err == nil:
@@ -234,19 +287,32 @@ func (c *Client) tryNodes(ctx context.Context, r request, send func(base string)
 	}
 }
 
+// errTokenRenewed means that the token of a request has expired, and the client has a newer one.
+var errTokenRenewed = errors.New("the token has expired during the request")
+
 // open sends a request to one node. It returns an *APIError if the node refuses; otherwise the
 // caller must close the body.
 func (c *Client) open(ctx context.Context, base string, r request) (*http.Response, error) {
 	resp, err := c.send(ctx, base, r)
-	if err != nil || resp.StatusCode < 300 {
+	if err != nil || resp.StatusCode < 300 && (r.from == 0 || resp.StatusCode == http.StatusPartialContent) {
 		return resp, err
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return nil, sendError(ctx, err)
+	switch {
+	case resp.StatusCode < 300:
+		return nil, errors.New("a proxy has ignored the header Range, so the download cannot continue")
+	case resp.StatusCode == http.StatusUnauthorized && r.token == "" && c.hasNewerToken(ctx, base, resp.Request):
+		return nil, errTokenRenewed
 	}
-	return nil, readAPIError(base, resp, body)
+	// Read only the JSON: a node ends its answer to a refused upload when the upload ends.
+	var body bytes.Buffer
+	var complete json.RawMessage
+	if json.NewDecoder(io.TeeReader(resp.Body, &body)).Decode(&complete) != nil {
+		if _, err := body.ReadFrom(resp.Body); err != nil {
+			return nil, sendError(ctx, err)
+		}
+	}
+	return nil, readAPIError(base, resp, body.Bytes())
 }
 
 // send sends a request to one node and returns its response, whatever the status. The caller must
@@ -295,16 +361,36 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 	if r.key != "" {
 		req.Header.Set("Idempotency-Key", r.key)
 	}
-	if r.user != "" {
-		req.SetBasicAuth(r.user, r.password)
-	} else if token := c.TokenFor(ctx, base); token != "" {
-		req.Header.Set("Authorization", "Bearer "+token)
+	if req.ContentLength >= largeBody {
+		req.Header.Set("Expect", "100-continue")
 	}
+	if r.from > 0 {
+		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", r.from))
+	}
+	c.authorize(req, base, r)
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return nil, sendError(ctx, err)
 	}
 	return resp, nil
+}
+
+// authorize adds the password or the token to a request.
+func (c *Client) authorize(req *http.Request, base string, r request) {
+	if r.user != "" {
+		req.SetBasicAuth(r.user, r.password)
+		return
+	}
+	token := r.token
+	if token == "" {
+		token, _ = c.currentToken(req.Context(), base, false)
+	}
+	if login := c.logins[base]; token == "" && login != nil {
+		password, _ := login.Password()
+		req.SetBasicAuth(login.Username(), password)
+	} else if token != "" {
+		req.Header.Set("Authorization", "Bearer "+token)
+	}
 }
 
 // progressReader reports how much of a request body has been read.
@@ -363,136 +449,6 @@ func (c *Client) Fetch(ctx context.Context, base, path string) (*Fetched, error)
 	}
 	f.Took = time.Since(start)
 	return f, nil
-}
-
-// UnreachableError means that no node responded.
-type UnreachableError struct {
-	Addrs []string
-	Err   error // from the last address
-}
-
-// Error names the addresses and suggests what to do.
-func (e *UnreachableError) Error() string {
-	hint := "is a node running there? Start one with `pytasks dev`, " +
-		"or pass the address of another one with --addr or PYTASKS_ADDR"
-	if unknown := (x509.UnknownAuthorityError{}); errors.As(e.Err, &unknown) {
-		hint = "pass the CA certificate of the cluster with --ca"
-	}
-	if len(e.Addrs) == 1 {
-		return fmt.Sprintf("cannot reach %s (%v): %s", e.Addrs[0], e.Err, hint)
-	}
-	return fmt.Sprintf("cannot reach any of %s (last error: %v): %s", strings.Join(e.Addrs, ", "), e.Err, hint)
-}
-
-// Unwrap returns the error from the last address.
-func (e *UnreachableError) Unwrap() error { return e.Err }
-
-// httpToHTTPS is part of the response from Go's HTTPS server to a plain HTTP request.
-const httpToHTTPS = "HTTP request to an HTTPS server"
-
-// APIError means that a node refused a request.
-type APIError struct {
-	Addr    string   // base URL of the node
-	Status  int      // HTTP status
-	Code    string   // for programs; empty if the response has none
-	Message string   // for people
-	Faults  []string // everything that is wrong with the request, if the response lists it
-
-	isAboutSteps bool // the faults are those of the steps of a workflow
-	retryAfter   time.Duration
-	body         string
-}
-
-// Error returns the message, or the list of faults.
-func (e *APIError) Error() string {
-	text := strings.TrimSpace(e.Message)
-	switch {
-	case len(e.Faults) > 1 && e.isAboutSteps:
-		text = "the workflow has mistakes:\n  " + strings.Join(e.Faults, "\n  ")
-	case len(e.Faults) > 0:
-		text = strings.Join(e.Faults, "; ")
-	case e.Code == "no_such_path", e.Code == "method_not_allowed": // a node of this client's release has the path
-		text = fmt.Sprintf("%s cannot do this, probably because it runs an older release; "+
-			"use --addr to ask an upgraded node", e.Addr)
-	}
-	if strings.Contains(e.body, httpToHTTPS) {
-		text = fmt.Sprintf("%s uses HTTPS: write --addr https://%s", e.Addr, strings.TrimPrefix(e.Addr, "http://"))
-	}
-	if text == "" {
-		text = fmt.Sprintf("%s returned %d %s", e.Addr, e.Status, http.StatusText(e.Status))
-	}
-	return text
-}
-
-// readAPIError turns a response with an error status into an error. The body can be anything,
-// because the response may come from a proxy.
-func readAPIError(base string, resp *http.Response, body []byte) *APIError {
-	e := &APIError{Addr: base, Status: resp.StatusCode, retryAfter: retryAfter(resp.Header), body: string(body)}
-	var fields struct {
-		Message string          `json:"message"`
-		Code    string          `json:"code"`
-		Detail  string          `json:"detail"`
-		Errors  json.RawMessage `json:"errors"`
-	}
-	if json.Unmarshal(body, &fields) != nil {
-		return e
-	}
-	e.Message, e.Code = fields.Message, fields.Code
-	var faults []struct {
-		Message string `json:"message"`
-		Got     string `json:"got"`  // the type that was sent instead, and its position in the value
-		Step    string `json:"step"` // of a workflow; "" if the fault is not about a step
-	}
-	if json.Unmarshal(fields.Errors, &faults) == nil {
-		for _, f := range faults {
-			text := strings.TrimRight(f.Message, ". ")
-			if f.Got != "" {
-				text += " (got " + f.Got + ")"
-			}
-			if f.Step != "" {
-				text = "step " + f.Step + ": " + text
-				e.isAboutSteps = true
-			}
-			e.Faults = append(e.Faults, text)
-		}
-	}
-	switch {
-	case strings.Contains(fields.Detail, "\n"): // a traceback
-		e.Message += "\n" + fields.Detail
-	case strings.HasSuffix(e.Message, "."):
-		e.Message = strings.TrimSpace(e.Message + " " + fields.Detail)
-	case fields.Detail != "":
-		e.Message += ": " + fields.Detail
-	}
-	return e
-}
-
-// retryAfter returns the pause from the Retry-After header, but at least 0.1 s and at most 2 s.
-func retryAfter(h http.Header) time.Duration {
-	seconds, err := strconv.Atoi(h.Get("Retry-After"))
-	if err != nil {
-		return defaultRetryAfter
-	}
-	return min(max(time.Duration(seconds)*time.Second, 100*time.Millisecond), 2*time.Second)
-}
-
-// sendError returns why a request failed, without the URL, which callers add themselves.
-func sendError(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	var wrapped *url.Error
-	if errors.As(err, &wrapped) {
-		return wrapped.Err
-	}
-	return err
-}
-
-// neverSent reports whether a request failed before there was a connection, so that the node cannot
-// have received it.
-func neverSent(err error) bool {
-	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "dial"
 }
 
 // Pause waits for d. It returns an error if ctx ends first.

@@ -44,8 +44,14 @@ func (r *EventReader) Next(ctx context.Context) ([]json.RawMessage, error) {
 	if r.began {
 		request.wait = r.Wait
 	}
+	sent := time.Now()
 	if _, err := r.api.get(ctx, request, &page); err != nil {
 		return nil, err
+	}
+	if len(page.Events) == 0 {
+		if err := pauseIfEarly(ctx, sent, request.wait); err != nil {
+			return nil, err
+		}
 	}
 	r.began = true
 	r.query.Del("since")

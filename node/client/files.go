@@ -49,22 +49,18 @@ func (c *Client) Files(ctx context.Context, id string) ([]File, json.RawMessage,
 // Download writes a file of a task to a folder and returns its path. An existing file with the
 // same name is replaced only after the download is complete.
 func (c *Client) Download(ctx context.Context, f File, dir string) (path string, err error) {
-	r := request{method: http.MethodGet, path: f.URL}
-	var resp *http.Response
-	err = c.tryNodes(ctx, r, func(base string) (err error) {
-		resp, err = c.open(ctx, base, r)
-		return err
-	})
-	if err != nil {
-		return "", err
-	}
-	defer resp.Body.Close()
 	part, err := os.CreateTemp(dir, ".pytasks-")
 	if err != nil {
 		return "", err
 	}
 	defer os.Remove(part.Name()) // fails after the rename below
-	if _, err = io.Copy(part, resp.Body); err != nil {
+	r := request{method: http.MethodGet, path: f.URL}
+	err = c.readStream(ctx, func() (request, error) { return r, nil }, func(body io.Reader) error {
+		n, err := io.Copy(part, body)
+		r.from += n
+		return err
+	})
+	if err != nil {
 		err = fmt.Errorf("receive the file %s: %w", f.Name, err)
 	}
 	path = filepath.Join(dir, taskpacks.CleanFileName(f.Name))

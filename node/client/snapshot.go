@@ -20,14 +20,11 @@ func (c *Client) Snapshot(ctx context.Context, read func(io.Reader) error) error
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	r := request{method: http.MethodGet, path: "/snapshot"}
-	var resp *http.Response
-	err := c.tryNodes(ctx, r, func(base string) (err error) {
-		resp, err = c.open(ctx, base, r)
-		return err
-	})
+	resp, err := c.openStream(ctx, r)
 	if err != nil {
 		return err
 	}
+	defer resp.close()
 	stalled := time.AfterFunc(snapshotStall, func() {
 		cancel(fmt.Errorf("received nothing for %s", config.ShortDuration(snapshotStall)))
 	})
@@ -37,10 +34,13 @@ func (c *Client) Snapshot(ctx context.Context, read func(io.Reader) error) error
 		stalled.Reset(snapshotStall)
 		if err != nil && !errors.Is(err, io.EOF) {
 			err = fmt.Errorf("lost the connection while receiving the snapshot: %w", sendError(ctx, err))
+			if c.hasNewerToken(ctx, resp.base, resp.Request) {
+				err = fmt.Errorf("%w; if its token has expired, raise --token-ttl", err)
+			}
 		}
 		return n, err
 	})
-	return errors.Join(read(body), resp.Body.Close())
+	return read(body)
 }
 
 type readerFunc func([]byte) (int, error)

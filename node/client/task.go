@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -29,6 +28,7 @@ type Task struct {
 	Raw json.RawMessage `json:"-"`
 
 	ID         string            `json:"id"`
+	CustomID   bool              `json:"custom_id"` // the id is a UUID, but a user chose it, or it is that of a retry
 	Type       string            `json:"type"`
 	Status     string            `json:"status"`
 	Args       json.RawMessage   `json:"args"`
@@ -244,7 +244,7 @@ func (c *Client) Retry(ctx context.Context, id, release, key string) (*Task, err
 
 // TaskPage returns the address of a task's page on the dashboard.
 func (c *Client) TaskPage(id string) string {
-	return c.Addrs[c.preferred.Load()] + "/#task/" + id
+	return c.Addrs[c.preferred.Load()] + "/#task/" + url.PathEscape(id)
 }
 
 func taskPath(id string) string { return "/task/" + url.PathEscape(id) }
@@ -381,25 +381,4 @@ func withoutDigits(text string) string {
 func (c *Client) Stack(ctx context.Context, id string) (string, error) {
 	body, err := c.do(ctx, request{method: http.MethodGet, path: taskPath(id) + "/stack"})
 	return string(body), err
-}
-
-// Log copies what a task has printed to w. With follow, it continues until the task is finished.
-func (c *Client) Log(ctx context.Context, id string, follow bool, w io.Writer) error {
-	r := request{method: http.MethodGet, path: taskPath(id) + "/logs"}
-	if follow {
-		r.query = url.Values{"follow": {"1"}}
-	}
-	var resp *http.Response
-	err := c.tryNodes(ctx, r, func(base string) (err error) {
-		resp, err = c.open(ctx, base, r)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(w, resp.Body); err != nil {
-		return fmt.Errorf("lost the connection while reading the log of task %s: %w", id, sendError(ctx, err))
-	}
-	return nil
 }

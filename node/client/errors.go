@@ -1,0 +1,151 @@
+package client
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// UnreachableError means that no node responded.
+type UnreachableError struct {
+	Addrs []string
+	Err   error // from the last address
+}
+
+// Error names the addresses and suggests what to do.
+func (e *UnreachableError) Error() string {
+	hint := "is a node running there? Start one with `pytasks dev`, " +
+		"or pass the address of another one with --addr or PYTASKS_ADDR"
+	if unknown := (x509.UnknownAuthorityError{}); errors.As(e.Err, &unknown) {
+		hint = "pass the CA certificate of the cluster with --ca"
+	}
+	if len(e.Addrs) == 1 {
+		return fmt.Sprintf("cannot reach %s (%v): %s", e.Addrs[0], e.Err, hint)
+	}
+	return fmt.Sprintf("cannot reach any of %s (last error: %v): %s", strings.Join(e.Addrs, ", "), e.Err, hint)
+}
+
+// Unwrap returns the error from the last address.
+func (e *UnreachableError) Unwrap() error { return e.Err }
+
+// httpToHTTPS is part of the response from Go's HTTPS server to a plain HTTP request.
+const httpToHTTPS = "HTTP request to an HTTPS server"
+
+// APIError means that a node refused a request.
+type APIError struct {
+	Addr    string   // base URL of the node
+	Status  int      // HTTP status
+	Code    string   // for programs; empty if the response has none
+	Message string   // for people
+	Faults  []string // everything that is wrong with the request, if the response lists it
+
+	isAboutSteps bool // the faults are those of the steps of a workflow
+	retryAfter   time.Duration
+	body         string
+}
+
+// Error returns the message, or the list of faults.
+func (e *APIError) Error() string {
+	text := strings.TrimSpace(e.Message)
+	switch {
+	case len(e.Faults) > 1 && e.isAboutSteps:
+		text = "the workflow has mistakes:\n  " + strings.Join(e.Faults, "\n  ")
+	case len(e.Faults) > 0:
+		text = strings.Join(e.Faults, "; ")
+	case e.Code == "no_such_path", e.Code == "method_not_allowed": // a node of this client's release has the path
+		text = fmt.Sprintf("%s cannot do this, probably because it runs an older release; "+
+			"use --addr to ask an upgraded node", e.Addr)
+	}
+	if strings.Contains(e.body, httpToHTTPS) {
+		text = fmt.Sprintf("%s uses HTTPS: write --addr https://%s", e.Addr, strings.TrimPrefix(e.Addr, "http://"))
+	}
+	if text == "" {
+		text = fmt.Sprintf("%s returned %d %s", e.Addr, e.Status, http.StatusText(e.Status))
+	}
+	return text
+}
+
+// readAPIError turns a response with an error status into an error. The body can be anything,
+// because the response may come from a proxy.
+func readAPIError(base string, resp *http.Response, body []byte) *APIError {
+	e := &APIError{Addr: base, Status: resp.StatusCode, retryAfter: retryAfter(resp.Header), body: string(body)}
+	var fields struct {
+		Message string          `json:"message"`
+		Code    string          `json:"code"`
+		Detail  string          `json:"detail"`
+		Errors  json.RawMessage `json:"errors"`
+	}
+	if json.Unmarshal(body, &fields) != nil {
+		return e
+	}
+	e.Message, e.Code = fields.Message, fields.Code
+	var faults []struct {
+		Message string `json:"message"`
+		Got     string `json:"got"`  // the type that was sent instead, and its position in the value
+		Step    string `json:"step"` // of a workflow; "" if the fault is not about a step
+	}
+	if json.Unmarshal(fields.Errors, &faults) == nil {
+		for _, f := range faults {
+			text := strings.TrimRight(f.Message, ". ")
+			if f.Got != "" {
+				text += " (got " + f.Got + ")"
+			}
+			if f.Step != "" {
+				text = "step " + f.Step + ": " + text
+				e.isAboutSteps = true
+			}
+			e.Faults = append(e.Faults, text)
+		}
+	}
+	switch {
+	case strings.Contains(fields.Detail, "\n"): // a traceback
+		e.Message += "\n" + fields.Detail
+	case strings.HasSuffix(e.Message, "."):
+		e.Message = strings.TrimSpace(e.Message + " " + fields.Detail)
+	case fields.Detail != "":
+		e.Message += ": " + fields.Detail
+	}
+	return e
+}
+
+// retryAfter returns the pause from the Retry-After header, but at least 0.1 s and at most 2 s.
+func retryAfter(h http.Header) time.Duration {
+	seconds, err := strconv.Atoi(h.Get("Retry-After"))
+	if err != nil {
+		return defaultRetryAfter
+	}
+	return min(max(time.Duration(seconds)*time.Second, 100*time.Millisecond), 2*time.Second)
+}
+
+// sendError returns why a request failed, without the URL, which callers add themselves.
+func sendError(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	var wrapped *url.Error
+	if errors.As(err, &wrapped) {
+		return wrapped.Err
+	}
+	return err
+}
+
+// neverSent reports whether a request failed before there was a connection, so that the node cannot
+// have received it.
+func neverSent(err error) bool {
+	var op *net.OpError
+	return errors.As(err, &op) && op.Op == "dial"
+}
+
+// isRefusal reports whether a node has refused a request because of its token.
+func isRefusal(err error) bool {
+	refused, ok := errors.AsType[*APIError](err)
+	return ok && (refused.Status == http.StatusUnauthorized || refused.Status == http.StatusForbidden)
+}
