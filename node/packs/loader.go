@@ -267,10 +267,12 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 		return fmt.Errorf("move the unpacked pack: %w", err)
 	}
 	start := time.Now()
+	warnings := dotenvWarnings(os.DirFS(dir)) // before the pack's code can write there
 	opened, err := l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}
+	opened.Warnings = append(opened.Warnings, warnings...)
 	funcs := make(map[string]*taskpacks.Func, len(opened.Pack.Funcs))
 	for i := range opened.Pack.Funcs {
 		funcs[opened.Pack.Funcs[i].Name] = &opened.Pack.Funcs[i]

@@ -18,14 +18,25 @@ import (
 // Pack leaves out files that belong to the author's machine: .git, .venv, __pycache__, *.pyc and
 // .DS_Store. It returns an error for links and anything else that is not a file or folder, and for
 // everything that Unpack would refuse or unpack to another place.
-func Pack(w io.Writer, dir string) error {
+func Pack(w io.Writer, dir string) error { return pack(w, dir, nil) }
+
+// PackWithout is Pack, but also leaves out what the IgnoreFile in dir lists.
+func PackWithout(w io.Writer, dir string) error {
+	rules, err := readIgnoreFile(filepath.Join(dir, IgnoreFile))
+	if err != nil {
+		return err
+	}
+	return pack(w, dir, rules)
+}
+
+func pack(w io.Writer, dir string, rules ignoreRules) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("pack: %w", err)
 	}
 	defer root.Close()
 
-	plan, err := planOf(root.FS())
+	plan, err := planOf(root.FS(), rules)
 	if err != nil {
 		return fmt.Errorf("pack %s: %w", dir, err)
 	}
@@ -43,7 +54,7 @@ func Pack(w io.Writer, dir string) error {
 }
 
 // planOf lists and checks the files to pack.
-func planOf(files fs.FS) (*plan, error) {
+func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
 	limits := Limits{}.withDefaults()
 	plan := newPlan(limits, limits.Bytes)
 	err := fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
@@ -52,9 +63,10 @@ func planOf(files fs.FS) (*plan, error) {
 			return err
 		case name == ".":
 			return nil
-		case isLeftOut(d.Name()) && d.IsDir():
-			return fs.SkipDir
-		case isLeftOut(d.Name()):
+		case isLeftOut(d.Name()) || rules.ignore(name, d.IsDir()):
+			if d.IsDir() {
+				return fs.SkipDir
+			}
 			return nil
 		}
 		info, err := d.Info()

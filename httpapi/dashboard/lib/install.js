@@ -4,6 +4,7 @@ import { post } from "./api.js";
 import { isLeftOut, scriptFiles, tarGz } from "./archive.js";
 import { h } from "./dom.js";
 import { duration } from "./format.js";
+import { withoutIgnored } from "./ignore.js";
 import { attempt, dialog, dialogButtons, errorNotice, field, say } from "./ui.js";
 
 // The installation continues when the user opens another page, so its state is not part of a page.
@@ -74,7 +75,7 @@ function installFiles(files) {
     return say("Install one folder, one archive or one Python file at a time.");
   }
   return install(name, () => {
-    if (first.path !== name) return tarGz(files);
+    if (first.path !== name) return withoutIgnored(files).then(tarGz);
     if (/\.(zip|tar\.gz|tgz)$/i.test(name)) return first.content.slice(0, first.content.size, "application/octet-stream");
     if (name.endsWith(".py")) return scriptFiles(first.content).then(tarGz);
     throw new Error("This file is not a pack. Choose a folder with a main.py, a .zip or .tar.gz archive, or a Python file.");
