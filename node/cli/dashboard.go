@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"html"
+	"net/url"
 	"os"
 	"os/exec"
 	"regexp"
@@ -88,7 +89,7 @@ func findPage(ctx context.Context, api *client.Client, args []string) (string, e
 	if _, err := api.Task(ctx, id, 0); isNotFound(err) {
 		return "", err
 	}
-	return "task/" + id, nil
+	return "task/" + url.PathEscape(id), nil
 }
 
 // signIn opens a link with a login code, and waits until the page has used the code. Other users

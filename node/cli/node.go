@@ -343,12 +343,13 @@ func (c *cli) health(ctx context.Context, base, path string) error {
 	if err != nil {
 		return &usageError{fmt.Errorf("--addr: %w", err)}
 	}
+	base = client.Redact(base) // for messages
 	// The certificate is for the node's public name, not for 127.0.0.1. The request contains
 	// nothing secret.
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	resp, err := (&http.Client{Transport: transport}).Do(req)
 	if err != nil {
-		return &client.UnreachableError{Addrs: []string{base}, Err: err}
+		return &client.UnreachableError{Addrs: []string{base}, Err: errors.Unwrap(err)} // without the URL
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, 4096))

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"io"
 	"os"
 	"strconv"
@@ -81,7 +80,7 @@ func (t *table) flush() error {
 		text.WriteByte('\n')
 	}
 	t.rows = nil
-	_, err := io.WriteString(t.w, text.String())
+	_, err := io.WriteString(unfiltered(t.w), text.String()) // row has made the cells printable
 	return err
 }
 
@@ -131,7 +130,7 @@ const (
 const endLink = "\x1b]8;;\a"
 
 // linkTo makes a text a link to a web page. Terminals that cannot show links show only the text.
-func linkTo(url string) style { return style("]8;;" + url + "\a") }
+func linkTo(url string) style { return style("]8;;" + printable(url) + "\a") }
 
 func (s style) apply(text string) string {
 	if s == plain || text == "" {
@@ -160,25 +159,6 @@ func statusStyle(status string) style {
 		return faint
 	}
 	return plain
-}
-
-// frame buffers the next contents of a screen that is redrawn repeatedly.
-type frame struct {
-	bytes.Buffer
-	screen *os.File // the terminal that it will be drawn on, or nil
-}
-
-// terminalOf returns the terminal that a writer writes to, or nil.
-func terminalOf(w io.Writer) *os.File {
-	switch w := w.(type) {
-	case *frame:
-		return w.screen
-	case *os.File:
-		if term.IsTerminal(int(w.Fd())) {
-			return w
-		}
-	}
-	return nil
 }
 
 // sizeOf returns the size of a terminal in columns and lines.

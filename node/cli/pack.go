@@ -76,7 +76,8 @@ func (c *cli) packInstallCommand() *cobra.Command {
 		Short: "Install a pack on all nodes",
 		Long: `Install a pack on all nodes, and wait until they are ready. The pack can be a
 folder, a Python script, an archive, a URL, or a name from an index (see --index of "pytasks start"). If a
-script imports modules from its own folder, they are installed with it.
+script imports modules from its own folder, they are installed with it. To leave files out of a folder, such as
+.env, list them in a file .pytasksignore in it.
 
 If the pack is already installed, new tasks use the new release. Unfinished tasks stay on the
 release that they were queued for.`,
@@ -89,7 +90,7 @@ release that they were queued for.`,
 	cmd.Flags().StringVar(&name, "name", "", "install the pack under this name")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		api.RetryFor = max(api.RetryFor, 30*time.Second)
-		b := c.progressBar("installing " + args[0])
+		b := c.progressBar("installing " + client.Redact(args[0]))
 		defer b.close()
 		p, err := c.install(ctx, api, args[0], name, sum, b)
 		b.close()
@@ -169,7 +170,7 @@ func (c *cli) install(
 	}
 	query.Set("name", m.Name) // it may come from the name of the folder, which is not in the archive
 	var body bytes.Buffer
-	if err := archive.Pack(&body, source); err != nil {
+	if err := archive.PackWithout(&body, source); err != nil {
 		return nil, err
 	}
 	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.upload(source, body.Len()))

@@ -4,11 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -27,40 +24,13 @@ func (c *cli) taskCommand() *cobra.Command {
 		c.taskFailuresCommand())
 }
 
-// findTask returns the task id that begins with text, such as 01a282cb. If there is none, it returns
-// text.
-func findTask(ctx context.Context, api *client.Client, text string) (string, error) {
-	if len(text) < minPrefix || len(text) >= len(fsm.Key{}.String()) {
-		return text, nil
-	}
-	if _, err := api.Task(ctx, text, 0); !isNotFound(err) {
-		return text, err
-	}
-	tasks, next, err := api.List(ctx, url.Values{"id": {text}, "limit": {"2"}})
-	switch {
-	case err != nil || len(tasks) == 0 && next == "": // if the caller may not list tasks, the next request explains it
-		return text, nil
-	case len(tasks) != 1 || next != "":
-		return "", usagef("more than one task id starts with %s; write more characters", text)
-	}
-	return tasks[0].ID, nil
-}
-
-// minPrefix is the number of characters that findTask needs.
-const minPrefix = 4
-
-func isNotFound(err error) bool {
-	refused, ok := errors.AsType[*client.APIError](err)
-	return ok && refused.Status == http.StatusNotFound
-}
-
 func (c *cli) taskGetCommand() *cobra.Command {
 	var wait bool
 	cmd := c.clientFlags(&cobra.Command{
 		Use:   "get ID",
 		Short: "Show a task",
-		Long: `Show a task: its state, arguments and result. The first characters of the id are
-enough, if no other id has them.`,
+		Long: `Show a task: its state, arguments and result. If the cluster has generated the id,
+its first characters are enough.`,
 		Example: `  pytasks task get 01a282cb
   pytasks task get 01a282cb --wait --json`,
 		Args: exactly("ID"),
@@ -160,6 +130,7 @@ func (c *cli) taskLogsCommand() *cobra.Command {
 			return err
 		}
 		log := &byteCounter{w: c.out}
+		defer c.resetColours()
 		if err := api.Log(ctx, id, follow, log); err != nil || log.n > 0 {
 			return err
 		}

@@ -159,6 +159,7 @@ func (c *cli) follow(
 	}()
 	startLog := sync.OnceFunc(func() {
 		logging.Go(func() {
+			defer c.resetColours()
 			if err := api.Log(logCtx, id, true, log); err != nil && logCtx.Err() == nil {
 				fmt.Fprintf(log, "pytasks: %v\n", err)
 			}

@@ -146,6 +146,8 @@ func (c *cli) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 		var next *client.TopView
 		if next, err = read(ctx); err == nil {
 			v = next
+		} else if isDenied(err) { // the token has ended
+			return err
 		}
 	}
 }

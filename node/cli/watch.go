@@ -39,7 +39,7 @@ func (c *cli) watchable(cmd *cobra.Command) *cobra.Command {
 // the screen each time. Otherwise it prints the output whenever it has changed.
 //
 // If the first run of show fails, watch returns the error. Later it shows errors and continues,
-// because the cluster may come back.
+// because the cluster may come back, unless the token has ended.
 func (c *cli) watch(ctx context.Context, title string, show func() error) error {
 	out := c.out
 	defer func() { c.out = out }()
@@ -52,7 +52,7 @@ func (c *cli) watch(ctx context.Context, title string, show func() error) error 
 		f := &frame{screen: terminalOf(out)}
 		c.out = f
 		err := show()
-		if err != nil && first && ctx.Err() == nil && noResult(err) {
+		if ctx.Err() == nil && (first && noResult(err) || isDenied(err)) {
 			return err
 		}
 		if ctx.Err() == nil {
@@ -95,7 +95,7 @@ func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *frame, 
 			fmt.Fprintf(c.err, "pytasks: %v\n", failure)
 		}
 		var line bytes.Buffer
-		if json.Compact(&line, f.Bytes()) != nil || line.String() == *last || line.Len() == 0 {
+		if json.Compact(&line, f.text.Bytes()) != nil || line.String() == *last || line.Len() == 0 {
 			return nil
 		}
 		*last = line.String()
@@ -109,7 +109,7 @@ func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *frame, 
 	if screen != nil {
 		width, height := sizeOf(screen)
 		head := fmt.Sprintf("%s, every %s: %s", time.Now().Format(time.TimeOnly), config.ShortDuration(c.interval()), title)
-		_, err := io.WriteString(out, drawScreen(c.paint(faint, head)+"\n"+text, width, height, *last == ""))
+		_, err := io.WriteString(screen, drawScreen(c.paint(faint, head)+"\n"+text, width, height, *last == ""))
 		*last = text
 		return err
 	}

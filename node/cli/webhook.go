@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -71,11 +72,19 @@ func (c *cli) webhookListCommand() *cobra.Command {
 				waiting += fmt.Sprintf(" (%d dropped)", w.Dropped)
 			}
 			table.row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
-				printable(w.URL), printable(w.Error))
+				withoutPassword(w.URL), printable(w.Error))
 		}
 		return table.flush()
 	})
 	return c.watchable(cmd)
+}
+
+// withoutPassword returns a URL without the user and the password in it.
+func withoutPassword(address string) string {
+	if u, err := url.Parse(address); err == nil && u.User == nil {
+		return address
+	}
+	return client.Redact(address)
 }
 
 // filterText describes which events a webhook gets: FAILURE type=shop.*

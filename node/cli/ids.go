@@ -1,0 +1,138 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"pytasks/fsm"
+	"pytasks/node/client"
+)
+
+// People may shorten the ids that the cluster generates, because nobody wants to type them. An id or a name that
+// a user chose is never completed: order-12 is not short for order-123.
+
+const (
+	// minPrefix is the length of the shortest text that is completed.
+	minPrefix = 4
+	// exampleID fills up the beginning of an id, to check its form.
+	exampleID = "00000000-0000-7000-8000-000000000000"
+)
+
+// generatedID matches the ids that the cluster generates: UUIDs of version 7, or of version 5 for retries.
+var generatedID = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-([57])[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
+
+// canComplete reports whether text can be the beginning of an id that the cluster generated.
+func canComplete(text string) bool {
+	return len(text) >= minPrefix && len(text) < len(exampleID) && generatedID.MatchString(text+exampleID[len(text):])
+}
+
+// findTask returns text if a task has this id. Otherwise it returns the generated id that begins with text, such as
+// 01a282cb, or text if there is none.
+func findTask(ctx context.Context, api *client.Client, text string) (string, error) {
+	if text == "" || text == "." || text == ".." || strings.Contains(text, "/") { // it would change the path
+		return "", usagef("%q is not the id of a task", text)
+	}
+	if !canComplete(text) {
+		return text, nil
+	}
+	if _, err := api.Task(ctx, text, 0); !isNotFound(err) {
+		return text, err
+	}
+	found := text
+	for query := (url.Values{"id": {text}, "limit": {"100"}}); ; {
+		tasks, next, err := api.List(ctx, query)
+		if isDenied(err) { // the caller may not list tasks, so the next request says that there is no such task
+			return text, nil
+		}
+		if err != nil {
+			return "", err
+		}
+		for _, t := range tasks {
+			if ok, err := isGenerated(ctx, api, t); err != nil {
+				return "", err
+			} else if !ok {
+				continue
+			}
+			if found != text {
+				return "", usagef("more than one task id starts with %s; write more characters", text)
+			}
+			found = t.ID
+		}
+		if next == "" {
+			return found, nil
+		}
+		query.Set("cursor", next)
+	}
+}
+
+// isGenerated reports whether the cluster has generated the id of a task. The id of a retry is stored like a chosen
+// one, so only the task that it retries can prove it.
+func isGenerated(ctx context.Context, api *client.Client, t *client.Task) (bool, error) {
+	version := generatedID.FindStringSubmatch(t.ID)
+	if version == nil || version[1] == "7" {
+		return version != nil && !t.CustomID, nil
+	}
+	isOriginal := func(other *client.Task) bool { return fsm.RetryID(other.ID) == t.ID }
+	for query := (url.Values{"type": {t.Type}, "retried": {"true"}, "limit": {strconv.Itoa(client.ListPage)}}); ; {
+		retried, next, err := api.List(ctx, query)
+		if found := slices.ContainsFunc(retried, isOriginal); found || err != nil || next == "" {
+			return found, err
+		}
+		query.Set("cursor", next)
+	}
+}
+
+func isNotFound(err error) bool {
+	refused, ok := errors.AsType[*client.APIError](err)
+	return ok && refused.Status == http.StatusNotFound
+}
+
+// isDenied reports whether a request has failed because of its token. Repeating it cannot help.
+func isDenied(err error) bool {
+	refused, ok := errors.AsType[*client.APIError](err)
+	return ok && (refused.Status == http.StatusUnauthorized || refused.Status == http.StatusForbidden)
+}
+
+// resolveWorkflow returns the id of a workflow. text is the id, the name of the workflow, or else the first
+// characters of the id. If several workflows have the name, it returns the newest one.
+func resolveWorkflow(ctx context.Context, api *client.Client, text string) (string, error) {
+	if generatedID.MatchString(text) {
+		return text, nil
+	}
+	var found []*client.Workflow
+	var err error
+	if text != "" { // an empty filter matches all workflows
+		found, err = firstWorkflows(ctx, api, url.Values{"name": {text}}, 1)
+	}
+	if err == nil && len(found) == 0 && canComplete(text) {
+		found, err = firstWorkflows(ctx, api, url.Values{"id": {text}}, 2)
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case len(found) == 0:
+		return "", usagef("there is no workflow with the id or the name %s; see `pytasks workflow ls`", text)
+	case len(found) > 1:
+		return "", usagef("more than one workflow id starts with %s; write more characters", text)
+	}
+	return found[0].ID, nil
+}
+
+// firstWorkflows returns the newest n workflows that match a filter.
+func firstWorkflows(ctx context.Context, api *client.Client, filter url.Values, n int) ([]*client.Workflow, error) {
+	var found []*client.Workflow
+	for {
+		filter.Set("limit", strconv.Itoa(n-len(found)))
+		page, next, err := api.Workflows(ctx, filter)
+		if found = append(found, page...); err != nil || next == "" || len(found) >= n {
+			return found, err
+		}
+		filter.Set("cursor", next)
+	}
+}
