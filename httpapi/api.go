@@ -284,7 +284,7 @@ func New(o Options) http.Handler {
 	router.RedirectTrailingSlash = false
 	router.RedirectFixedPath = false
 	for i := range a.describer.routes {
-		rt := guarded(&a.describer.routes[i])
+		rt := guarded(sizeChecked(&a.describer.routes[i]))
 		router.Handle(rt.method, rt.pattern, a.serve(rt, m.route(rt.pattern, rt.method)))
 		if rt.method == http.MethodGet {
 			router.Handle(http.MethodHead, rt.pattern, a.serve(rt, m.route(rt.pattern, http.MethodHead)))
