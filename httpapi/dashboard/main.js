@@ -302,18 +302,23 @@ async function maySwitchTo(token) {
   });
 }
 
+const renewEvery = 2000; // milliseconds; short, because --token-ttl can be short
+
+// isHalfUsed reports whether the token has less than half of the time left that it had when this page got it.
+const isHalfUsed = () => Date.now() > (identifiedAt + new Date(who.expires_at).getTime()) / 2;
+let identifiedAt;
+
 // keepSignedIn renews the token before it expires, for as long as the node allows that.
 async function keepSignedIn() {
   for (;;) {
-    await api.sleep(60_000);
-    const minutesLeft = (new Date(who.expires_at) - Date.now()) / 60_000;
-    if (!(minutesLeft < 20) || !(new Date(who.renew_until) > Date.now())) continue;
+    await api.sleep(renewEvery);
+    if (!isHalfUsed() || !(new Date(who.renew_until) > Date.now())) continue;
     const before = session.token();
     try {
       const { token } = await api.post("token");
       if (session.token() === before) session.signIn(token); // otherwise the user has signed out meanwhile
     } catch {
-      // Try again in a minute.
+      // Try again in the next round.
     }
   }
 }
@@ -322,10 +327,12 @@ async function keepSignedIn() {
 async function identify() {
   const before = who;
   for (let answer; !answer;) {
+    const token = session.token();
     try {
       who = answer = await api.get("whoami");
+      identifiedAt = Date.now();
     } catch (err) {
-      if (err.status === 401) continue; // the session has forgotten the token that the node refused
+      if (err.status === 401 && token) continue; // the session has forgotten the token that the node refused
       if (!before) render(document.querySelector("main"), notice("warning", err.message, " Trying again…"));
       await api.sleep(1000);
     }

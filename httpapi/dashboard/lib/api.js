@@ -84,6 +84,8 @@ export async function* lines(path, query, options) {
   }
 }
 
+const largeBody = 1 << 20; // bytes
+
 // request returns the answer to a request, or throws an APIError or an Unreachable.
 // timeout is how long the node may take to begin its answer, in milliseconds.
 async function request(method, path, query, options = {}) {
@@ -108,7 +110,15 @@ async function request(method, path, query, options = {}) {
       if (signal?.aborted) throw err;
       failure = new Unreachable();
     }
-    if (failure.status === 401 && token && token === session.token()) session.expire();
+    if (failure.status === 401 && token && !otherToken) {
+      if (token === session.token()) session.expire();
+      else if (session.token()) continue; // the token was renewed during the request
+    }
+    // A node closes the connection for a body that is far too large, and not all browsers read its answer then.
+    if (failure instanceof Unreachable && (body?.size ?? body?.length) > largeBody) {
+      throw new Error("The connection broke while the data was sent. Either the node is down, or the data is larger than " +
+        "the node allows.");
+    }
     const worthRepeating = ["no_leader", "unknown"].includes(failure.code) || failure instanceof Unreachable;
     if (!worthRepeating || Date.now() > end) throw failure;
     await sleep(500, signal);

@@ -7,6 +7,7 @@ import { h } from "../lib/dom.js";
 import { firstLine } from "../lib/format.js";
 import { Form } from "./run/form.js";
 import { parse, print } from "../lib/json.js";
+import { chosenOptions, options, optionsOf, requestOf } from "./run/options.js";
 import { Outcome } from "./run/outcome.js";
 import { card, code, copy, errorNotice, field, focusWithKeyboard, notice } from "../lib/ui.js";
 
@@ -101,29 +102,6 @@ function ifMissing(err) {
 const heading = (type) =>
   h("div", { class: "heading" }, h("h1", {}, type), h("a", { class: "button", href: "#run" }, "All tasks"));
 
-const options = [
-  { name: "priority", label: "Priority", hint: "0 to 9. Higher ones start first; the default is 5" },
-  { name: "delay", label: "Start after", hint: "such as 90s or 2h" },
-  { name: "timeout", label: "Time limit of an attempt", hint: "such as 30s or 5m" },
-  { name: "max_attempts", label: "Attempts", hint: "how often to try it if it fails" },
-  { name: "tag", label: "Tags", hint: "to find the task by, with commas between them", list: true },
-  { name: "where", label: "Only on nodes with the labels", hint: "such as zone=eu", list: true },
-  { name: "cpu", label: "CPUs", hint: "such as 2 or 0.5" },
-  { name: "memory", label: "Memory", hint: "such as 4GB" },
-  { name: "gpu", label: "GPUs", hint: "a whole number" },
-];
-
-// optionsOf returns the options of an earlier task, as the user would write them.
-function optionsOf(task) {
-  const { priority, timeout, retry, tags, where, cpu, memory, gpu } = task;
-  return {
-    priority: priority === 5 ? "" : String(priority), timeout: timeout ? timeout + "s" : "",
-    max_attempts: String(retry?.max_attempts || ""),
-    tag: tags.join(", "), where: Object.entries(where || {}).map((label) => label.join("=")).join(", "),
-    cpu: String(cpu || ""), memory: String(memory || ""), gpu: String(gpu || ""),
-  };
-}
-
 const languages = { curl: ["curl", curl], python: ["Python", python], cli: ["Command line", commandLine] };
 let language = "curl"; // stays chosen when the user opens another task
 
@@ -146,13 +124,10 @@ class RunForm {
 
   // call describes the call for run/calls.js.
   get call() {
-    const chosen = options.map(({ name, list }) => {
-      const text = (this.#options[name] || "").trim();
-      return [name, list ? text.split(/[\s,]+/).filter(Boolean) : text];
-    });
     return {
       type: this.task.type, schema: this.task.schema, args: this.form.args, needsToken: !this.page.who.anonymous,
-      options: Object.fromEntries([...chosen, ["release", this.release]].filter(([, value]) => value.length)),
+      options: { ...chosenOptions(this.#options), ...(this.release && { release: this.release }) },
+      pauses: this.earlier?.retry,
     };
   }
 
@@ -233,9 +208,8 @@ class RunForm {
     if (!this.form.check()) return showProblem();
     this.#sending = true;
     this.draw();
-    const { type, args, options } = this.call;
     try {
-      this.#follow(await post("run/" + type, { ...options, wait: "0.3s" }, args, { signal: this.page.signal, exact: true }));
+      this.#follow(await post("task", { wait: "0.3s" }, requestOf(this.call), { signal: this.page.signal, exact: true }));
     } catch (err) {
       if (this.page.signal.aborted) return;
       this.#refuse(err);
@@ -256,9 +230,9 @@ class RunForm {
   #refuse(err) {
     this.#problem = err;
     if (!Array.isArray(err.errors)) return;
-    const optionNames = { "retry.max_attempts": "max_attempts", tags: "tag" };
+    const optionNames = { "retry.max_attempts": "max_attempts", "retry.on": "retry_on", tags: "tag" };
     for (const e of err.errors.filter((e) => e.code === "option")) {
-      this.#optionProblems[optionNames[e.param] || e.param] = `This must be ${e.want}.`;
+      this.#optionProblems[optionNames[e.param] || e.param.split(".")[0]] = `This must be ${e.want}.`;
       this.#optionsOpen = true;
     }
     const rest = this.form.refuse(err.errors.filter((e) => e.code !== "option"));

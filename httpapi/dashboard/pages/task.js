@@ -20,7 +20,7 @@ const waitsForOthers = ({ status, due_at: due, node }) => (status === "SCHEDULED
 
 export async function show(page) {
   const id = page.path[0] || "";
-  if (!id) return search(page, id);
+  if (/^\.{0,2}$|\//.test(id)) return search(page, id); // no task has such an id, and it would change the path
   const view = { page }; // also has task, args, defaults, result, why (it waits), yields and stack
   try {
     await Promise.all([page.live(() => refresh(view, id), 1000), page.live(() => findNewerCode(view), 5000)]);
@@ -51,8 +51,9 @@ async function findNewerCode(view) {
   const { page, task } = view;
   const mayList = page.who.user || page.can.read;
   if (!mayList || !task?.release?.startsWith("script+") || !isFinished(task)) return;
-  const { items } = await get("task", { id: task.id, limit: 1 }, { signal: page.signal });
-  task.newer_release = items[0]?.newer_release;
+  const { items } = await get("task", { id: task.id, limit: 20 }, { signal: page.signal }); // other ids can begin with it
+  const same = items.find(({ id }) => id === task.id);
+  if (same) task.newer_release = same.newer_release;
   draw(view);
 }
 

@@ -1,8 +1,9 @@
 // Writes a call of a task as a command or a program. A call has type, schema, args, options and needsToken.
-// The options have the names of the query parameters of POST /run. Tags and labels are lists, the others text.
+// The options have the names of the query parameters of POST /run. Some are lists, the others text.
 
 import { address, isDefaultAddress } from "../../lib/api.js";
 import { print } from "../../lib/json.js";
+import { limitOf, requestOf } from "./options.js";
 import { isObject, kindOf } from "./schema.js";
 
 // quoted writes a text so that a shell passes it on unchanged.
@@ -12,18 +13,21 @@ const quoted = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replac
 const optionList = (options) => Object.entries(options).flatMap(([name, value]) => [value].flat().map((one) => [name, one]));
 
 export function curl({ type, args, options, needsToken }) {
-  const query = new URLSearchParams([["wait", "10s"], ...optionList(options)]);
+  const fitsQuery = !options.cache && options.retry_on?.length !== 0;
+  const query = new URLSearchParams([["wait", "10s"], ...(fitsQuery ? optionList(options) : [])]);
   return [
-    `curl -s ${quoted(`${address}/run/${type}?${query}`)}`,
+    `curl -s ${quoted(`${address}/${fitsQuery ? "run/" + type : "task"}?${query}`)}`,
     needsToken && '-H "Authorization: Bearer $PYTASKS_TOKEN"',
     `-H 'Content-Type: application/json'`,
-    `-d ${quoted(print(args, "  "))}`,
+    `-d ${quoted(print(fitsQuery ? args : requestOf({ type, args, options }), "  "))}`,
   ].filter(Boolean).join(" \\\n  ");
 }
 
 export function commandLine({ type, schema, args, options }) {
   const values = Object.entries(args).map(([name, value]) => quoted(`${name}=${argument(schema.properties[name] || {}, value)}`));
-  const flags = optionList(options).map(([name, value]) => `--${name.replaceAll("_", "-")} ${quoted(value)}`);
+  const flags = optionList(options).map(([name, value]) =>
+    `--${name.replaceAll("_", "-")}${name === "cache" ? "=" : " "}${quoted(value)}`);
+  if (options.retry_on?.length === 0) flags.push("--retry-on ''");
   if (!isDefaultAddress) flags.push("--addr " + address);
   return ["pytasks run", type, ...values, ...flags, "--wait"].join(" ");
 }
@@ -83,5 +87,7 @@ function pythonValue(value, files = []) {
 
 function pythonOption(name, value) {
   if (name === "where") return pythonValue(Object.fromEntries(value.map((label) => label.split(/=(.*)/s))));
+  if (name === "limit") return pythonValue(limitOf(value));
+  if (name === "cache" && ["true", "false"].includes(value)) return pythonValue(value === "true");
   return ["priority", "max_attempts", "cpu", "gpu"].includes(name) ? value : pythonValue(value);
 }

@@ -126,6 +126,7 @@ export function readJSON(text, type) {
   try {
     value = parse(text);
   } catch (err) {
+    if (!type && pythonWords.has(text.trim())) return pythonWords.get(text.trim());
     if (!type && !/^\s*["[{]/.test(text)) return text;
     throw new Error("This is not valid JSON. " + err.message);
   }
@@ -133,6 +134,8 @@ export function readJSON(text, type) {
   if (type === "array" && !Array.isArray(value)) throw new Error("Write a list, such as [1, 2].");
   return value;
 }
+
+const pythonWords = new Map([["True", true], ["False", false], ["None", null]]);
 
 // writeJSON is the opposite of readJSON.
 export const writeJSON = (value, type) =>
