@@ -55,7 +55,7 @@ def parse_duration(value: object) -> float:
     """Returns the seconds of a number, a timedelta, or a text such as "1h30m", "PT90M" or "01:30:00"."""
     if isinstance(value, str):
         sign, text = split_sign(value.replace("_", ""), NOT_A_DURATION)
-        seconds: float | None = sign * nanoseconds_in(text, value) / SECOND
+        seconds: float | None = sign * nanoseconds_in(text, sign < 0, value) / SECOND
     else:
         seconds = as_number(value.total_seconds() if hasattr(value, "total_seconds") else value)
     if seconds is None:
@@ -65,12 +65,12 @@ def parse_duration(value: object) -> float:
     return seconds
 
 
-def nanoseconds_in(text: str, value: str) -> int:
+def nanoseconds_in(text: str, negative: bool, value: str) -> int:
     """Parses a duration without its sign. value is for errors."""
     if re.fullmatch(NUMBER, text):
         return scale(text, SECOND)
     if match := re.fullmatch(CLOCK, text) or re.fullmatch(SLURM_DAYS, text):
-        if match[1] and value.strip().startswith("-"):  # Python's "-1 day, 23:00:00" is minus one hour
+        if match[1] and negative:  # Python's "-1 day, 23:00:00" is minus one hour
             raise refusal(value, NOT_A_DURATION)
         return sum(scale(n or "0", unit) for n, unit in zip(match.groups(), (DAY, HOUR, MINUTE, SECOND)))
     if match := re.fullmatch(r"([0-9]+):([0-9]{2})", text):
