@@ -240,7 +240,7 @@ func (x *index) set(t *Task) (inStore bool) {
 func (x *index) forget(l *unfinishedTask) {
 	if l.keyed != nil {
 		l.keyed.key.tasks--
-		x.update(l.keyed.key, l.line)
+		x.update(l.keyed.key, l)
 	}
 	l.line.count--
 	x.forgetIfUnused(l.line)
@@ -321,7 +321,7 @@ func (x *index) link(l *unfinishedTask) {
 		x.due.ReplaceOrInsert(l)
 	}
 	if l.keyed != nil {
-		x.update(l.keyed.key, l.line)
+		x.update(l.keyed.key, l)
 	}
 }
 

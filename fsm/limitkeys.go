@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math/bits"
 	"strings"
 
 	"github.com/google/btree"
@@ -19,11 +20,26 @@ type limitKey struct {
 	changed bool
 }
 
-// keyQueue has the pending tasks of one line with the same limit key. Only the first one can be in
-// line.tasks, and only if the limit lets it start. So even if 100,000 tasks of a key are pending, the
-// scheduler needs to look at one of them at most.
+// keyQueueID identifies a keyQueue in its line.
+type keyQueueID struct {
+	key *limitKey
+	// speed is the binary magnitude of the time between two starts. Tasks with a much higher rate must not
+	// wait for days behind those with a mistyped one. The exact rate would allow any number of queues.
+	speed int
+}
+
+func speedOf(r *Rate) int {
+	if r == nil {
+		return 0
+	}
+	return bits.Len64(uint64(r.intervalUs()))
+}
+
+// keyQueue has the pending tasks of one line with the same limit key and about the same rate. Only the first
+// one can be in line.tasks, and only if the limit lets it start. So even if 100,000 of them are pending, the
+// scheduler needs to look at one at most.
 type keyQueue struct {
-	key      *limitKey
+	keyQueueID
 	position int // in key.queues
 	line     *Line
 	tasks    *btree.BTreeG[*unfinishedTask] // by order
@@ -40,6 +56,8 @@ type keyedTask struct {
 	queue *keyQueue // while it is pending
 }
 
+func (k *keyedTask) queueID() keyQueueID { return keyQueueID{k.key, speedOf(k.limit.Rate)} }
+
 // keyFor returns the limit key with a name, and adds it if necessary.
 func (x *index) keyFor(name string) *limitKey {
 	k := x.keys[name]
@@ -53,17 +71,18 @@ func (x *index) keyFor(name string) *limitKey {
 }
 
 // keyQueueFor returns the queue of a limit key in a line, and adds it if necessary.
-func (x *index) keyQueueFor(k *limitKey, line *Line) *keyQueue {
-	if q := line.keys[k]; q != nil {
+func (x *index) keyQueueFor(id keyQueueID, line *Line) *keyQueue {
+	if q := line.keys[id]; q != nil {
 		return q
 	}
+	k := id.key
 	q := &keyQueue{
-		key: k, position: len(k.queues), line: line, tasks: btree.NewWithFreeListG(8, orderBefore, x.keyNodes),
+		keyQueueID: id, position: len(k.queues), line: line, tasks: btree.NewWithFreeListG(8, orderBefore, x.keyNodes),
 	}
 	if line.keys == nil {
-		line.keys = map[*limitKey]*keyQueue{}
+		line.keys = map[keyQueueID]*keyQueue{}
 	}
-	line.keys[k] = q
+	line.keys[id] = q
 	k.queues = append(k.queues, q)
 	return q
 }
@@ -71,7 +90,7 @@ func (x *index) keyQueueFor(k *limitKey, line *Line) *keyQueue {
 // enqueue adds a pending task. Call update afterwards.
 func (k *keyedTask) enqueue(x *index, l *unfinishedTask) {
 	k.countPending(x, 1)
-	k.queue = x.keyQueueFor(k.key, l.line)
+	k.queue = x.keyQueueFor(k.queueID(), l.line)
 	k.queue.tasks.ReplaceOrInsert(l)
 }
 
@@ -92,15 +111,15 @@ func (k *keyedTask) dequeue(x *index, l *unfinishedTask, started bool) {
 }
 
 // update puts the first task of each queue of a key into its line if the limit lets it start, and removes
-// it from there otherwise. Call it after the key's tasks or slots have changed. If only pending tasks
-// of one line have changed, pass that line: a key can have tasks in thousands of them. nil means all.
-func (x *index) update(k *limitKey, line *Line) {
-	if line == nil || k.changed {
+// it from there otherwise. Call it after the key's tasks or slots have changed. If only one task has
+// changed, pass it: a key can have tasks in thousands of lines. nil means all.
+func (x *index) update(k *limitKey, changed *unfinishedTask) {
+	if changed == nil || k.changed {
 		k.changed = false
 		for i := len(k.queues) - 1; i >= 0; i-- { // backwards, because updateQueue moves the last one
 			x.updateQueue(k.queues[i])
 		}
-	} else if q := line.keys[k]; q != nil {
+	} else if q := changed.line.keys[changed.keyed.queueID()]; q != nil {
 		x.updateQueue(q)
 	}
 	x.rates.updateAwaited(&k.slots)
@@ -137,6 +156,6 @@ func (x *index) updateQueue(q *keyQueue) {
 		k.queues[q.position], k.queues[last].position = k.queues[last], q.position
 		k.queues[last] = nil
 		k.queues = k.queues[:last]
-		delete(q.line.keys, k)
+		delete(q.line.keys, q.keyQueueID)
 	}
 }

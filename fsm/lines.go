@@ -26,7 +26,7 @@ type Line struct {
 	tasks    *btree.BTreeG[*unfinishedTask]
 	position int // in queue.lines; valid while tasks is not empty
 	// keys has all pending tasks with a limit key.
-	keys map[*limitKey]*keyQueue
+	keys map[keyQueueID]*keyQueue
 }
 
 // lineKey identifies a line.

@@ -241,9 +241,9 @@ func (c *comparison) limits(s *State, want *model) {
 	}
 }
 
-// sameLine reports whether two tasks belong to the same Line.
+// sameLine reports whether two tasks belong to the same Line, and have about the same rate.
 func sameLine(a, b *Task) bool {
-	return a.Type == b.Type && a.Release == b.Release && a.Priority == b.Priority && a.Owner == b.Owner &&
+	return speedOf(a.Limit.GetRate()) == speedOf(b.Limit.GetRate()) && a.Type == b.Type && a.Release == b.Release && a.Priority == b.Priority && a.Owner == b.Owner &&
 		a.Where == b.Where && a.Resources.Needs() == b.Resources.Needs()
 }
 

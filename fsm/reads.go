@@ -47,6 +47,8 @@ type PendingTask struct {
 	Place    uint64 // the user's task with the lowest Place is next
 	LimitKey string // "" if it has none
 	Limited  bool   // a limit applies to it: LimitsOf says whether it may start
+
+	speed int // see keyQueueID
 }
 
 func (l *unfinishedTask) asPending() PendingTask {
@@ -54,7 +56,7 @@ func (l *unfinishedTask) asPending() PendingTask {
 		Line: l.line, Key: l.key, Order: l.order, Place: l.place, Limited: len(l.line.key.taskType.limits) > 0,
 	}
 	if l.keyed != nil {
-		p.LimitKey, p.Limited = l.keyed.key.name, true
+		p.LimitKey, p.Limited, p.speed = l.keyed.key.name, true, speedOf(l.keyed.limit.Rate)
 	}
 	return p
 }
@@ -119,12 +121,12 @@ func (s *State) VisitPending(line *Line, after uint64, visit func(PendingTask) b
 	})
 }
 
-// NextOfKey returns the pending task that follows p in its line and has the same limit key. The
-// limit may not let it start yet.
+// NextOfKey returns the pending task that follows p in its line and has the same limit key and about
+// the same rate. The limit may not let it start yet.
 func (s *State) NextOfKey(p PendingTask) (next PendingTask, ok bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	q := p.Line.keys[s.index.keys[p.LimitKey]]
+	q := p.Line.keys[keyQueueID{s.index.keys[p.LimitKey], p.speed}]
 	if q == nil {
 		return PendingTask{}, false
 	}

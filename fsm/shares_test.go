@@ -191,6 +191,17 @@ func TestRatesOfOneKey(t *testing.T) {
 	m.ok(assign(k(3), 1, place(1, 1)))
 }
 
+// TestHigherRatePasses checks that the scheduler sees a task with a corrected rate while those with a
+// mistyped one still wait.
+func TestHigherRatePasses(t *testing.T) {
+	typo, meant := limited(&Limit{Rate: &Rate{Tasks: 1, PerMs: 86_400_000}}), limited(&Limit{Rate: &Rate{Tasks: 1, PerMs: 1000}})
+	m := sharedMachine(t, Level3)
+	m.ok(submit(task(1, typo), task(2, typo)), assign(k(1), 1, place(1, 1)), submit(task(3, meant)))
+	if got := m.pending(); !slices.Equal(got, []Key{k(3)}) {
+		t.Errorf("the tasks %v may start, want only %v", got, k(3))
+	}
+}
+
 // TestLatestRuns checks what makes a version of a script the one that its user has run last.
 func TestLatestRuns(t *testing.T) {
 	m := sharedMachine(t, Level3)
