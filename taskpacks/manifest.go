@@ -200,7 +200,7 @@ func (m *Manifest) read(file []byte) error {
 func jsonError(text []byte, err error) error {
 	if wrong := (*json.UnmarshalTypeError)(nil); errors.As(err, &wrong) {
 		return fmt.Errorf("line %d: %q must be a %s, not %s",
-			lineOf(text, wrong.Offset), wrong.Field, jsonKind(wrong.Type), wrong.Value)
+			lineOf(text, wrong.Offset), strings.Replace(wrong.Field, ".Resources.", ".", 1), jsonKind(wrong.Type), wrong.Value)
 	}
 	return err
 }
@@ -215,6 +215,8 @@ func jsonKind(t reflect.Type) string {
 		return "text in quotes"
 	case reflect.Int, reflect.Int64:
 		return "whole number"
+	case reflect.Float64:
+		return "number"
 	case reflect.Bool:
 		return "true or false"
 	case reflect.Slice:

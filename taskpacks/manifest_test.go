@@ -81,6 +81,7 @@ func TestManifestSpecsProblems(t *testing.T) {
 func TestReadManifestProblems(t *testing.T) {
 	tests := []struct{ text, want string }{
 		{"{\"name\": \"p\",\n}", "package.json: line 2, column 1: not valid JSON: invalid character '}'"},
+		{`{"tasks": {"f": {"cpu": "n/a"}}}`, `"tasks.cpu" must be a number`},
 		{"{\n\"version\": 1}", `package.json: line 2: "version" must be a text in quotes, not number`},
 		{`{"kind": "command", "tasks": []}`, `"tasks" must be a JSON object, not array`},
 		{`{"kind": "command", "tasks": {"f": {"argv": "ls"}}}`, `argv" must be a list, not string`},

@@ -87,7 +87,7 @@ func readObject(
 	if err != nil {
 		return usagef("read the arguments: %w", err)
 	}
-	if err := textfile.CheckJSON([]byte(text)); err != nil && looksLikeJSON(text) {
+	if err := textfile.CheckJSON([]byte(text)); err != nil && (looksLikeJSON(text) || isJSONFile(file)) {
 		return usagef("%s: %w", cmp.Or(file, from), err)
 	}
 	var object map[string]json.RawMessage

@@ -66,8 +66,9 @@ func (c *cli) password(file string) (string, error) {
 	return passwords[0], nil
 }
 
-// passwords is password for logging in. A file with a UTF-8 byte order mark has a second password to
-// try: older command lines made the mark a part of the password.
+// passwords is password for logging in. It adds other readings of the file to try: without spaces
+// around the password, as the Python client reads it, and with the UTF-8 byte order mark, which older
+// command lines made a part of the password.
 func (c *cli) passwords(file string) ([]string, error) {
 	data, err := c.readPassword(file)
 	if err != nil {
@@ -86,13 +87,17 @@ func (c *cli) passwords(file string) ([]string, error) {
 		password, _, _ = strings.Cut(password, "\n")
 		password = strings.TrimRight(password, "\r")
 	}
-	switch {
-	case password == "":
+	if password == "" {
 		return nil, usagef("%s is empty", from)
-	case bytes.HasPrefix(data, []byte(textfile.Mark)):
-		return []string{password, strings.TrimRight(string(data), "\r\n")}, nil
 	}
-	return []string{password}, nil
+	passwords := []string{password}
+	if trimmed := strings.TrimSpace(password); trimmed != password && trimmed != "" {
+		passwords = append(passwords, trimmed)
+	}
+	if bytes.HasPrefix(data, []byte(textfile.Mark)) {
+		passwords = append(passwords, strings.TrimRight(string(data), "\r\n"))
+	}
+	return passwords, nil
 }
 
 // readPassword returns the bytes of a password. Of standard input, it waits only for the first line.

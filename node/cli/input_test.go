@@ -70,7 +70,7 @@ func TestArgumentsAsPeopleWriteThem(t *testing.T) {
 
 func TestPasswordFiles(t *testing.T) {
 	for content, want := range map[string][]string{ // nil means an error
-		" pass word \r\n":                {" pass word "},
+		" pass word \r\n":                {" pass word ", "pass word"},
 		"\ufeffpw\r\n":                   {"pw", "\ufeffpw"},
 		"\xff\xfep\x00w\x00\r\x00\n\x00": {"pw"},
 		"":                               nil,

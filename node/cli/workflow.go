@@ -97,6 +97,9 @@ func (c *cli) readWorkflow(file string) (json.RawMessage, error) {
 	if err != nil {
 		return nil, usagef("%s: %w", nameOfText(file), err)
 	}
+	if string(text) == "null" {
+		return nil, usagef("%s is empty; a workflow needs steps", nameOfText(file))
+	}
 	return httpapi.PortableWorkflow(text), nil
 }
 

@@ -61,6 +61,9 @@ func syntaxError(text []byte, err error) error {
 		alias := "*" + strings.Split(cause, "'")[1]
 		return textfile.ErrorAt(text, int64(bytes.Index(text, []byte(alias))),
 			fmt.Errorf("%s; if %s is text, put it in quotes", cause, alias))
+	case bytes.Contains(text, []byte(":\u00a0")):
+		return textfile.ErrorAt(text, int64(bytes.Index(text, []byte(":\u00a0"))+1),
+			fmt.Errorf("a no-break space follows the colon; use a normal one (line %d: %s)", e.Line, cause))
 	case !strings.Contains(cause, "cannot start any token"):
 	case e.Line <= len(lines) && bytes.HasPrefix(bytes.TrimLeft(lines[e.Line-1], " "), []byte("\t")):
 		cause = "the line is indented with a tab; use spaces"

@@ -47,6 +47,7 @@ func TestMistakes(t *testing.T) {
 		"a: 1\nb: @daily":        "line 2: found character that cannot start any token; put text",
 		"a: 1\nb: \x1b":          "line 2, column 4: control characters",
 		"a: 1\nb: *csv":          "line 2, column 4: unknown anchor",
+		"a:\u00a01\nb: 2":        "line 1, column 3: a no-break space",
 		"a: b: c":                "line 1: mapping values are not allowed",
 	} {
 		if got, _, err := ToJSON([]byte(text)); err == nil || !strings.HasPrefix(err.Error(), want) {

@@ -63,12 +63,16 @@ def decode_source(data: bytes, filename: str) -> str:
 def read_passwords(path: str | os.PathLike[str]) -> list[str]:
     """Returns the passwords to try for a file, in order. It raises a ValueError if the file is empty.
 
-    A file with a UTF-8 byte order mark has a second one: older command lines made the mark a part of the password."""
+    The first has no spaces around it. The command line keeps those, and older ones also kept a UTF-8 byte order
+    mark."""
     data = read_bytes(path)
-    password = decode_text(data, os.fspath(path)).strip()
-    if not password:
+    text = decode_text(data, os.fspath(path))
+    if not text.strip():
         raise ValueError("%s: the file is empty; write the password into it" % os.fspath(path))
-    return [password, with_newlines(data.decode()).strip()] if data.startswith(MARK.encode()) else [password]
+    passwords = [text.strip(), text.rstrip("\n")]
+    if data.startswith(MARK.encode()):
+        passwords += [MARK + text.rstrip(), MARK + text.rstrip("\n")]
+    return list(dict.fromkeys(passwords))
 
 
 def clean_variable(value: str) -> str:

@@ -118,6 +118,8 @@ class Text(unittest.TestCase):
             file = pathlib.Path(folder, "password")
             file.write_bytes(b"\xef\xbb\xbfpw\r\n")
             self.assertEqual(_text.read_passwords(file), ["pw", "\ufeffpw"])
+            file.write_bytes(b"pw \r\n")
+            self.assertEqual(_text.read_passwords(file), ["pw", "pw "])
             file.write_bytes("\r\n".encode("utf-16"))
             with self.assertRaisesRegex(ValueError, "password: the file is empty"):
                 _text.read_passwords(file)
