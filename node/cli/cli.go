@@ -93,6 +93,7 @@ func usagef(format string, args ...any) error {
 }
 
 func (c *cli) execute(ctx context.Context, args []string) int {
+	defer c.filterTerminals()()
 	root := c.root()
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)

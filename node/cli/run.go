@@ -255,8 +255,7 @@ func (c *cli) finishRun(ctx context.Context, api *client.Client, t *client.Task,
 		if c.json {
 			return c.printJSON(t.Raw)
 		}
-		_, err := fmt.Fprintln(c.out, c.paint(linkTo(api.TaskPage(t.ID)), t.ID))
-		return err
+		return c.printLink(t.ID, api.TaskPage(t.ID))
 	}
 	// Submitting and waiting are two requests: if waiting fails, we still know the id.
 	id := t.ID

@@ -68,7 +68,7 @@ func (f *taskFilter) flags(cmd *cobra.Command, except ...string) {
 // resolve replaces the name of a workflow with its id.
 func (f *taskFilter) resolve(ctx context.Context, api *client.Client) (err error) {
 	if name := f.values["workflow"]; *name != "" {
-		*name, err = findWorkflow(ctx, api, *name)
+		*name, err = resolveWorkflow(ctx, api, *name)
 	}
 	return err
 }

@@ -14,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/node/client"
 	"pytasks/node/internal/yamlfile"
@@ -70,8 +69,7 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
 		case c.json:
 			return c.printJSON(w.Raw)
 		}
-		_, err = fmt.Fprintln(c.out, c.paint(linkTo(api.WorkflowPage(w.ID)), w.ID))
-		return err
+		return c.printLink(w.ID, api.WorkflowPage(w.ID))
 	})
 	return cmd
 }
@@ -103,39 +101,12 @@ func (c *cli) readWorkflow(file string) (json.RawMessage, error) {
 	return httpapi.PortableWorkflow(text), nil
 }
 
-// findWorkflow returns the id of a workflow. text is the id, its first characters, or the name of the workflow. If
-// several workflows have the name, it returns the newest one.
-func findWorkflow(ctx context.Context, api *client.Client, text string) (string, error) {
-	if len(text) == len(fsm.Key{}.String()) {
-		return text, nil
-	}
-	if len(text) >= minPrefix {
-		found, next, err := api.Workflows(ctx, url.Values{"id": {text}, "limit": {"2"}})
-		switch {
-		case err != nil:
-			return "", err
-		case len(found) == 1 && next == "":
-			return found[0].ID, nil
-		case len(found) > 1:
-			return "", usagef("more than one workflow id starts with %s; write more characters", text)
-		}
-	}
-	named, _, err := api.Workflows(ctx, url.Values{"name": {text}, "limit": {"1"}})
-	if err == nil && len(named) == 0 {
-		err = usagef("there is no workflow with the id or the name %s; see `pytasks workflow ls`", text)
-	}
-	if err != nil {
-		return "", err
-	}
-	return named[0].ID, nil
-}
-
 // withWorkflow returns the RunE of a command whose first argument is a workflow.
 func (c *cli) withWorkflow(
 	run func(ctx context.Context, api *client.Client, id string) error,
 ) func(*cobra.Command, []string) error {
 	return c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := findWorkflow(ctx, api, args[0])
+		id, err := resolveWorkflow(ctx, api, args[0])
 		if err != nil {
 			return err
 		}
