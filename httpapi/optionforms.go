@@ -133,7 +133,7 @@ func portableOption(key string, value []byte) []byte {
 	case "memory":
 		portable, err = forms.PortableSize(text)
 	case "limit.rate":
-		portable = portableRate(text)
+		portable = PortableRate(text)
 	case "cpu":
 		if n, err := forms.CPU(text); err == nil && value[0] == '"' {
 			return strconv.AppendFloat(nil, n, 'f', -1, 64)
@@ -145,9 +145,9 @@ func portableOption(key string, value []byte) []byte {
 	return quoted(portable)
 }
 
-// portableRate rewrites a rate in the spelling that every release reads. It does not change an invalid
+// PortableRate rewrites a rate in the spelling that every release reads. It does not change an invalid
 // one.
-func portableRate(text string) string {
+func PortableRate(text string) string {
 	if rate, ok := fsm.ParseRate(text); ok {
 		return rate.Text()
 	}

@@ -65,7 +65,7 @@ To limit tasks by something else, such as the customer they are for, use "pytask
 		if rate == "none" {
 			change["rate"] = nil
 		} else if rate != "" {
-			change["rate"] = rate
+			change["rate"] = httpapi.PortableRate(rate)
 		}
 		if len(change) == 0 {
 			return usagef("%s needs --running or --rate", cmd.CommandPath())

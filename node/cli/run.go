@@ -20,6 +20,7 @@ import (
 	"pytasks/node/config"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/typo"
 )
 
@@ -77,7 +78,12 @@ func (o *taskOptions) submission(cmd *cobra.Command, taskType string) (*client.S
 		Expires: o.expires, Deadline: o.deadline, Cache: o.cache,
 	}
 	if o.limit != "" {
-		task.Limit = httpapi.LimitObject(o.limit)
+		task.Limit = rawjson.Replace(httpapi.LimitObject(o.limit), func(key string, value []byte) []byte {
+			if rate, _ := rawjson.Text(value); key == "rate" {
+				return rawjson.Quote(httpapi.PortableRate(string(rate)))
+			}
+			return value
+		})
 	}
 	if o.noCache {
 		task.Cache = "false"
