@@ -84,14 +84,14 @@ func TestDeployCommands(t *testing.T) {
 	}
 	for heading, want := range map[string]string{"systemd": "http: 192.0.2.1:8080", "Kubernetes": ""} {
 		t.Run(heading, func(t *testing.T) {
-			script, commands := scriptOf(section(t, string(page), heading))
+			script, commands := harness.ScriptOf(section(t, string(page), heading))
 			if commands == 0 {
-				t.Fatal("found no commands: does scriptOf still understand the page?")
+				t.Fatal("found no commands: does ScriptOf still understand the page?")
 			}
 			if _, err := exec.LookPath("kubectl"); err != nil && strings.Contains(script, "kubectl") {
 				t.Skip("no kubectl on the PATH")
 			}
-			// scriptOf only checks the flags of commands that start nodes. This one starts none.
+			// ScriptOf only checks the flags of commands that start nodes. This one starts none.
 			script = regexp.MustCompile(`(?m)^(pytasks start .*--print-config) --help >/dev/null$`).ReplaceAllString(script, "$1")
 			cmd := exec.CommandContext(t.Context(), "bash", "-eu")
 			cmd.Dir, cmd.Stdin = dir, strings.NewReader(script)

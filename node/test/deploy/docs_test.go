@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"context"
 	"net"
 	"os"
 	"os/exec"
@@ -9,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"pytasks/node/test/harness"
 	"pytasks/node/test/ports"
@@ -46,14 +44,8 @@ func TestPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
-	node := harness.NewProcess(t, "dev")
-	node.Env = nil // no secret, as in the documents
-	addr := strings.TrimPrefix(node.URL, "http://")
-	node.Run("dev", "--http", addr, "--task-max-memory", "512MiB")
-	node.WaitReady()
-	receiver := ports.Free(t, 1)[0]
-	_, port, _ := net.SplitHostPort(receiver)
-	addrs := strings.NewReplacer("127.0.0.1:8080", addr, "127.0.0.1:9000", receiver, `"127.0.0.1", 9000`, `"127.0.0.1", `+port)
+	node := harness.StartDev(t, harness.Program(t))
+	addrs := node.PageAddresses()
 	for page, needs := range pages {
 		t.Run(page, func(t *testing.T) {
 			for _, command := range needs {
@@ -61,11 +53,11 @@ func TestPages(t *testing.T) {
 					t.Skipf("%s: %v %s", command, err, out)
 				}
 			}
-			script, commands := scriptOf(readDocument(t, page))
+			script, commands := harness.ScriptOf(readDocument(t, page))
 			if commands == 0 {
-				t.Error("found no commands: does scriptOf still understand the page?")
+				t.Error("found no commands: does ScriptOf still understand the page?")
 			}
-			runScript(t, addrs.Replace(script), "PYTASKS_ADDR="+node.URL)
+			harness.RunScript(t, harness.Program(t), addrs.Replace(script), "PYTASKS_ADDR="+node.URL)
 		})
 	}
 }
@@ -76,7 +68,7 @@ func TestOperating(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
-	script, _ := scriptOf(readDocument(t, "deploy/operating.md"))
+	script, _ := harness.ScriptOf(readDocument(t, "deploy/operating.md"))
 	starts := regexp.MustCompile(`(?m)^(pytasks start .*) --help >/dev/null$`)
 	if found := len(starts.FindAllString(script, -1)); found != 3 {
 		t.Fatalf("the page starts %d nodes, want 3", found)
@@ -92,7 +84,7 @@ func TestOperating(t *testing.T) {
 		for try in $(seq 50); do pytasks cluster status && break || sleep 0.2; done
 	` + script[last:]
 	ports := otherPorts(t, "8080", "8081", "8082", "7946", "7947", "7956", "7957", "7966", "7967")
-	runScript(t, ports.Replace(script), "PYTASKS_ADDR="+ports.Replace("http://127.0.0.1:8080"))
+	harness.RunScript(t, harness.Program(t), ports.Replace(script), "PYTASKS_ADDR="+ports.Replace("http://127.0.0.1:8080"))
 }
 
 // TestGoPage builds the node of taskpacks/GO.md as a reader would, in a module of its own.
@@ -105,97 +97,17 @@ func TestGoPage(t *testing.T) {
 	if !found || !strings.Contains(commands, "go build") {
 		t.Fatalf("the page has no program followed by the commands that build it, got %q", commands)
 	}
-	commands = strings.NewReplacer("../pytasks", repository(t), "./mynode dev", "./mynode version").Replace(commands)
-	runScript(t, "cat >main.go <<'END OF FILE'\n"+program+"END OF FILE\n"+commands)
-}
-
-// repository returns the path of the repository.
-func repository(t *testing.T) string {
-	t.Helper()
-	path, err := filepath.Abs("../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
+	commands = strings.NewReplacer("../pytasks", harness.Repository(t), "./mynode dev", "./mynode version").Replace(commands)
+	harness.RunScript(t, harness.Program(t), "cat >main.go <<'END OF FILE'\n"+program+"END OF FILE\n"+commands)
 }
 
 func readDocument(t *testing.T, page string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(repository(t), page))
+	text, err := os.ReadFile(filepath.Join(harness.Repository(t), page))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(text)
-}
-
-// runScript runs a shell script in an empty folder, with pytasks on the PATH, and fails the test if
-// a command fails.
-func runScript(t *testing.T, script string, env ...string) {
-	t.Helper()
-	bin := t.TempDir()
-	if err := os.Symlink(harness.Program(t), filepath.Join(bin, "pytasks")); err != nil {
-		t.Fatal(err)
-	}
-	goCache, err := exec.Command("go", "env", "GOCACHE").Output() // by default it is in XDG_CACHE_HOME, which we replace
-	if err != nil {
-		t.Fatal(err)
-	}
-	// make targets of this repository are only looked up: building and testing is what we do already.
-	script = regexp.MustCompile(`(?m)^make ([a-z-]+) +#.*$`).ReplaceAllString(script,
-		"make -n -C "+repository(t)+" $1 >/dev/null")
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-eux")
-	cmd.WaitDelay = time.Second // for processes that the script left behind
-	cmd.Stdin = strings.NewReader(script)
-	cmd.Dir = t.TempDir()
-	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"), "XDG_CACHE_HOME="+t.TempDir(),
-		"GOCACHE="+strings.TrimSpace(string(goCache)))
-	cmd.Env = append(cmd.Env, env...)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
-}
-
-// fileName matches a line that names a file. The fenced block after it has the file's content.
-var fileName = regexp.MustCompile("^`([a-zA-Z0-9_./-]+)`.*:$")
-
-// startsNode matches commands that would start a node or contact other servers. For them, the script
-// only checks that their flags exist.
-var startsNode = regexp.MustCompile(`^    pytasks (dev|start|manager)\b`)
-
-// scriptOf turns a page into a shell script, and counts the commands. Indented lines are commands;
-// fenced blocks are files if the line before names one, and otherwise ignored.
-func scriptOf(text string) (script string, commands int) {
-	file, fenced := "", false
-	for _, line := range strings.Split(text, "\n") {
-		body, indented := strings.CutPrefix(line, "    ")
-		name := fileName.FindStringSubmatch(line)
-		switch {
-		case strings.HasPrefix(line, "```"):
-			fenced = !fenced
-			if file != "" && fenced {
-				script += "mkdir -p " + filepath.Dir(file) + "; cat >" + file + " <<'END OF FILE'\n"
-			} else if file != "" {
-				script += "END OF FILE\n"
-				file = ""
-			}
-		case fenced && file != "":
-			script += line + "\n"
-		case fenced:
-		case name != nil:
-			file = name[1]
-		case startsNode.MatchString(line):
-			script += body + " --help >/dev/null\n"
-			commands++
-		case indented && strings.TrimSpace(body) != "" && body[0] != '{':
-			script += body + "\n"
-			commands++
-		case strings.TrimSpace(line) != "":
-			file = "" // the name belonged to something else
-		}
-	}
-	return script, commands
 }
 
 // commandsOf returns the indented commands of a page, outside fenced blocks. Lines that end with a

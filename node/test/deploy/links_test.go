@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/harness"
 )
 
 var (
@@ -17,7 +19,7 @@ var (
 // TestLinks checks that every relative link in our documents leads to a file, and to a heading if it
 // names one.
 func TestLinks(t *testing.T) {
-	root := repository(t)
+	root := harness.Repository(t)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:

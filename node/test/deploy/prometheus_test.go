@@ -260,7 +260,7 @@ func testMonitoringPage(t *testing.T, bin string, p *harness.Process) {
 			return
 		}
 		if name == "monitoring.md" {
-			script, _ = scriptOf(string(text))
+			script, _ = harness.ScriptOf(string(text))
 		}
 	}
 	script = strings.ReplaceAll(script, "user add "+scraper, "user add another") + "\ntest -s prometheus.password\n"
