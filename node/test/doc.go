@@ -13,7 +13,7 @@
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside
 //	isolation  attacks from inside a task on the node that runs it
-//	upgrade    rolling upgrades, and data directories of earlier releases
+//	upgrade    rolling upgrades, and the data, interfaces and programs of earlier releases
 //	deploy     the files in deploy/, monitoring, and the commands in the docs
 //
 // These search for faults that nobody has thought of:

@@ -1,22 +1,16 @@
 package upgrade
 
 import (
-	"archive/tar"
 	"bytes"
-	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
-	"io/fs"
 	"maps"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,9 +18,12 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// writeDataDirs is used for each release; see CONTRIBUTING.md.
+// writeDataDirs is used for each release; see doc.go.
 var writeDataDirs = flag.String("datadirs.write", "",
-	"save the data directories of a cluster in node/test/testdata/datadirs under this version")
+	"save the data directories and a snapshot of the release with this commit in node/test/testdata/datadirs")
+
+// savedFile returns the path of a file that was saved from a release.
+func savedFile(name string) string { return filepath.Join("..", "testdata", "datadirs", name) }
 
 // keepAll makes nodes keep old records, because the archives may be years old.
 var keepAll = []string{"--keep-finished", "876000h", "--keep-audit", "876000h"}
@@ -42,8 +39,9 @@ type dataDirs struct {
 	Users     json.RawMessage   `json:"users"`
 	Audit     []json.RawMessage `json:"audit"` // without fields that later releases added
 	Packs     json.RawMessage   `json:"packs"`
-	Labels    map[string]string `json:"labels"`  // of n1
-	Drained   string            `json:"drained"` // a node that is drained until it is resumed
+	Labels    map[string]string `json:"labels"`   // of n1
+	Drained   string            `json:"drained"`  // a node that is drained until it is resumed
+	Features  *features         `json:"features"` // nil before cluster level 2
 }
 
 // largeArgs returns the arguments of the task Large. They compress well.
@@ -53,11 +51,16 @@ func largeArgs() string { return `{"value":"` + strings.Repeat("0123456789", 700
 // left, with different addresses. All records must be unchanged, unfinished tasks finish, packs
 // run, users can log in, and new tasks run.
 func TestDataDirs(t *testing.T) {
+	harness.NeedPython(t)
 	if *writeDataDirs != "" {
-		harness.NeedPython(t)
-		saveDataDirs(t, filepath.Join("..", "testdata", "datadirs", *writeDataDirs+".tar.gz"))
+		saveDataDirs(t, release{commit: *writeDataDirs})
 	}
-	archives, err := filepath.Glob(filepath.Join("..", "testdata", "datadirs", "*.tar.gz"))
+	for _, r := range stableReleases() {
+		if _, err := os.Stat(savedFile(r.commit + ".tar.gz")); err != nil {
+			t.Errorf("save the data directories of release %s as doc.go says: %v", r.commit, err)
+		}
+	}
+	archives, err := filepath.Glob(savedFile("*.tar.gz"))
 	if err != nil || len(archives) == 0 {
 		t.Fatalf("there are no saved data directories: %v", err)
 	}
@@ -80,6 +83,40 @@ func testDataDirs(t *testing.T, archive string) {
 	ps.WaitReady()
 	ps.WaitVoters(3)
 
+	if got := ps[1].Member("n1").Labels; !maps.Equal(got, held.Labels) {
+		t.Errorf("n1 has the labels %v, want %v", got, held.Labels)
+	}
+	if !ps[1].Member(held.Drained).Drained {
+		t.Errorf("%s is not drained", held.Drained)
+	}
+	ps[1].CLI("node", "resume", held.Drained)
+	checkHeld(t, ps, held)
+}
+
+// TestSnapshots restores the snapshot that each release has saved, and checks the new cluster like
+// one that has started on the data directories.
+func TestSnapshots(t *testing.T) {
+	harness.NeedPython(t)
+	forEach(t, stableReleases(), func(t *testing.T, r release) {
+		held := readArchive(t, nil, savedFile(r.commit+".tar.gz"))
+		held.Features.restored()
+		checkHeld(t, restore(t, harness.Program(t), savedFile(r.commit+".snapshot"), held.Secret), held)
+	})
+}
+
+// restore returns a cluster of one node that a program has restored from a snapshot.
+func restore(t *testing.T, program, snapshot, secret string) harness.Cluster {
+	t.Helper()
+	p := harness.NewProcess(t, "restored", keepAll...)
+	p.Program, p.Env = program, []string{"PYTASKS_SECRET=" + secret}
+	p.CLI("snapshot", "restore", snapshot, "--data-dir", p.DataDir())
+	p.Start()
+	p.WaitReady()
+	return harness.Cluster{p}
+}
+
+// checkHeld checks that a cluster has everything that was saved, and can work with it.
+func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 	for _, id := range held.Unended {
 		ps[0].WaitSucceeded(id, time.Minute)
 	}
@@ -101,21 +138,11 @@ func testDataDirs(t *testing.T, archive string) {
 			}
 		}
 	}
-	if got := ps[1].Member("n1").Labels; !maps.Equal(got, held.Labels) {
-		t.Errorf("n1 has the labels %v, want %v", got, held.Labels)
-	}
-	if !ps[1].Member(held.Drained).Drained {
-		t.Errorf("%s is not drained", held.Drained)
-	}
-	ps[1].CLI("node", "resume", held.Drained)
 	for user, password := range held.Passwords {
-		ps[1].Login(user, password)
+		ps[len(ps)-1].Login(user, password)
 	}
 	checkNewTasks(t, ps)
-	if _, err := exec.LookPath("python3"); err != nil {
-		t.Skip("cannot test its pack: no python3 on the PATH")
-	}
-	ps.WaitPackReady("classic", 3)
+	ps.WaitPackReady("classic", len(ps))
 	var saved struct{ Packs []json.RawMessage }
 	if err := json.Unmarshal(held.Packs, &saved); err != nil {
 		t.Fatal(err)
@@ -127,6 +154,12 @@ func testDataDirs(t *testing.T, archive string) {
 	}
 	for _, p := range ps {
 		ps.CheckResultAt(p, "classic.main.add", `{"x":1,"y":2}`, "3")
+	}
+	if held.Features != nil {
+		for _, p := range ps {
+			held.Features.checkUnchanged(session{p, admin})
+		}
+		held.Features.finish(session{ps[0], admin})
 	}
 }
 
@@ -199,10 +232,10 @@ func valueDifference(at string, got, want any) string {
 	return ""
 }
 
-// saveDataDirs makes a cluster do a bit of everything, kills it while it works, and saves its data
-// directories.
-func saveDataDirs(t *testing.T, archive string) {
-	ps := harness.StartCluster(t, 3, append([]string{"--cpus", "1"}, keepAll...)...)
+// saveDataDirs makes a cluster of a release do a bit of everything, saves a snapshot, kills the
+// cluster while it works, and saves its data directories.
+func saveDataDirs(t *testing.T, r release) {
+	ps := startProgram(t, r.program(t), append([]string{"--cpus", "1"}, keepAll...)...)
 	ps.WaitAllRunTasks()
 	held := &dataDirs{Secret: harness.DefaultSecret().Text(), Passwords: map[string]string{"admin": ps.AdminPassword()}}
 	admin := harness.Bearer(ps[0].Login("admin", held.Passwords["admin"]))
@@ -235,6 +268,7 @@ func saveDataDirs(t *testing.T, archive string) {
 		held.Tasks = append(held.Tasks, ps[0].Request(http.StatusOK, http.MethodGet,
 			"/task/"+id+"?consistency=linearizable", "", admin...).Body)
 	}
+	held.Features = useFeatures(session{ps[0], admin}, "saved")
 	held.Users = ps[0].Request(http.StatusOK, http.MethodGet, "/users", "", admin...).Body
 	held.Labels, held.Drained = map[string]string{"zone": "eu", "gpu": "yes"}, "n3"
 	ps[1].CLI("node", "drain", held.Drained)
@@ -254,13 +288,14 @@ func saveDataDirs(t *testing.T, archive string) {
 		}
 	}
 	held.Unended = ps.SubmitAll(harness.Repeat(harness.SleepTask(500*time.Millisecond), 12), 12)
+	ps[0].CLI("snapshot", "save", savedFile(r.commit+".snapshot"))
 	for _, p := range ps {
 		_ = p.Cmd.Process.Kill()
 	}
 	for _, p := range ps {
 		<-p.Ended
 	}
-	writeArchive(t, ps, archive, held)
+	writeArchive(t, ps, savedFile(r.commit+".tar.gz"), held)
 }
 
 // packsOf returns the response to GET /packs without status and nodes, which change while nodes
@@ -282,101 +317,4 @@ func packsOf(t *testing.T, body []byte) json.RawMessage {
 		t.Fatal(err)
 	}
 	return text
-}
-
-// notSaved lists parts of a data directory that depend on the machine, and that a node creates
-// again.
-var notSaved = []string{"envs", "lock", "wasm", "work"}
-
-// writeArchive writes the data directories of the nodes, and held, to an archive.
-func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDirs) {
-	t.Helper()
-	var b bytes.Buffer
-	packed := gzip.NewWriter(&b)
-	w := tar.NewWriter(packed)
-	text, err := json.MarshalIndent(held, "", " ")
-	errs := []error{err, w.WriteHeader(&tar.Header{Name: "held.json", Mode: 0o600, Size: int64(len(text)),
-		Typeflag: tar.TypeReg})}
-	_, err = w.Write(text)
-	errs = append(errs, err)
-	for _, p := range ps {
-		root := filepath.Join(p.Dir, "data")
-		errs = append(errs, filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-			if err != nil {
-				return err
-			}
-			name, err := filepath.Rel(root, path)
-			if err != nil || slices.Contains(notSaved, strings.Split(name, string(filepath.Separator))[0]) {
-				return err
-			}
-			info, err := entry.Info()
-			if err != nil {
-				return err
-			}
-			h := &tar.Header{Name: filepath.ToSlash(filepath.Join(p.Name, name)), Mode: int64(info.Mode().Perm()),
-				Typeflag: tar.TypeDir}
-			if entry.IsDir() {
-				return w.WriteHeader(h)
-			}
-			content, err := os.ReadFile(path)
-			if err != nil {
-				return err
-			}
-			h.Typeflag, h.Size = tar.TypeReg, int64(len(content))
-			if err := w.WriteHeader(h); err != nil {
-				return err
-			}
-			_, err = w.Write(content)
-			return err
-		}))
-	}
-	errs = append(errs, w.Close(), packed.Close(), os.MkdirAll(filepath.Dir(archive), 0o755),
-		os.WriteFile(archive, b.Bytes(), 0o644))
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
-	if b.Len() > 300<<10 {
-		t.Errorf("%s has %d bytes, want at most 300 KiB", archive, b.Len())
-	}
-}
-
-// readArchive gives the nodes the data directories of an archive, and returns what these contain.
-func readArchive(t *testing.T, ps harness.Cluster, archive string) *dataDirs {
-	t.Helper()
-	f, err := os.Open(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	packed, err := gzip.NewReader(f)
-	if err != nil {
-		t.Fatal(err)
-	}
-	held := new(dataDirs)
-	for r := tar.NewReader(packed); ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		content, err2 := io.ReadAll(r)
-		if err := errors.Join(err, err2); err != nil {
-			t.Fatalf("%s: %v", archive, err)
-		}
-		node, rest, _ := strings.Cut(h.Name, "/")
-		i := slices.IndexFunc(ps, func(p *harness.Process) bool { return p.Name == node })
-		switch {
-		case h.Name == "held.json":
-			err = json.Unmarshal(content, held)
-		case i < 0 || !filepath.IsLocal(h.Name):
-			err = fmt.Errorf("%s belongs to none of the nodes", h.Name)
-		case h.Typeflag == tar.TypeDir:
-			err = os.MkdirAll(filepath.Join(ps[i].Dir, "data", rest), fs.FileMode(h.Mode))
-		default:
-			err = os.WriteFile(filepath.Join(ps[i].Dir, "data", rest), content, fs.FileMode(h.Mode))
-		}
-		if err != nil {
-			t.Fatalf("%s: %v", archive, err)
-		}
-	}
-	return held
 }

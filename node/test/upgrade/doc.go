@@ -1,22 +1,32 @@
-// Package upgrade tests that a cluster can be upgraded without losing requests, and that nodes start on
-// the data directories of every earlier release.
+// Package upgrade guards what is released. Its tests fail if this program breaks the data, a running
+// cluster or the programs of somebody who uses an earlier release.
 //
 //	go test ./node/test/upgrade
 //
+// They compare this program with the releases themselves, which they build from git's history, once,
+// into pytasks-test/releases in the user's cache folder.
+//
+//	TestDataDirs, TestSnapshots      what a release has stored still opens, and its work finishes
+//	TestUpgrade, TestMixedReleases   rolling upgrades, going back, and equal states in a mixed cluster
+//	TestOpenAPI                      routes, parameters, requests and responses
+//	TestFlags, TestSettings          commands, flags, defaults, variables and the configuration file
+//	TestGoAPI, TestGoPrograms        exported Go names, and the Go programs in the release's documents
+//	TestPythonAPI                    public Python names and their signatures
+//	TestClients, TestReleasedPages   old and new clients with old and new nodes
+//
 // # At each release
 //
-// Run this with the program of the release, to keep the data directories of a cluster in
-// node/test/testdata/datadirs:
+// Add a line with its commit and cluster level to releases in releases_test.go. If it has new
+// features that store something, add them to useFeatures. Then save its data directories and a
+// snapshot in node/test/testdata/datadirs:
 //
-//	go test ./node/test/upgrade -run 'TestDataDirs$' -datadirs.write VERSION
+//	go test ./node/test/upgrade -run 'TestDataDirs$' -datadirs.write COMMIT
 //
-// Then save random logs, and the state that results from each. LEVEL is the value of fsm.MaxLevel:
+// Before fsm.MaxLevel rises, save random logs, and the state that results from each. LEVEL is the
+// level of the release:
 //
 //	go test ./fsm -run TestSavedLogs -logs.write LEVEL
 //
-// Every later program is tested with these files, so never change or remove one. The first data
-// directories, named 1, have the format from before any release.
-//
-// Then set previousRelease in upgrade_test.go to the commit of the release, as soon as fsm.MaxLevel is
-// raised for the next one.
+// Every later program is tested with these files, so never change or remove one. The data
+// directories named 1 have the format of the first release.
 package upgrade

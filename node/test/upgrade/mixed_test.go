@@ -6,75 +6,133 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"pytasks/fsm"
 	"pytasks/node/backup/format"
 	"pytasks/node/test/harness"
 )
 
-// TestMixedReleases: while two releases run together, an upgraded node accepts what both can do, and
-// refuses new features. The nodes always have the same state, whichever release the leader runs.
+// requests lists requests with the cluster level that each needs. Below that level, a node of this
+// program must refuse them with upgrade_needed. useFeatures shows that those of level 2 work there.
+var requests = []struct {
+	level              uint32
+	method, path, body string
+}{
+	{1, "POST", "/nodes/n1/labels", `{"zone":"eu"}`},
+	{1, "POST", "/task?wait=20s", harness.SleepTask(0, `"where":{"zone":"eu"},"retry":{"max_attempts":2}`)},
+	{1, "POST", "/task?wait=20s", `{"type":"test.main.echo","args":` + harness.EchoArgs(1, 100_000) + `}`},
+	{1, "POST", "/users", `{"name":"USER","password":"correct horse battery staple","scopes":["tasks:read"]}`},
+	{1, "DELETE", "/users/USER", ""},
+	{1, "POST", "/keys/rotate", ""},
+	{2, "POST", "/task", harness.SleepTask(0, `"cpu":0.5`)},
+	{2, "POST", "/task", harness.SleepTask(0, `"limit":{"key":"k","running":1}`)},
+	{2, "POST", "/task", harness.SleepTask(0, `"cache":true`)},
+	{2, "POST", "/task", harness.SleepTask(0, `"expires":"10m"`)},
+	{2, "POST", "/task", harness.SleepTask(0, `"deadline":"10m"`)},
+	{2, "POST", "/task", harness.SleepTask(0, `"retry":{"max_attempts":2,"on":["timeout"]}`)},
+	{2, "POST", "/workflows", `{"steps":[{"name":"a","type":"test.main.sleep","args":{"seconds":0}}]}`},
+	{2, "POST", "/schedules", `{"name":"s","cron":"@hourly","task":` + harness.SleepTask(0) + `}`},
+	{2, "PUT", "/webhooks/h", `{"url":"http://127.0.0.1:1/","tag":"unused"}`},
+	{2, "PUT", "/limits/test.main.sleep", `{"running":5}`},
+	{2, "POST", "/env", `{"name":"A","pack":"*","value":"x"}`},
+	{2, "POST", "/files?name=a.csv", "x,y"},
+	{2, "GET", "/events?wait=0s", ""},
+}
+
+// TestMixedReleases: while a release and this program run together, an upgraded node accepts what
+// both can do, and refuses new features. The nodes always have the same state, whichever of the two
+// the leader runs. When the last node is upgraded, the cluster level rises.
 func TestMixedReleases(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
-	before, after := buildCommit(t, previousRelease), harness.Program(t)
+	harness.NeedPython(t)
+	forEach(t, olderLevels(), testMixedReleases)
+}
+
+func testMixedReleases(t *testing.T, r release) {
+	before, after := r.program(t), harness.Program(t)
 	ps := startProgram(t, before)
-	upgraded := ps.Without(ps.Leader()) // so the old release continues to lead
-	for _, p := range upgraded {
+	password := adminPassword(ps)
+	upgrade := func(p *harness.Process) {
 		p.Stop()
-		p.Program = after
+		p.Program, p.Env = after, append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
 		p.Start()
 		p.WaitReady()
 	}
-	password := ps.AdminPassword()
-	for _, program := range []string{before, after} {
-		admin := harness.Bearer(upgraded[0].Login("admin", password))
-		harness.Eventually(t, time.Minute, "the leader runs "+program, func() error {
-			leader := ps.Leader()
-			if leader.Program == program {
-				return nil
-			}
-			_, err := leader.Send(http.MethodPost, "/cluster/stepdown", "", admin...)
-			return errors.Join(errors.New("another node leads"), err)
-		})
-		for i, c := range []struct {
-			method, path, body string
-			status             int
-		}{
-			{"POST", "/nodes/n1/labels", `{"zone":"eu"}`, 200},
-			{"POST", "/task?wait=20s", harness.SleepTask(0, `"where":{"zone":"eu"},"retry":{"max_attempts":2}`), 200},
-			{"POST", "/task?wait=20s", `{"type":"test.main.echo","args":` + harness.EchoArgs(1, 100_000) + `}`, 200},
-			{"POST", "/users", `{"name":"ann","password":"correct horse battery staple","scopes":["tasks:read"]}`, 200},
-			{"DELETE", "/users/ann", "", 200},
-			{"POST", "/keys/rotate", "", 200},
-			{"POST", "/task", harness.SleepTask(0, `"cpu":0.5`), 409},
-			{"POST", "/task", harness.SleepTask(0, `"limit":{"key":"k","running":1}`), 409},
-			{"POST", "/task", harness.SleepTask(0, `"cache":true`), 409},
-			{"POST", "/task", harness.SleepTask(0, `"expires":"10m"`), 409},
-			{"POST", "/task", harness.SleepTask(0, `"deadline":"10m"`), 409},
-			{"POST", "/task", harness.SleepTask(0, `"retry":{"max_attempts":2,"on":["timeout"]}`), 409},
-			{"POST", "/workflows", `{"steps":[{"name":"a","type":"test.main.sleep","args":{"seconds":0}}]}`, 409},
-			{"POST", "/schedules", `{"name":"s","cron":"@hourly","task":` + harness.SleepTask(0) + `}`, 409},
-			{"PUT", "/webhooks/h", `{"url":"http://127.0.0.1:1/"}`, 409},
-			{"PUT", "/limits/test.main.sleep", `{"running":5}`, 409},
-			{"POST", "/env", `{"name":"A","pack":"*","value":"x"}`, 409},
-			{"POST", "/files?name=a.csv", "x,y", 409},
-			{"GET", "/events?wait=0s", "", 409},
-		} {
-			a := upgraded[i%2].Request(c.status, c.method, c.path, c.body, admin...)
-			if c.status == http.StatusConflict && a.Code() != "upgrade_needed" {
-				t.Errorf("%s %s: %v, want upgrade_needed", c.method, c.path, a)
-			}
-		}
+	checkStates := func() {
+		admin := newSession(ps[0], password).admin
 		harness.Eventually(t, 30*time.Second, "all nodes have the same state", func() error { return compareStates(ps, admin) })
 	}
+	old := ps.Leader() // so the old release continues to lead
+	upgraded := ps.Without(old)
+	for _, p := range upgraded {
+		upgrade(p)
+	}
+	for round, program := range []string{before, after} {
+		makeLeader(ps, program, newSession(old, password).admin)
+		checkRequests(newSession(upgraded[round], password), r.level, fmt.Sprint("user", round))
+		if r.level >= fsm.Level2 { // each of the two programs finishes what the other has begun
+			for i, pair := range [][2]*harness.Process{{old, upgraded[0]}, {upgraded[1], old}} {
+				used := useFeatures(newSession(pair[0], password), fmt.Sprintf("mixed%d%d", round, i))
+				used.checkUnchanged(newSession(upgraded[0], password)) // the old node lacks fields that are new
+				checkStates()
+				used.finish(newSession(pair[1], password))
+			}
+		}
+		checkStates()
+	}
+	if r.level >= fsm.Level2 { // the old release can still read what this program saves
+		used := useFeatures(newSession(old, password), "saved")
+		snapshot := filepath.Join(t.TempDir(), "snapshot")
+		upgraded[0].CLI("snapshot", "save", snapshot)
+		restored := restore(t, before, snapshot, harness.DefaultSecret().Text())[0]
+		used.restored()
+		used.checkUnchanged(newSession(restored, password))
+		restored.Stop()
+	}
+	newSession(upgraded[0], password).await("/cluster", fmt.Sprintf(`{"level":%d}`, r.level))
+
+	upgrade(old)
+	for _, p := range ps {
+		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
+	}
+	checkStates()
 	for _, p := range ps {
 		if strings.Contains(p.Log(), "panic:") {
 			t.Errorf("%s panicked", p.Name)
+		}
+	}
+}
+
+// makeLeader moves the leadership until a node that runs the program has it.
+func makeLeader(ps harness.Cluster, program string, admin []string) {
+	harness.Eventually(ps[0].T, time.Minute, "the leader runs "+program, func() error {
+		leader := ps.Leader()
+		if leader.Program == program {
+			return nil
+		}
+		_, err := leader.Send(http.MethodPost, "/cluster/stepdown", "", admin...)
+		return errors.Join(errors.New("another node leads"), err)
+	})
+}
+
+// checkRequests sends the requests to a node of a cluster at a level. user is an unused name.
+func checkRequests(s session, level uint32, user string) {
+	s.T.Helper()
+	for _, c := range requests {
+		path, body := strings.Replace(c.path, "USER", user, 1), strings.Replace(c.body, `"USER"`, `"`+user+`"`, 1)
+		if c.level == fsm.Level1 {
+			s.do(c.method, path, body)
+		} else if c.level > level {
+			if a := s.Request(http.StatusConflict, c.method, path, body, s.admin...); a.Code() != "upgrade_needed" {
+				s.T.Errorf("%s %s: got %v, want upgrade_needed", c.method, path, a)
+			}
 		}
 	}
 }

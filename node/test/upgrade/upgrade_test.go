@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/client"
+	"pytasks/node/config"
 	"pytasks/node/test/harness"
 )
 
@@ -33,12 +35,12 @@ func buildVersioned(t *testing.T, version string) string {
 }
 
 // startProgram starts a cluster of three nodes that run the given program.
-func startProgram(t *testing.T, program string) harness.Cluster {
+func startProgram(t *testing.T, program string, flags ...string) harness.Cluster {
 	t.Helper()
 	var ps harness.Cluster
 	for i := range 3 {
 		p := harness.NewProcess(t, fmt.Sprintf("n%d", i+1), "--bootstrap-expect", "3", "--drain-timeout", "5s")
-		p.Program = program
+		p.Program, p.Flags = program, append(p.Flags, flags...)
 		ps = append(ps, p)
 	}
 	for _, p := range ps {
@@ -48,6 +50,20 @@ func startProgram(t *testing.T, program string) harness.Cluster {
 	ps.WaitReady()
 	ps.WaitVoters(3)
 	return ps
+}
+
+// adminPassword waits for the password of the first user. Nodes of the first release are ready
+// before they have written it.
+func adminPassword(ps harness.Cluster) string {
+	harness.Eventually(ps[0].T, 30*time.Second, "a node has the password of admin", func() (err error) {
+		for _, p := range ps {
+			if _, err = os.Stat(filepath.Join(p.DataDir(), config.PasswordFile)); err == nil {
+				break
+			}
+		}
+		return err
+	})
+	return ps.AdminPassword()
 }
 
 // TestRollingReplacement replaces the program of one node after the other with a different version,
@@ -113,41 +129,26 @@ func waitVersions(ps harness.Cluster, want ...string) {
 	}
 }
 
-// previousRelease is the commit of the latest release with a lower cluster level than this program.
-const previousRelease = "1fff70d"
-
-// buildCommit builds the program as it was at a commit. It skips the test if the repository does
-// not go back that far.
-func buildCommit(t *testing.T, commit string) string {
-	t.Helper()
-	source := filepath.Join(t.TempDir(), "source")
-	if out, err := exec.Command("git", "clone", "--quiet", "--shared", "--no-checkout", "../../..",
-		source).CombinedOutput(); err != nil {
-		t.Skipf("cannot build the previous release, because there is no repository here: %v: %s", err, out)
-	}
-	if out, err := exec.Command("git", "-C", source, "checkout", "--quiet", "--detach",
-		commit).CombinedOutput(); err != nil {
-		t.Skipf("cannot build the previous release, because its commit is missing (a shallow clone?): %v: %s", err, out)
-	}
-	path := filepath.Join(t.TempDir(), "pytasks")
-	build := exec.Command("go", "build", "-ldflags", "-X pytasks/node.version=v1.0.0", "-o", path, ".")
-	build.Dir = source
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the previous release: %v\n%s", err, out)
-	}
-	return path
-}
-
-// TestUpgrade: under load, a cluster is upgraded from the previous release one node after
-// the other, goes back, and is upgraded again, this time for good. No acknowledged task is lost,
+// TestUpgrade: under load, a cluster is upgraded from each release one node after the
+// other, goes back, and is upgraded again, this time for good. No acknowledged task is lost,
 // and no node stops by itself. New commands enter the log only when the last node can apply them.
-// After that, the previous release refuses to run here and says why.
+// After that, the old release refuses to run here and says why.
 func TestUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
-	before, after := buildCommit(t, previousRelease), harness.Program(t)
+	harness.NeedPython(t)
+	forEach(t, olderLevels(), testUpgrade)
+}
+
+func testUpgrade(t *testing.T, r release) {
+	before, after := r.program(t), harness.Program(t)
 	ps := startProgram(t, before)
+	password := adminPassword(ps)
+	var used *features
+	if r.level >= fsm.Level2 {
+		used = useFeatures(newSession(ps[0], password), "old")
+	}
 	load := ps.StartLoad(4)
 	later := ps.SubmitAll(harness.Repeat(harness.SleepTask(0, `"delay":3`), 20), 5)
 
@@ -176,7 +177,7 @@ func TestUpgrade(t *testing.T) {
 	for _, p := range ps {
 		replace(p, after)
 		harness.Eventually(t, 30*time.Second, p.Name+" reports the pending upgrade", func() error {
-			if v := level(p); v.Level != 1 || v.Upgrade == nil {
+			if v := level(p); v.Level != r.level || v.Upgrade == nil {
 				return fmt.Errorf("the level is %d, the pending upgrade is %+v", v.Level, v.Upgrade)
 			}
 			return nil
@@ -185,11 +186,14 @@ func TestUpgrade(t *testing.T) {
 	for _, p := range ps { // during the delay of a day, each node can go back
 		replace(p, before)
 	}
+	if used != nil {
+		used.checkUnchanged(newSession(ps[1], password))
+	}
 	for i, p := range ps {
 		p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY=0s", "PYTASKS_MAX_IDEMPOTENCY_KEYS=3")
 		replace(p, after)
 		harness.Eventually(t, 30*time.Second, p.Name+" reports which nodes the upgrade waits for", func() error {
-			if v := level(p); i < 2 && (v.Level != 1 || v.Upgrade == nil || len(v.Upgrade.WaitingFor) != 2-i) {
+			if v := level(p); i < 2 && (v.Level != r.level || v.Upgrade == nil || len(v.Upgrade.WaitingFor) != 2-i) {
 				return fmt.Errorf("after %d of 3 upgrades: the level is %d, the pending upgrade is %+v", i+1, v.Level,
 					v.Upgrade)
 			}
@@ -200,7 +204,7 @@ func TestUpgrade(t *testing.T) {
 	for key := 1; key < 10; key++ {
 		keyed(ps[0], key)
 	}
-	harness.Eventually(t, time.Minute, "the first of ten keys is forgotten, which the previous release cannot do", func() error {
+	harness.Eventually(t, time.Minute, "the first of ten keys is forgotten, which needs level 2", func() error {
 		if keyed(ps[1], 0) == first {
 			return errors.New("it is still known")
 		}
@@ -215,19 +219,23 @@ func TestUpgrade(t *testing.T) {
 		})
 	}
 	load.WaitMore(50)
+	if used != nil {
+		used.checkUnchanged(newSession(ps[2], password))
+		used.finish(newSession(ps[1], password))
+	}
 
 	ps[2].Stop()
 	ps[2].Program = before
 	ps[2].Start()
 	if code := ps[2].WaitExit(time.Minute); code == 0 || !strings.Contains(ps[2].Log(), "needs a newer release") {
-		t.Errorf("the previous release ended with %d on data of the new one", code)
+		t.Errorf("the old release ended with %d on data of the new one", code)
 	}
 	ps[2].Program = after
 	ps[2].Start()
 	ps[2].WaitReady()
-	for i, p := range ps { // the log moves out of raft.db at the first start after the upgrade
+	for i, p := range ps { // at level 1, the log is in raft.db; it moves at the first start after the upgrade
 		segments, err := filepath.Glob(filepath.Join(p.Dir, "data/cluster/raft/log/*"))
-		if moved := len(segments) > 0; moved != (i == 2) || err != nil {
+		if moved := len(segments) > 0; moved != (i == 2 || r.level >= fsm.Level2) || err != nil {
 			t.Errorf("%s: the log is in %v, %v", p.Name, segments, err)
 		}
 	}

@@ -1,0 +1,61 @@
+package upgrade
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+// pairing is a node, and the command line and Python package of the same or another program.
+type pairing struct {
+	node  *harness.Process
+	tools *harness.Process // its program is the command line, and it serves the Python package
+}
+
+// forEachPairing runs a subtest for each way in which a release and this program can meet. Programs
+// that were written for the release must work in all of them.
+func forEachPairing(t *testing.T, r release, test func(*testing.T, pairing)) {
+	before, after := r.program(t), harness.Program(t)
+	for _, c := range []struct{ name, tools, node string }{
+		{"old client, new node", before, after},
+		{"new client, new node", after, after},
+		{"new client, old node", after, before},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			p := pairing{node: harness.StartDev(t, c.node)}
+			if p.tools = p.node; c.tools != c.node {
+				p.tools = harness.StartDev(t, c.tools)
+			}
+			test(t, p)
+		})
+	}
+}
+
+func (p pairing) run(t *testing.T, script string, env ...string) {
+	t.Helper()
+	harness.RunScript(t, p.tools.Program, script, append(env, "PYTASKS_ADDR="+p.node.URL)...)
+}
+
+// TestClients runs a Python program and a shell script that check their answers.
+func TestClients(t *testing.T) {
+	harness.NeedPython(t)
+	testdata, err := filepath.Abs("testdata")
+	must(t, err)
+	forEach(t, stableReleases(), func(t *testing.T, r release) {
+		forEachPairing(t, r, func(t *testing.T, p pairing) {
+			t.Run("Python", func(t *testing.T) {
+				wheel := filepath.Join(t.TempDir(), "pytasks.whl")
+				body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
+				must(t, os.WriteFile(wheel, body, 0o600))
+				p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "TESTDATA="+testdata, "PYTHONPATH="+wheel)
+			})
+			t.Run("command line", func(t *testing.T) {
+				p.run(t, `. "$TESTDATA/commands.sh"`, "TESTDATA="+testdata)
+			})
+		})
+	})
+}

@@ -1,0 +1,124 @@
+package upgrade
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"pytasks/fsm"
+	"pytasks/node/test/harness"
+)
+
+// release is a commit that was published, and the highest cluster level that it can apply.
+type release struct {
+	commit string
+	level  uint32
+}
+
+// releases lists all releases, the oldest first. See doc.go for how to add one.
+var releases = []release{
+	{"1fff70d", 1},
+	{"2257499", 2},
+}
+
+// stableReleases returns the releases whose interfaces must keep working. Those of the first one
+// changed in the second; CHANGELOG.md says how.
+func stableReleases() []release { return releases[1:] }
+
+// forEach runs a subtest for each of the releases.
+func forEach(t *testing.T, list []release, test func(*testing.T, release)) {
+	for _, r := range list {
+		t.Run(r.commit, func(t *testing.T) { test(t, r) })
+	}
+}
+
+// olderLevels returns the releases from which an upgrade raises the cluster level.
+func olderLevels() (older []release) {
+	for _, r := range releases {
+		if r.level < fsm.MaxLevel {
+			older = append(older, r)
+		}
+	}
+	return older
+}
+
+// source returns a folder with the files of the release. Tests must not change them.
+func (r release) source(t *testing.T) string {
+	t.Helper()
+	return r.cached(t, "source", func(dir string) {
+		repository := harness.Repository(t)
+		if out, err := exec.Command("git", "-C", repository, "cat-file", "-e", r.commit).CombinedOutput(); err != nil {
+			t.Skipf("the commit of release %s is missing (a shallow clone?): %v: %s", r.commit, err, out)
+		}
+		output(t, repository, "git", "archive", "--output", dir+".tar", "--prefix", "source/", r.commit)
+		output(t, filepath.Dir(dir), "tar", "-xf", dir+".tar")
+	})
+}
+
+// program returns the path of the release's program.
+func (r release) program(t *testing.T) string {
+	t.Helper()
+	source := r.source(t)
+	return r.cached(t, "pytasks", func(path string) {
+		output(t, source, "go", "build", "-buildvcs=false", "-ldflags", "-s -w -X pytasks/node.version="+r.commit,
+			"-o", path, ".")
+	})
+}
+
+// creating keeps parallel tests from creating the same file twice.
+var creating sync.Mutex
+
+// cached returns the path of a file or folder that belongs to the release, and calls create if it
+// is missing. A commit never changes, so these stay in the user's cache folder for later runs.
+func (r release) cached(t *testing.T, name string, create func(path string)) string {
+	t.Helper()
+	creating.Lock()
+	defer creating.Unlock()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = os.TempDir()
+	}
+	dir := filepath.Join(cache, "pytasks-test", "releases", r.commit)
+	path := filepath.Join(dir, name)
+	if _, err := os.Stat(path); err == nil {
+		return path
+	}
+	must(t, os.MkdirAll(dir, 0o755))
+	unfinished, err := os.MkdirTemp(dir, "unfinished-")
+	must(t, err)
+	defer os.RemoveAll(unfinished)
+	create(filepath.Join(unfinished, name))
+	if err := os.Rename(filepath.Join(unfinished, name), path); !os.IsExist(err) { // another run may be faster
+		must(t, err)
+	}
+	return path
+}
+
+// output runs a command in a folder, and returns its standard output. The command must succeed.
+func output(t *testing.T, dir string, argv ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), argv[0], argv[1:]...)
+	cmd.Dir = dir
+	return outputOf(t, cmd)
+}
+
+func outputOf(t *testing.T, cmd *exec.Cmd) string {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s%s", cmd, err, out, &stderr)
+	}
+	return string(out)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

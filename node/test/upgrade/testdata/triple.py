@@ -1,0 +1,6 @@
+from pytasks import task
+
+
+@task
+def triple(x: int) -> int:
+    return 3 * x
