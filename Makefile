@@ -11,7 +11,9 @@ PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.
 
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
-.PHONY: help build demo dist test test-all race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
+# Targets such as test-all need their parts one after the other.
+.NOTPARALLEL:
+.PHONY: help build demo dist test test-all test-rest test-deps race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -36,12 +38,18 @@ dist: ## build the release archives, .deb and .rpm packages
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: check lint-scripts ## check the code and run the tests, in about six minutes
+test: test-deps check lint-scripts ## check the code and run the tests, in about six minutes
 	@.ci/test -short -timeout 20m
 
-test-all: lint vuln ## run everything: all tests in full length, linters, fuzz tests
-	@.ci/test -timeout 40m
+test-all: test test-rest ## run everything: make test, then make test-rest
+
+test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
+	@.ci/install all
+	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"
 	@$(call each_fuzz_target,2s)
+
+test-deps: ## install the Debian packages that make test needs; without root, list them
+	@.ci/install
 
 race: ## run all tests with the race detector
 	go test -race ./fsm -rapid.checks=5
@@ -58,7 +66,7 @@ check: ## run gofmt and go vet
 lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
 	@.ci/lint-scripts
 
-lint: check lint-scripts ## run all these checks, and staticcheck
+lint: check ## run gofmt, go vet and staticcheck
 	go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies

@@ -15,6 +15,7 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
+      - run: sudo .ci/install all
       - run: make test-all
       - run: make dist
       - run: gh release create "$GITHUB_REF_NAME" --generate-notes build/dist/*
