@@ -78,6 +78,7 @@ func (n *Node) openState() error {
 		return err
 	}
 	n.onClose(n.state.Close)
+	n.catalog.Pack = n.state.Pack
 	n.catalog.Update(n.state.Nodes(), n.state.Packs())
 	n.stats = stats.New(n.state, n.host.Now, n.log)
 	n.link = newLink(n.state, n.dir.ID)
@@ -236,6 +237,8 @@ func (n *Node) openSecurity() (err error) {
 func (n *Node) openExecutor() error {
 	n.tasks = storage.NewQueue(n.queue, n.blobs, n.state)
 	n.files = storage.NewFiles(n.blobs, n.queue, n.state, n.cfg.MaxFile)
+	perUser, total := n.cfg.UploadQuota()
+	n.files.Quota = storage.NewQuota(perUser, total, n.state.Uploaded)
 	stepReader := results.Reader{State: n.state, Blobs: n.blobs, Found: new(results.Found)}
 	n.exec = executor.New(executor.Config{
 		Node: n.cfg.Name, URL: n.taskURL(), Timeout: n.cfg.TaskTimeout,
