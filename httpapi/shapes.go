@@ -266,7 +266,7 @@ type taskShape struct {
 	ExpiresAt  time.Time          `json:"expires_at,omitempty" doc:"When the task is revoked, if it has not started by then."`
 	Expires    float64            `json:"expires,omitempty" doc:"The option expires in seconds, if it was a duration."`
 	Deadline   float64            `json:"deadline,omitempty" doc:"The option deadline in seconds, if it was a duration."`
-	Cache      *newCacheShape     `json:"cache,omitempty"`
+	Cache      newCacheShape      `json:"cache,omitempty"`
 	CustomID   bool               `json:"custom_id,omitempty" doc:"The id is a UUID, but a user chose it, or it is the id of a retry."`
 	DeadlineAt time.Time          `json:"deadline_at,omitempty" doc:"When the task fails, if it has not finished by then."`
 	AssignedAt time.Time          `json:"assigned_at,omitempty" doc:"When the node got the task. Only while the task runs, or if it was stopped while it ran."`
