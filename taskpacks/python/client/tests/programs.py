@@ -114,12 +114,11 @@ def fill(rng, text, number):
 def generate(rng, features):
     """Returns a program with three features, whose tasks use some of them."""
     code = {name: [] for name in (*MODULES, "plugin")}
-    calls, more = [], {}
+    calls, is_script = [], False
     for number in 1, 2, 3:
         home = rng.choice(MODULES)
         feature = rng.choice(features)
-        if feature in RELATIVE:
-            more["package.json"] = '{"include": ["README.md", "data/authors.csv"]}'
+        is_script |= feature in RELATIVE
         base, _, effect = fill(rng, feature, number).partition("\n---\n")
         code[home].append(base)
         other = "main" if home == "main" else rng.choice([home, "main", "plugin"])
@@ -137,11 +136,17 @@ def generate(rng, features):
     for name in TASKS:
         used = ", ".join(rng.sample(calls, rng.choice([1, 1, 2])))
         code["main"].append("@task(cache=True, timeout=61)\ndef %s():\n    return [%s]" % (name, used))
-    return {
+    files = {
         **{name.replace(".", "/") + ".py": "\n".join(filter(None, lines)) + "\n" for name, lines in code.items()},
         "later.py": "value_0 = 1\ndef other_0(): return 2\n", "shop/__init__.py": "", "README.md": "Text 1.\n",
-        "data/authors.csv": "1,2\n", **more,
+        "data/authors.csv": "1,2\n",
     }
+    return {**files, "package.json": manifest(files)} if is_script else files
+
+
+def manifest(files):
+    """Returns what the client writes for a script with include = ["README.md", "data"]."""
+    return json.dumps({"include": ["README.md", *sorted(path.rstrip("*") for path in files if "data/" in path)]})
 
 
 def edit(rng, files):
@@ -164,6 +169,8 @@ def edit(rng, files):
     elif kind == "file":
         if rng.random() < 0.5:
             files[rng.choice(["data/empty", "data/license.txt", "data/test_a.py", "notes.txt"])] = ""
+            if "package.json" in files:
+                files["package.json"] = manifest(files)
         else:
             old = next(name for name in files if name.startswith("data/authors.csv"))
             files[old[:-1] if old.endswith("*") else old + "*"] = files.pop(old)
