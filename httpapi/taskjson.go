@@ -44,6 +44,9 @@ func (c *call) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 	if t.Error != nil {
 		b = appendTaskError(b, t.Error)
 		b = appendText(b, "traceback", t.Error.Traceback)
+		if t.Error.Exception != "" {
+			b = append(append(b, `,"exception":`...), t.Error.Exception...)
+		}
 		b = append(b, '}')
 	}
 	if len(t.PastAttempts) > 0 {
@@ -188,7 +191,7 @@ func (c *call) appendFields(b []byte, t *fsm.Task) []byte {
 	if t.Reason != "" {
 		b = appendText(b, "reason", t.Reason)
 	}
-	return b
+	return appendChoices(b, t)
 }
 
 // appendTaskError writes the error of a task without the closing brace.

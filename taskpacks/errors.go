@@ -1,6 +1,7 @@
 package taskpacks
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -88,6 +89,10 @@ type Error struct {
 	// Classes are the names of the exception's class and of the classes that it inherits from. They are for
 	// Spec.RetryOn. Code that has no exceptions leaves them out.
 	Classes []string
+
+	// Exception is a JSON object from which a client in the same language can rebuild the exception. It may
+	// be nil.
+	Exception json.RawMessage
 }
 
 // Error returns the message.

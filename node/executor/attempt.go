@@ -70,8 +70,10 @@ func (e *Executor) beginRunning(a *attempt) context.Context {
 		a.timeout = time.Duration(a.task.TimeoutMs) * time.Millisecond
 	}
 	if d := a.task.Deadline; d != nil {
-		left := time.Duration(d.TimerMs-e.cfg.Now()) * time.Millisecond
-		a.timeout, a.toDeadline = min(a.timeout, left), left <= a.timeout
+		// Compare milliseconds, because a Duration overflows after 292 years.
+		if left := d.TimerMs - e.cfg.Now(); left <= a.timeout.Milliseconds() {
+			a.timeout, a.toDeadline = time.Duration(max(0, left))*time.Millisecond, true
+		}
 	}
 	var ctx context.Context
 	ctx, a.cancel = context.WithTimeoutCause(e.base, a.timeout, errTimeout)
@@ -213,6 +215,7 @@ func failure(err error, m mask) *fsm.Finish {
 		f.Reason, f.Error.Traceback = fsm.ReasonPanic, m.hide(p.Stack)
 	case errors.As(err, &code):
 		f.Reason, f.Error.Traceback = code.Reason, m.hide(code.Traceback)
+		f.Error.Exception = m.hideInJSON(code.Exception)
 	}
 	if len(f.Error.Message) > maxErrorMessage {
 		f.Error.Message = f.Error.Message[:maxErrorMessage] + "..."

@@ -22,6 +22,8 @@ const (
 	// maxText limits the message and the traceback of an error, in bytes each. Every node stores
 	// them with the task.
 	maxText = 8 << 10
+	// maxException limits the description of an exception, in bytes of JSON.
+	maxException = 20 << 10
 	// maxRetryAfter limits how long a task may wait for its next attempt, in ms.
 	maxRetryAfter = 10 * 365 * 24 * 3600 * 1000
 )
@@ -110,7 +112,8 @@ type failure struct {
 	Traceback string `json:"traceback"`
 	Permanent bool   `json:"permanent"`
 
-	Classes []string `json:"classes"` // see taskpacks.Error
+	Classes   []string        `json:"classes"` // see taskpacks.Error
+	Exception json.RawMessage `json:"exception"`
 
 	Retry      bool  `json:"retry"`       // the code asked for another attempt
 	RetryAfter int64 `json:"retry_after"` // how long to wait before it, in ms; 0 if the code did not say
@@ -123,7 +126,7 @@ func (g *group) taskError(f *failure) error {
 	}
 	err := error(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: head(f.Type), Message: head(f.Message), Traceback: end(f.Traceback),
-		Classes: f.Classes,
+		Classes: f.Classes, Exception: f.exception(),
 	})
 	if f.Permanent {
 		return taskpacks.Permanent(err)
@@ -132,6 +135,17 @@ func (g *group) taskError(f *failure) error {
 		return taskpacks.Retry(err, time.Duration(min(max(0, f.RetryAfter), maxRetryAfter))*time.Millisecond)
 	}
 	return err
+}
+
+// exception returns the description of the exception, or nil if the worker has sent none that can be
+// stored.
+func (f *failure) exception() json.RawMessage {
+	var compact bytes.Buffer // without line breaks, which would end a line of a stream
+	if json.Compact(&compact, f.Exception) != nil || compact.Len() > maxException ||
+		compact.Bytes()[0] != '{' || !utf8.Valid(compact.Bytes()) {
+		return nil
+	}
+	return compact.Bytes()
 }
 
 // errFrame means that a worker broke the protocol.
