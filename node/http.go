@@ -110,7 +110,8 @@ func (n *Node) URL() string {
 func (n *Node) openAPI() error {
 	cfg := &n.cfg
 	n.installer = packs.NewInstaller(packs.InstallerConfig{
-		Queue: n.queue, Indexes: cfg.Indexes, MaxSize: cfg.MaxPack, CatchUp: n.link.CatchUp,
+		Node: cfg.Name, Queue: n.queue, Indexes: cfg.Indexes, MaxSize: cfg.MaxPack, CatchUp: n.link.CatchUp,
+		Level: n.state.Level,
 		Fetch: fetch.New(fetch.Config{
 			AllowPrivate: cfg.AllowPrivate, MaxBytes: cfg.MaxPack, UserAgent: "pytasks/" + buildVersion(),
 		}),

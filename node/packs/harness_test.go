@@ -61,6 +61,7 @@ func newHarness(t *testing.T) *harness {
 	})
 	h.Installer = NewInstaller(InstallerConfig{
 		Queue: h, Fetch: fetch.New(fetch.Config{}), MaxSize: 1 << 20, CatchUp: func(context.Context) error { return nil },
+		Level: func() uint32 { return fsm.MaxLevel },
 	}, loader)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})

@@ -32,6 +32,7 @@ const (
 
 // InstallerConfig configures an Installer. All fields are required, except Fault.
 type InstallerConfig struct {
+	Node       string // name of this node, for errors
 	Queue      Queue
 	Fetch      *fetch.Client
 	Indexes    []string                    // URLs or files that list packs by name
@@ -39,6 +40,7 @@ type InstallerConfig struct {
 	CatchUp    func(context.Context) error // waits until the local state has applied everything committed so far
 	Wanted     []string                    // names of packs that Run installs
 	Registered func() bool                 // reports whether the cluster has registered this node
+	Level      func() uint32               // returns the cluster level
 	Fault      fsm.Fault                   // injects faults in tests
 }
 
@@ -231,8 +233,11 @@ func (i *Installer) openNew(
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
+		return nil, nil, err
+	}
 	r := i.loader.beginInstall(m.Name, releaseOf(m, d), d, size)
-	if err := i.loader.prepare(ctx, r, u); err != nil {
+	if err := i.loader.prepare(taskpacks.WithCall(ctx, taskpacks.Call{Node: i.cfg.Node}), r, u); err != nil {
 		i.loader.endInstall(r)
 		return nil, nil, err
 	}

@@ -94,6 +94,7 @@ func checkSchedules(p taskpacks.Pack) error {
 		if s == nil {
 			continue
 		}
+		cron.Normalize(s) // the log gets the spelling that every release reads
 		if field, err := cron.Check(s); err != nil {
 			return fmt.Errorf("the schedule of %s: %s: %w", f.Spec.Name, field, err)
 		}
@@ -137,10 +138,13 @@ func Traceback(err error) string {
 }
 
 // NameOf returns a valid pack name for the top folder of an archive. It removes the branch that
-// code hosts append: "physicsjs-master" becomes "physicsjs".
+// code hosts append: "physicsjs-master" becomes "physicsjs". "01-load" becomes "_01_load".
 func NameOf(folder string) string {
 	for _, suffix := range []string{"-master", "-main"} {
 		folder = strings.TrimSuffix(folder, suffix)
+	}
+	if folder != "" && folder[0] >= '0' && folder[0] <= '9' {
+		folder = "_" + folder
 	}
 	return strings.Map(func(r rune) rune {
 		if r == '_' || unicode.IsLetter(r) && r < unicode.MaxASCII || unicode.IsDigit(r) && r < unicode.MaxASCII {
