@@ -25,6 +25,8 @@ for name, text in json.load(sys.stdin).items():
     except SyntaxError as err:
         print("%s: %s" % (name, err))
         continue
+    if any(isinstance(node, ast.ImportFrom) and node.module == "__future__" for node in nodes):
+        continue  # "import annotations": they are not evaluated
     hints = [getattr(node, field, None) for node in nodes for field in ("annotation", "returns")]
     for part in (part for hint in hints if hint for part in ast.walk(hint)):
         generic = isinstance(part, ast.Subscript) and getattr(part.value, "id", "") in GENERIC
