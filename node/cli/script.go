@@ -25,12 +25,20 @@ type localScript struct {
 	Release string
 	file    string // as the user has written it
 	archive []byte
+
+	warnings string // what the Python client has printed about it
 }
 
 // scriptFile splits an argument such as sim.py::simulate. ok is false if it is a task type.
 func scriptFile(arg string) (file, function string, ok bool) {
 	file, function, _ = strings.Cut(arg, "::")
-	return file, function, strings.HasSuffix(file, ".py")
+	if strings.HasSuffix(file, ".py") {
+		return file, function, true
+	}
+	// These may also be the end of a task type, so they count only if there is such a file.
+	info, err := os.Stat(file)
+	ending := strings.ToLower(filepath.Ext(file))
+	return file, function, (ending == ".py" || ending == ".pyw") && err == nil && !info.IsDir()
 }
 
 // readScript packs a script and the modules that it needs. It uses the Python client for this, so that
@@ -62,7 +70,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 	if err := cmd.Run(); err != nil {
 		return nil, errors.New(cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
 	}
-	s := &localScript{file: file}
+	s := &localScript{file: file, warnings: strings.TrimSpace(stderr.String())}
 	header, archive, _ := bytes.Cut(stdout.Bytes(), []byte("\n"))
 	if err := json.Unmarshal(header, s); err != nil {
 		return nil, fmt.Errorf("read the script: %w", err)
@@ -104,6 +112,9 @@ func (c *cli) runScript(
 	s, err := readScript(ctx, file, "")
 	if err != nil {
 		return nil, err
+	}
+	if s.warnings != "" {
+		c.printWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
 	}
 	p, err := c.send(ctx, api, s)
 	if err != nil {

@@ -20,7 +20,8 @@
 //
 // runner.py is the part that runs inside the interpreter, Python 3.8 or later. This package checks
 // the arguments with Spec.Check. runner.py converts them to the annotated types, and results to
-// JSON.
+// JSON. It uses modules of the package pytasks in client: _modules.py and _discovery.py to import a
+// pack, _wrappers.py for decorators, _logs.py, _workdir.py and _exceptions.py.
 //
 // Start reading in pack.go, then with main at the end of runner.py.
 package python

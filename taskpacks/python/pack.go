@@ -56,6 +56,7 @@ type ImportError struct {
 	Traceback string // starts at the pack's first frame; may be empty
 
 	script string // the file of a script, or ""
+	where  string // the node and the interpreter
 }
 
 // Error describes the exception in one line.
@@ -64,6 +65,9 @@ func (e *ImportError) Error() string {
 		return e.Message
 	}
 	text := cmp.Or(e.script, "the pack") + " cannot be imported: " + e.Type + ": " + e.Message
+	if e.where != "" && dependsOnMachine(e.Type) {
+		text = e.where + ", " + text
+	}
 	switch {
 	case e.script != "" && e.Type == "ModuleNotFoundError":
 		return text + `; if it is a package, add it to the script's dependencies: see "Use other packages" in ` +
@@ -75,6 +79,12 @@ func (e *ImportError) Error() string {
 			" A pack for the old pytasks can add celery to " + requirementsFile
 	}
 	return text + "; add its package to " + requirementsFile
+}
+
+// dependsOnMachine reports whether an import that failed with this class of exception may work on another
+// machine. A SyntaxError may mean that Python is too old.
+func dependsOnMachine(class string) bool {
+	return class == "ImportError" || class == "ModuleNotFoundError" || class == "SyntaxError"
 }
 
 // Pack is a pack in Python.
@@ -94,10 +104,10 @@ type Pack struct {
 // Open builds the virtual environment of a pack, imports the pack once to find its tasks, and
 // returns it. ctx limits all of this. Building an environment may take minutes.
 //
-// If the code cannot be imported or defines an invalid task, the error is an *ImportError. If the
-// node has no Python, the error wraps taskpacks.ErrNotEligible. If the requirements cannot be
-// installed, the error contains the end of the installer's output. If ctx ends first, the error
-// wraps ctx.Err().
+// If the code cannot be imported or defines an invalid task, the error is an *ImportError. It names
+// the node of the taskpacks.Call in ctx, if there is one. If the node has no Python, the error wraps
+// taskpacks.ErrNotEligible. If the requirements cannot be installed, the error contains the end of
+// the installer's output. If ctx ends first, the error wraps ctx.Err().
 func Open(ctx context.Context, o Options) (*Pack, error) {
 	if err := o.fill(); err != nil {
 		return nil, err
@@ -178,6 +188,18 @@ func (p *Pack) Test(ctx context.Context, out io.Writer, args ...string) error {
 	return nil
 }
 
+// where says where an import has failed, because other nodes may have other packages. node may be empty.
+func (p *Pack) where(node string) string {
+	text := "with Python " + p.base.Version + " at " + p.base.Executable
+	if p.env.path != "" {
+		text += " in a virtual environment"
+	}
+	if node != "" {
+		text = "on node " + node + " " + text
+	}
+	return text
+}
+
 // program returns the command that starts runner.py for the pack.
 func (p *Pack) program(mode string) process.Program {
 	python, vars := p.base.Executable, []string(nil)
@@ -214,7 +236,8 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 		return nil, fmt.Errorf("read the signatures of the pack: %w", err)
 	}
 	if answer.Fatal != nil {
-		answer.Fatal.script = p.script
+		call, _ := taskpacks.CallFrom(ctx)
+		answer.Fatal.script, answer.Fatal.where = p.script, p.where(call.Node)
 		return nil, answer.Fatal
 	}
 	for i := range answer.Specs { // the pack's code may have changed them
@@ -232,8 +255,12 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			return nil, taskpacks.Permanent(err)
 		}
 		call, _ := taskpacks.CallFrom(ctx)
-		return p.pool.Call(ctx, process.Request{
+		result, err := p.pool.Call(ctx, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: spec.Name, Args: args, Env: call.Env,
 		})
+		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {
+			failed.Message += " (" + p.where(call.Node) + ")"
+		}
+		return result, err
 	}
 }

@@ -42,7 +42,7 @@ del sys.modules["resource"]
 
 FOLDER = os.path.dirname(os.path.abspath(__file__)) + os.sep
 sys.path.insert(0, FOLDER)
-from pytasks import Call, Permanent, Retry, TaskStopped, _runtime, current, progress
+from pytasks import Call, Permanent, Retry, TaskStopped, _logs, _modules, _runtime, current, progress
 from pytasks._json import SIMPLIFIERS, JSONError, dump, encode, message_of, to_json
 from pytasks._task import failure_name
 
@@ -80,6 +80,7 @@ class Task:
 
     strict = True  # mistakes in a signature stop the pack from loading, so that its author notices
     bound = ignore_result = False
+    call_wrapper = None  # calls the decorators above @task, if there are any
 
     def __init__(self, definition):
         """Takes a pytasks._task.Task."""
@@ -87,17 +88,35 @@ class Task:
         self.fn = fn = definition.fn
         self.doc = fn.__doc__
         self.converters = None  # set by the first call: see convert_arguments
-        self.in_pack = pack.contains(fn.__module__)
+        self.path = pack.modules.path_of(fn.__module__)  # "" if it is from a library
         name = definition.name
         if name is None or "." not in name:
-            self.name = "%s.%s" % (pack.public_name(fn.__module__), name or fn.__name__)
+            self.name = "%s%s.%s" % (pack.name, pack.modules.public_name(fn.__module__), name or fn.__name__)
         elif name.startswith(pack.name + "."):
             self.name = name
         else:
             raise ValueError("task %s: name=%r: use a name without dots, or one that begins with %s." % (
                 fn.__name__, name, pack.name
             ))
-        definition.type, definition.release = self.name, pack.release  # for calls from other tasks
+        self.rename(self.name)
+
+    def rename(self, name):
+        self.name = name
+        for definition in filter(None, [self.definition, self.definition.copy]):
+            definition.type, definition.release = name, pack.release  # for calls from other tasks
+
+    def find_wrapper(self, warn):
+        """Looks for decorators above @task, once the pack is imported. Returns a warning, or "". Without warn, it
+        takes less time."""
+        fn = self.fn
+        if getattr(sys.modules.get(fn.__module__), "__dict__", {}).get(fn.__name__) is fn:
+            return ""
+        if not hasattr(_runtime.original(fn), "__code__") or not warn and "<locals>" in fn.__qualname__:
+            return ""
+        from pytasks._wrappers import prepare
+
+        self.call_wrapper, warning = prepare(fn)
+        return warning and "task %s %s" % (self.name, warning)
 
     def options(self):
         return self.definition.spec()
@@ -106,7 +125,7 @@ class Task:
         return isinstance(err, (Permanent, ArgumentError, ResultError))
 
     def run(self, kwargs):
-        return self.fn(**kwargs)
+        return self.call_wrapper(kwargs) if self.call_wrapper else self.fn(**kwargs)
 
 
 NOT_GIVEN = object()
@@ -116,13 +135,16 @@ class CeleryTask:
     """A function with the decorator @celery_app.task, as in packs for the old pytasks. With
     bind=True, it is also their self."""
 
+    path = None
     strict = False  # mistakes in a signature only cause a warning, because old packs must keep working
-    in_pack = True
 
     def __init__(self, fn, bind=False, name=None, max_retries=NOT_GIVEN, ignore_result=False, **_):
         self.run_function = fn
         # Such tasks expect the full name of the module in self.name.
-        self.name = name or "%s.%s" % (fn.__module__, fn.__name__)
+        module = fn.__module__
+        if pack.modules.path_of(module):
+            module = pack.module + pack.modules.public_name(module)
+        self.name = name or "%s.%s" % (module, fn.__name__)
         self.bound, self.ignore_result = bind, ignore_result
         self.max_retries = 3 if max_retries is NOT_GIVEN else max_retries  # as in Celery, where None means no limit
         self.max_attempts = 0
@@ -215,44 +237,53 @@ class Pack:
     """The modules and tasks of the pack. Its folder is the package tasks.packs.NAME, whatever the
     folder's own name is."""
 
-    script = ""  # the path of the file that a client has sent
-
-    def __init__(self, folder, name):
+    def __init__(self, folder, name, script=""):
         self.folder, self.name, self.module = folder, name, MODULE_PREFIX + name
+        self.script = script  # the path of the file that a client has sent
         self.release = os.path.basename(folder).partition("@")[2]  # nodes name the folder NAME@RELEASE
+        self.modules = _modules.Modules(folder, name, script)
+        self.workdir = None  # a pytasks._workdir.WorkingDirectory, if tasks do not start in an empty folder
         self.tasks = {}
         self.warnings = []
 
     def install(self):
         """Makes it possible to import the pack, and connects the package pytasks to this process."""
         _runtime.runtime = Runtime()
-        sys.meta_path.insert(0, self)
-        sys.path.append(self.folder)  # so that "import sibling" works as well as "from . import sibling"
+        self.modules.install()
 
-    def find_spec(self, name, path=None, target=None):
-        """Finds the packages tasks, tasks.packs and tasks.packs.NAME. Python finds the modules
-        inside them on its own."""
-        if name != self.module and name not in ("tasks", "tasks.packs"):
-            return None
-        from importlib.machinery import ModuleSpec, SourceFileLoader
+    def load(self, warn=False):
+        """Imports the pack and collects its tasks. With warn, it also looks for likely mistakes."""
+        self.import_tasks()
+        warnings = [task.find_wrapper(warn) for task in self.tasks.values() if isinstance(task, Task)]
+        self.warnings += filter(None, warnings)
+        if warn and not self.script:
+            from pytasks._discovery import warnings_for
 
-        init = os.path.join(self.folder, "__init__.py")
-        if name != self.module or not os.path.exists(init):
-            spec = ModuleSpec(name, None, is_package=True)
-        else:
-            spec = ModuleSpec(name, SourceFileLoader(name, init), origin=init, is_package=True)
-            spec.has_location = True
-        spec.submodule_search_locations = [self.folder] if name == self.module else []
-        return spec
+            self.warnings += warnings_for(self.folder, self.module, self.modules.members, self.modules.imported())
 
-    def load(self):
-        """Imports the pack and collects its tasks."""
-        package = self.import_module("")
-        init = getattr(package, "init", None)
-        for name in self.task_modules(with_main=init is None):
-            module = self.import_module("." + name)
-            if name == "main" and init is None:
+    def import_tasks(self):
+        from pytasks._discovery import check_encoding, inner_files, top_files
+
+        init = getattr(_modules.load(self.module), "init", None)
+        failures = []
+        for path, is_certain in top_files(self.folder, with_main=init is None):
+            try:
+                check_encoding(self.folder, path)
+                module = _modules.load(self.modules.module_for(path))
+            except (Exception, SystemExit) as err:
+                if is_certain:
+                    raise
+                failures.append(err)
+                self.tasks = {name: task for name, task in self.tasks.items() if task.path != path}
+                self.warnings.append("%s is left out: %s: %s" % (path, type(err).__name__, message_of(err)))
+                continue
+            if path == "main.py" and init is None:
                 init = getattr(module, "init", None)
+        if not self.tasks and not callable(init):
+            if failures:
+                raise failures[0]
+            for path in inner_files(self.folder):
+                _modules.load(self.modules.module_for(path))
         if callable(init) and (not self.tasks or is_celery_init(init)):
             init(CeleryApp(), authorized_task=authorized_task)
         elif not self.tasks:
@@ -267,35 +298,9 @@ class Pack:
         NAME/main.py."""
         return self.name + os.sep
 
-    def contains(self, module):
-        """Reports whether the tasks of a module are tasks of the pack."""
-        return (module + ".").startswith(self.module + ".")
-
-    def public_name(self, module):
-        """Returns the first part of the names of a module's tasks, such as "stats.main"."""
-        return module[len(MODULE_PREFIX):] if module.startswith(MODULE_PREFIX) else "%s.%s" % (self.name, module)
-
-    def import_module(self, name):
-        __import__(self.module + name)  # importlib.import_module would add its own frames to tracebacks
-        return sys.modules[self.module + name]
-
-    def task_modules(self, with_main):
-        """Yields the names of the modules in the folder that may define tasks, main first."""
-        names = sorted(os.listdir(self.folder), key=lambda name: (name != "main.py", name))
-        for name in names:
-            stem = name[:-3]
-            if not name.endswith(".py") or not stem.isidentifier() or stem.startswith(("test_", "__")):
-                continue
-            if stem == "main" and with_main:
-                yield stem
-                continue
-            with open(os.path.join(self.folder, name), encoding="utf-8", errors="replace") as file:
-                if re.search(r"^\s*(from|import)\s+pytasks\b", file.read(), re.MULTILINE):
-                    yield stem
-
     def add(self, task):
-        if not task.in_pack:
-            return  # the pack also imported this file under another module name
+        if not task.path:
+            return
         if task.name in self.tasks:
             raise PackError(
                 "two tasks are named %s: rename one (decorators below @task must use functools.wraps)" % task.name
@@ -360,37 +365,36 @@ class Script(Pack):
     """A file that a client has sent, with the modules that it imports. They have the same names as on the
     client's machine, but the script is the module "main" in the names of tasks."""
 
-    def __init__(self, folder, name, path):
-        super().__init__(folder, name)
-        self.script, self.main = path, path[:-len(".py")].replace("/", ".")
-
     shown_folder = ""
 
-    def install(self):
-        super().install()
-        inside = os.path.dirname(self.script)  # as for a program that Python starts, and for python -m
-        sys.path[:0] = [os.path.join(self.folder, inside), self.folder] if inside else [self.folder]
+    def import_tasks(self):
+        from pytasks._workdir import open_for
 
-    def load(self):
-        if self.main in sys.modules:
-            raise PackError("rename %s: Python has a module with this name" % self.script)
+        self.workdir = open_for(self.folder, self.script)
         argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script
         try:
-            __import__(self.main)
+            _modules.load(self.modules.script_module())
         finally:
             sys.argv = argv
+        if self.workdir:
+            self.workdir.keep_changes()
+        with open(os.path.join(self.folder, self.script), "rb") as file:
+            _logs.configure_as_main(file.read())
         if not self.tasks:
             raise PackError(
                 "%s has no tasks: add the decorator @task (from pytasks import task) to a function at its top level"
                 % self.script
             )
 
-    def contains(self, module):
-        file = getattr(sys.modules.get(module), "__file__", None) or ""
-        return file.startswith(self.folder + os.sep)
-
-    def public_name(self, module):
-        return super().public_name("main" if module == self.main else module)
+    def add(self, task):
+        other = self.tasks.get(task.name)
+        if other is not None and task.path and (other.path == self.script) != (task.path == self.script):
+            # A file main.py beside the script has a task with the same name. The script keeps the name.
+            own, sibling = (task, other) if task.path == self.script else (other, task)
+            if sibling.name.startswith(self.name + ".main."):
+                sibling.rename(sibling.name.replace(".main.", ".main_py.", 1))
+                self.tasks[own.name], task = own, sibling
+        super().add(task)
 
 
 def is_celery_init(init):
@@ -885,11 +889,12 @@ def to_date(text):
 def convert_arguments(task, values):
     """Converts the arguments of a call from JSON to the types that the function expects."""
     if task.converters is None:
-        task.converters = [(p["name"], convert) for p, convert in read_params(task) if convert]
+        task.converters = [(p["name"], convert) for p, convert in read_params(task)]
     for name, convert in task.converters:
         if name in values:
+            value = values.pop(name)  # puts them in the order of the parameters, which the cache relies on
             try:
-                values[name] = convert(values[name])
+                values[name] = convert(value) if convert else value
             except Exception as err:
                 raise ArgumentError("the value of %s cannot be used: %s" % (name, message_of(err))) from err
     return values
@@ -945,9 +950,19 @@ def describe_error(err, whose):
         text = traceback_of(err)
     except Exception:
         text = ""
+    if text and isinstance(err, FileNotFoundError):
+        from pytasks._workdir import missing_file_note
+
+        text += missing_file_note(err, pack.modules.roots, pack.script)
     described = {
         "type": type(err).__name__, "message": shorten(message), "traceback": shorten(text), "classes": classes_of(err),
     }
+    try:
+        from pytasks._exceptions import describe
+
+        described["exception"] = describe(err, described["message"])
+    except Exception:
+        pass  # for example, the task has used up its memory; the caller still gets the rest
     if isinstance(err, Retry):
         described["retry"] = True
         if err.after is not None:
@@ -1014,6 +1029,8 @@ def traceback_of(err):
         if frames is None and not name.startswith(machinery):
             frames = frame
         if frames is not None and not name.startswith(FOLDER):
+            if last is not None and last.tb_next.tb_frame.f_code.co_filename == _modules.__file__:
+                last.tb_next = frame  # leaves out a redirected import
             last = frame
         frame = frame.tb_next
     if last is not None:
@@ -1253,6 +1270,7 @@ class Worker:
         os.register_at_fork(after_in_child=self.after_fork)
         signal.signal(signal.SIGINT, self.stop)
         process = ProcessState()
+        _logs.show_info()
         try:
             pack.load()
         except BaseException as err:
@@ -1511,7 +1529,10 @@ class ProcessState:
         self.restore()
 
     def start_call(self, request):
-        os.chdir(request["dir"])
+        if pack.workdir:
+            pack.workdir.reset()
+        else:
+            os.chdir(request["dir"])
         variables = {
             "PYTASKS_TASK_ID": request["id"],
             "PYTASKS_ATTEMPT": str(request["attempt"]),
@@ -1658,7 +1679,7 @@ def has_new_work(frame, at_work):
 def describe():
     channel = Channel(4)
     try:
-        pack.load()
+        pack.load(warn=True)
         answer = {"specs": pack.specs(), "warnings": pack.warnings}
     except BaseException as err:
         answer = {"fatal": describe_error(err, "the pack's import")}
@@ -1676,10 +1697,12 @@ def run_tests(options):
         inside = os.path.relpath(folder, pack.folder).replace(os.sep, ".").strip(".")
         for name in sorted(files):
             if name.startswith("test_") and name.endswith(".py"):
-                names.append(".".join(part for part in (pack.module, inside, name[:-3]) if part))
+                names.append(".".join(part for part in (pack.modules.package, inside, name[:-3]) if part))
     if not names:
         print("The pack has no tests. Put them into files named test_*.py.")
         return 0
+    if not pack.script and pack.modules.has_own_tasks():  # unittest follows the names of the tests from there
+        __import__("tasks").packs = sys.modules["tasks.packs"]
     sys.stderr = sys.stdout
     program = unittest.main(module=None, argv=["pytasks pack test"] + options + names, exit=False)
     return 0 if program.result.wasSuccessful() else 1
@@ -1727,4 +1750,5 @@ if __name__ == "__main__":
         status = 1
     exit_process(status)
 elif __name__ == "__mp_main__":  # a process that the pack's code started with multiprocessing
+    _logs.show_info()
     pack.install()

@@ -36,11 +36,13 @@ class CellScript:
         self.cells.add_definition(fn)
         source = self.metadata + "".join(part.rstrip("\n") + "\n" for part in self.cells.parts)
         files = read_files(CELLS + ".py", source.encode())
-        self.script = Script(CELLS, CELLS + ".py", files.contents)
+        self.script = Script(CELLS, CELLS + ".py", files.contents, included=files.included)
         self.imported = Imported(files)
 
     def is_outdated(self):
-        return self.cells.is_outdated() or self.imported.is_outdated() or self.metadata != metadata(self.fn.__globals__)
+        if self.imported.is_outdated() or self.imported.files.has_new_data():
+            return True
+        return self.cells.is_outdated() or self.metadata != metadata(self.fn.__globals__)
 
 
 def metadata(scope):

@@ -19,10 +19,10 @@ class Retry(Exception):
         if after is not None:
             from ._task import nanoseconds
 
-            delay = 0 if after == 0 else nanoseconds(after)
-            if delay is None:
-                raise ValueError('Retry: after=%r: use seconds, a timedelta or a text such as "30s"' % (after,))
-            self.after = delay / 1e9
+            try:
+                self.after = nanoseconds(after, least=0) / 1e9
+            except ValueError as err:
+                raise ValueError("Retry: after=%r: %s" % (after, err)) from None
 
 
 class TaskStopped(BaseException):

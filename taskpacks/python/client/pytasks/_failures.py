@@ -1,11 +1,11 @@
 """The exceptions that callers of tasks get."""
 
-import builtins
-import json
 import re
 import reprlib
 
 from . import _runtime
+from ._exceptions import decode, find_class
+from ._json import loads
 
 
 class ClusterError(Exception):
@@ -33,7 +33,7 @@ def explain_type(err, request):
     name = fault["param"]
     want, got = (re.sub(r"<class '(.*?)'>", r"\1", fault[key]) for key in ("want", "got"))
     kind, _, inside = got.partition(" at ")
-    value = json.loads(request)["args"].get(name)
+    value = loads(request)["args"].get(name)
     text = "%s must be %s, " % (name, want)
     text += "but the value at %s is %s" % (inside, kind) if inside else "not %s" % reprlib.repr(value)
     if want == "pytasks.File" and isinstance(value, str):
@@ -42,8 +42,8 @@ def explain_type(err, request):
 
 
 class TaskFailed(Exception):
-    """A task has failed. If its code raised a built-in exception, the error is also one of that class, so
-    that you can write "except ValueError".
+    """A task has failed. The error is also an instance of the built-in classes of the exception that its code
+    raised, with the same args and attributes, so that you can write "except ValueError".
 
     id is the task's id, and reason says in one word what happened, such as "error" or "timeout". type
     is the name of the exception's class on the cluster, and traceback is the text of its traceback. url is
@@ -54,11 +54,12 @@ class TaskFailed(Exception):
         error = task.get("error") or {}
         self.id, self.reason = task["id"], task.get("reason", "")
         self.type, self.traceback = error.get("type", ""), error.get("traceback", "")
-        Exception.__init__(self, error.get("message") or "the task failed: %s" % self.reason)
-        self.url, self._task = "", task
+        self._message = error.get("message") or ("" if self.type else "the task failed: %s" % self.reason)
+        Exception.__init__(self, self._message)
+        self.url, self._task, self._args = "", task, self.args
 
     def __str__(self):
-        return Exception.__str__(self)
+        return self._message if self.args is self._args else Exception.__str__(self)  # programs may change args
 
     def __reduce__(self):
         return failure_of, (self._task, self.url)
@@ -71,20 +72,66 @@ class RemoteTraceback(Exception):
         return '\n"""\n%s"""' % self.args[0]
 
 
-# Built-in exceptions that a TaskFailed does not inherit from, because they would have a special meaning here.
-NOT_RAISED = ("StopIteration", "StopAsyncIteration", "ExceptionGroup")
 REASONS = {"timeout": "TimeoutError", "deadline": "TimeoutError", "memory": "MemoryError"}
-classes = {}  # those that failure_of has made, by name
+classes = {}  # those that class_of has made, by name and bases
+
+
+def class_of(name, bases):
+    """Returns a subclass of TaskFailed and of the classes with the names in bases, as far as this program has them."""
+    found = tuple(cls for cls in dict.fromkeys(map(find_class, bases)) if cls not in (None, Exception))
+    if (name, found) not in classes:
+        made, usable = TaskFailed, []
+        for base in found:
+            try:
+                if not any(issubclass(other, base) for other in usable):
+                    made = type(name, (TaskFailed, *usable, base), {"__module__": "pytasks"})
+                    usable.append(base)
+            except TypeError:
+                pass  # this version of Python cannot combine the two
+        classes[name, found] = made
+    return classes[name, found]
+
+
+def rebuild(task, name, described):
+    """Returns the exception of a task with its args and attributes. described is the description from _exceptions.py."""
+    bases, args = described["classes"], decode(described["args"])
+    members = [
+        rebuild({**task, "error": member}, member["type"], member) for member in described.get("exceptions", ())
+    ]
+    cls = class_of(name, [base for base in bases if members or base != "ExceptionGroup"])
+    if members and hasattr(cls, "exceptions"):
+        args = [args[0], members]
+        error = cls.__new__(cls, *args)
+        error.__init__(task)
+    else:
+        error = cls(task)
+        if members:  # before Python 3.11
+            error.exceptions = tuple(members)
+    error.args = args
+    error._args = error.args
+    for key, value in described.get("attributes", {}).items():
+        # The attributes of TaskFailed come first. Only the reason of a UnicodeError is built into Python.
+        is_taken = key in vars(error) or key.startswith("_") and key != "__notes__"
+        if not is_taken or key == "reason" and isinstance(error, UnicodeError):
+            try:
+                setattr(error, key, decode(value))
+            except (AttributeError, TypeError):
+                pass  # the class computes it
+    return error
 
 
 def failure_of(task, url):
     """Returns the exception for a failed task, as the API describes it. url is the address of its page."""
-    name = REASONS.get(task.get("reason")) or (task.get("error") or {}).get("type", "")
-    if name not in classes:
-        base = getattr(builtins, name, None)
-        known = isinstance(base, type) and issubclass(base, Exception) and name not in NOT_RAISED
-        classes[name] = type(name, (TaskFailed, base), {"__module__": "pytasks"}) if known else TaskFailed
-    error = classes[name](task)
+    failure = task.get("error") or {}
+    name = REASONS.get(task.get("reason")) or failure.get("type", "")
+    error = None
+    if failure.get("exception") and task.get("reason") not in REASONS:
+        try:
+            error = rebuild(task, name, failure["exception"])
+        except (AttributeError, LookupError, TypeError, ValueError):
+            pass  # the code of a task can send anything
+    if error is None:
+        error = class_of(name, [] if name == "ExceptionGroup" or "." in name else [name])(task)
     error.url = url
     if error.traceback:
         error.__cause__ = RemoteTraceback(error.traceback)

@@ -6,34 +6,53 @@ It reads the source and runs nothing. So "python sim.py" and "pytasks run sim.py
 import ast
 import glob
 import os
-import re
+import sys
+import time
 
+from ._header import script_header
 from ._parts import is_main_check
+from ._stdlib import hidden_by, modules_in
+from ._text import decode_source
 
 METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
+FILE_CLOCK = 20_000_000  # ns; the times of files may advance only this often
 PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 
 
 class Files:
     """The files of a script."""
 
-    def __init__(self, folder, max_size, imported=None):
+    def __init__(self, folder, max_size, imported=None, in_package=False):
         """folder is that of the script. imported has the contents of files that may have changed since Python
-        imported them, by path."""
+        imported them, by path. in_package is True if the program has imported the script as a member of a package,
+        and cannot import the modules beside it by their plain names."""
+        self.in_package = in_package
         self.folder, self.max_size, self.imported = folder, max_size, imported or {}
         self.base = folder  # the folder with the script's top package
+        self.file = ""  # of the script
         self.script = ""  # its path below base
         self.contents = {}  # by path below base, with /
+        self.patterns = []  # the include list
+        self.included = set()  # the paths that match it
+        self.states, self.read_at = {}, 0  # the result of read_states before the files were read, and its time in ns
+        self.libraries = set()  # names that mean a library, although a module beside the script has them
 
     def add_script(self, name, source=None):
         """Adds a script and everything that it needs. source is for a script that is no file."""
-        self.script = name
+        self.script, self.file = name, os.path.join(self.folder, name)
         if source is None:
             source = self.add(name)
+        text = decode_source(source, name)
         self.base = base_of(self.folder, source, name)
+        if any(level for level, _ in imports_of(source, name, strict=True)):  # then it only runs as part of a package
+            self.libraries = hidden_by(modules_in(self.folder))
+        if not name.endswith(".py"):  # Python runs such a file, too, but imports only one with this ending
+            name += ".py"
         self.script = path = os.path.relpath(os.path.join(self.folder, name), self.base).replace(os.sep, "/")
         self.contents = {path: source}
-        for pattern in included(source, path):
+        self.patterns, self.read_at = included(text, path), time.time_ns()
+        self.states = self.read_states()
+        for pattern in self.patterns:
             self.add_pattern(pattern)
         todo = [path]
         while todo:
@@ -72,20 +91,41 @@ class Files:
     def add_pattern(self, pattern):
         """Adds the files that match a pattern. It is relative to the script's folder."""
         found = False
+        for full in self.matches(pattern):
+            path = os.path.relpath(full, self.base).replace(os.sep, "/")
+            if path.startswith("../"):
+                raise ValueError("%s: include = [%r]: the files must be in %s" % (self.script, pattern, self.base))
+            found = True
+            self.included.add(path)
+            if path not in self.contents:
+                self.add(path)
+        if not found:
+            raise ValueError("%s: include = [%r]: there is no such file in %s" % (self.script, pattern, self.folder))
+
+    def matches(self, pattern):
+        """Yields the files that match a pattern."""
         for full in sorted(glob.glob(os.path.join(glob.escape(self.folder), pattern), recursive=True)):
             inside = [full]
             if os.path.isdir(full):
                 inside = sorted(glob.glob(os.path.join(glob.escape(full), "**"), recursive=True))
             for full in inside:
-                path = os.path.relpath(full, self.base).replace(os.sep, "/")
-                if path.startswith("../"):
-                    raise ValueError("%s: include = [%r]: the files must be in %s" % (self.script, pattern, self.base))
-                if os.path.isfile(full) and "__pycache__" not in path:
-                    found = True
-                    if path not in self.contents:
-                        self.add(path)
-        if not found:
-            raise ValueError("%s: include = [%r]: there is no such file in %s" % (self.script, pattern, self.folder))
+                if os.path.isfile(full) and "__pycache__" not in full[len(self.folder):]:
+                    yield full
+
+    def read_states(self):
+        """Returns the time and the size of each included file that is not code."""
+        files = [full for pattern in self.patterns for full in self.matches(pattern) if not full.endswith(".py")]
+        return {full: (info.st_mtime_ns, info.st_size) for full, info in zip(files, map(os.stat, files))}
+
+    def has_new_data(self):
+        """Reports whether the included files may have changed since they were read. A local call would see that."""
+        is_recent = any(abs(self.read_at - changed) < FILE_CLOCK for changed, _ in self.states.values())
+        return is_recent or self.read_states() != self.states
+
+    def code(self):
+        """Returns the contents of the Python files, by their full paths."""
+        paths = [path for path in self.contents if path.endswith(".py")]
+        return {os.path.normpath(os.path.join(self.base, path)): self.contents[path] for path in paths}
 
     def find(self, name):
         """Yields the files of a module and of the packages that contain it, if they are beside the script or
@@ -94,7 +134,8 @@ class Files:
         if parts[0] == "pytasks" or not all(parts):
             return
         inside = self.script.split("/")[:-1]
-        if inside and self.exists(inside + parts[:1]):
+        is_beside = inside and not self.in_package and parts[0] not in self.libraries and parts[0] != inside[0]
+        if is_beside and self.exists(inside + parts[:1]):
             parts = inside + parts
         if os.path.basename(self.base) in PACKAGE_FOLDERS and parts[0] != self.script.split("/")[0]:
             return  # the script is part of an installed package, and the others there are not part of it
@@ -175,18 +216,13 @@ def included(source, path):
     # include = ["data/*.csv"]
     # ///
     """
-    match = re.search(METADATA, source.decode("utf-8", "replace"))
-    if match is None:
-        return []
-    text = re.sub(r"(?m)^# ?", "", match.group(1))
-    table = re.search(r"(?ms)^\[tool\.pytasks\]\s*?$(.*?)(?=^\[|\Z)", text)
-    value = table and re.search(r"(?ms)^include\s*=\s*(\[.*?\])\s*?$", table.group(1))
-    if not value:
-        return []
-    try:
-        patterns = ast.literal_eval(value.group(1))  # a list of strings is the same in TOML and in Python
-    except (SyntaxError, ValueError):
-        patterns = [None]
-    if not all(isinstance(pattern, str) and pattern for pattern in patterns):
+    tools = script_header(source, path).get("tool", {})
+    table = tools.get("pytasks", {}) if isinstance(tools, dict) else {}
+    if not isinstance(table, dict):
+        raise ValueError("%s: tool.pytasks must be a table: write [tool.pytasks] in a line of its own" % path)
+    for key in table.keys() - {"include"}:
+        print("pytasks: %s: [tool.pytasks] has no setting %s, only include" % (path, key), file=sys.stderr)
+    patterns = table.get("include", [])
+    if not isinstance(patterns, list) or not all(isinstance(pattern, str) and pattern for pattern in patterns):
         raise ValueError('%s: include: use a list of patterns, such as ["data/*.csv"]' % path)
     return patterns

@@ -23,16 +23,19 @@ INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
 class Script:
     """One version of a script."""
 
-    def __init__(self, name, path, files, version=None):
+    def __init__(self, name, path, files, version=None, included=()):
         """path is that of the script in files, which maps paths to contents. With a version, the cluster installs
-        the script like any other pack."""
+        the script like any other pack. included are the paths that match its include list."""
         import hashlib  # not at the top: tasks that call other tasks load this file, but need no hashes
 
         manifest = {"name": name, "script": path, **({"version": version} if version else {})}
+        data = sorted(path for path in included if not path.endswith(".whl"))
+        if data:
+            manifest["include"] = data  # for the working directory of its tasks: see _workdir.py
         if "package.json" in files:
             raise ValueError("%s: a script cannot include a file package.json beside it: rename it" % path)
         self.name, self.path, self.source = name, path, files[path]
-        self.checked = set()  # functions whose settings were compared
+        self.checked = set()  # functions whose settings were compared, and tasks whose wrappers were checked
         self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
         _scripts[self.release] = self
@@ -56,6 +59,14 @@ class Script:
             self.checked.add(fn)
             warn_about_settings(fn, self.source, self.path)
 
+    def check_wrapper(self, task):
+        """Raises a TypeError if a program calls a task through a decorator that the cluster would leave out."""
+        if task.is_copy and task not in self.checked:
+            from ._wrappers import check_copy
+
+            check_copy(task.fn, task, self.source)
+            self.checked.add(task)
+
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
         pack = nodes.request("POST", "/packs", self.archive, {"Content-Type": "application/zip"}, wait=INSTALL_TIMEOUT)
@@ -68,12 +79,18 @@ class Script:
 
 
 _scripts = {}  # by release
+_checked = set()  # inside a task: the tasks whose wrappers were checked
 
 
 def locate(task):
     """Returns the type of a pytasks._task.Task, and the release to run it on. The release is "" for the current
     one."""
     if task.type:  # inside a task, the node knows both
+        if task.is_copy and task not in _checked:
+            from ._wrappers import check_copy
+
+            check_copy(task.fn, task)
+            _checked.add(task)
         return task.type, task.release
     fn = original(task.fn)
     file = fn.__globals__.get("__file__") or ""
@@ -82,11 +99,13 @@ def locate(task):
     if task.name and "." in task.name and not task.name.startswith((pack_name(file) if file else CELLS) + "."):
         return task.name, ""  # of a pack that somebody installed
     if file:
-        script = script_of(os.path.abspath(file))
+        script = script_of(os.path.abspath(file), bool(fn.__globals__.get("__package__")))
         script.check(fn)
     else:
         script = script_of_cells(fn)
-    return script.type_of(task), script.release
+    type = script.type_of(task)
+    script.check_wrapper(task)
+    return type, script.release
 
 
 def script_of_cells(fn):
@@ -103,14 +122,19 @@ def script_in(request):
     return None
 
 
-def script_of(file):
+def script_of(file, in_package=False):
     """Returns the Script of a file from which this process has imported tasks. If the file changes, the script
-    stays the same, because the functions in this process do, too. It changes when a module is reloaded."""
+    stays the same, because the functions in this process do, too. It changes when a module is reloaded, and with
+    its included files. in_package is True if the file was imported as a member of a package."""
     script, imported = _known.get(file, (None, None))
-    if script is None or imported.is_outdated():
-        files = read_files(file)
+    has_new_code = script is None or imported.is_outdated()
+    if has_new_code or imported.files.has_new_data():
+        on_path = os.path.dirname(file) in map(os.path.abspath, sys.path)
+        files = read_files(file, None, in_package and not on_path, None if has_new_code else imported.files.code())
         script = make_script(files)
-        _known[file] = script, Imported(files)
+        imported = Imported(files) if has_new_code else imported
+        imported.files = files
+        _known[file] = script, imported
     return script
 
 
@@ -118,6 +142,7 @@ class Imported:
     """The files of a script, as this process has imported them."""
 
     def __init__(self, files):
+        self.files = files
         self.paths = [os.path.join(files.base, *path.split("/")) for path in files.contents]
         self.times = self.read_times()
         paths, modules = set(self.paths), list(sys.modules.items())
@@ -157,18 +182,19 @@ def is_edited(spec):
 _known = {}  # by file
 
 
-def read_files(file, source=None):
-    """Returns the Files of a script. source is the code of a script that is not in a file."""
+def read_files(file, source=None, in_package=False, code=None):
+    """Returns the Files of a script. source is the code of a script that is not in a file. code has contents to use
+    instead of those on the disk, by path."""
     from ._imports import Files
 
     folder, name = os.path.split(os.path.abspath(file))
-    files = Files(folder, MAX_SIZE, {} if AUTORELOAD in sys.modules else sources)
+    files = Files(folder, MAX_SIZE, code or ({} if AUTORELOAD in sys.modules else sources), in_package)
     files.add_script(name, source)
     return files
 
 
 def make_script(files, version=None):
-    return Script(pack_name(os.path.join(files.base, files.script)), files.script, files.contents, version)
+    return Script(pack_name(files.file), files.script, files.contents, version, files.included)
 
 
 def pack_name(file):

@@ -71,14 +71,25 @@ def task(
                     deadline, schedule, cache, version)
         _runtime.runtime.add_task(task)
         try:
-            fn.remote, fn.submit, fn.stream = task.remote, task.submit, task.stream
-            fn.map, fn.options = task.map, task.options
-            fn.delay = fn.apply_async = task.delay
-        except AttributeError:
+            fn.__dict__ = Attributes({**vars(fn), **task.methods()})
+        except (AttributeError, TypeError):
             raise TypeError("@task is for functions written in Python, not for %r" % (fn,)) from None
         return fn
 
     return define if fn is None else define(fn)
+
+
+class Attributes(dict):
+    """The __dict__ of a function with @task. functools.wraps copies it to the wrapper of a decorator above @task. The
+    copies of the methods belong to another Task, which makes sure that the cluster runs the wrapper, too."""
+
+    def __iter__(self):  # with this method, dict.update calls __getitem__
+        return super().__iter__()
+
+    def __getitem__(self, name):
+        value = super().__getitem__(name)
+        task = getattr(value, "__self__", None)
+        return getattr(task.of_wrapper(), value.__name__) if isinstance(task, Task) else value
 
 
 def replacement(option, known):
@@ -98,25 +109,28 @@ class Task:
         self, fn, timeout, max_attempts, protected, name, secrets, cpu, memory, gpu, where, retry_on, expires, deadline,
         schedule, cache, version
     ):
-        self.fn, self.protected = fn, bool(protected)
+        self.fn, self.protected = fn, is_true(protected)
         self.type = ""  # the task's name in the cluster; only the node's runner.py knows it now
         self.release = ""  # of the pack, for calls from the same pack
+        self.copy = None  # see of_wrapper
+        self.is_copy = False
         self._client = None
 
         def refuse(option, value, use):
             raise ValueError("task %s: %s=%r: use %s" % (fn.__name__, option, value, use))
 
+        def read(option, value, convert, default=None):
+            try:
+                return default if value is None else convert(value)
+            except ValueError as err:
+                raise ValueError("task %s: %s=%r: %s" % (fn.__name__, option, value, err)) from None
+
         if name is not None and not re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name):
             refuse("name", name, "letters, digits and underscores")
         self.name = name
         for option, value in ("timeout", timeout), ("expires", expires), ("deadline", deadline):
-            duration = 0 if value is None else nanoseconds(value)  # 0 means the default
-            if duration is None:
-                refuse(option, value, 'seconds, a timedelta or a text such as "30s"')
-            setattr(self, option, duration)
-        self.cache = -1 if cache is True else nanoseconds(cache) if cache else 0  # -1 means results of any age
-        if self.cache is None:
-            refuse("cache", cache, 'True, or how old a result may be, such as "7d"')
+            setattr(self, option, read(option, value, nanoseconds, 0))  # 0 means the default
+        self.cache = read("cache", cache or None, cache_age, 0)
         if version is not None and (type(version) not in (int, str) or version == ""):
             refuse("version", version, "a number or a text, such as 2")
         self.version = "" if version is None else str(version)
@@ -127,12 +141,8 @@ class Task:
             refuse("secrets", secrets, 'a list of names, such as ["API_KEY"]')
         self.secrets = list(secrets)
 
-        if cpu is not None and (type(cpu) not in (int, float) or not 0.001 <= cpu <= 1e6):
-            refuse("cpu", cpu, "a number of CPUs, such as 2 or 0.5")
-        self.cpu = cpu
-        self.memory = None if memory is None else size_in_bytes(memory)
-        if memory is not None and self.memory is None:
-            refuse("memory", memory, 'a text such as "4GB" or "512MiB", or a number of bytes')
+        self.cpu = read("cpu", cpu, cpus)
+        self.memory = read("memory", memory, size_in_bytes)
         if gpu is not None and (type(gpu) is not int or not 0 <= gpu <= 1000):
             refuse("gpu", gpu, "a whole number")
         self.gpu = gpu
@@ -159,6 +169,19 @@ class Task:
             options["retry_on"] = self.retry_on
         return options
 
+    def methods(self):
+        """Returns the methods that the function gets, by name."""
+        names = "remote", "submit", "stream", "map", "options", "delay"
+        return {**{name: getattr(self, name) for name in names}, "apply_async": self.delay}
+
+    def of_wrapper(self):
+        """Returns the Task for calls through a wrapper of the function."""
+        if self.copy is None:
+            copy = Task.__new__(Task)
+            vars(copy).update(vars(self), is_copy=True, _client=None)
+            self.copy = copy.copy = copy
+        return self.copy
+
     @property
     def client(self):
         """The pytasks._function.RemoteTask, which calls the task on the cluster."""
@@ -167,23 +190,23 @@ class Task:
         self._client = of_task(self, self._client)
         return self._client
 
-    def remote(self, *args, **kwargs):
+    def remote(self, /, *args, **kwargs):
         """Runs the function on the cluster and returns its result."""
         return self.client.remote(*args, **kwargs)
 
-    def submit(self, *args, **kwargs):
+    def submit(self, /, *args, **kwargs):
         """Starts the function on the cluster and returns a TaskFuture."""
         return self.client.submit(*args, **kwargs)
 
-    def stream(self, *args, **kwargs):
+    def stream(self, /, *args, **kwargs):
         """Runs a generator function on the cluster, and yields its items as they come."""
         return self.client.stream(*args, **kwargs)
 
-    def delay(self, *args, **kwargs):
+    def delay(self, /, *args, **kwargs):
         """Raises an error that says what to use instead of Celery's delay and apply_async."""
         raise not_celery(self.fn.__name__)
 
-    def map(self, *iterables, **options):
+    def map(self, /, *iterables, **options):
         """Runs the function on the cluster for every item, and yields the results."""
         return self.client.map(*iterables, **options)
 
@@ -198,34 +221,64 @@ def not_celery(name):
 
 # ---- Options ----
 
-DURATIONS = {"d": 86400.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-SIZES = {  # in lower case
-    "": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12,
-    "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40,
-}
+# These functions import _forms only when a task has such an option. They raise a ValueError that says what to use.
 
 
-def nanoseconds(timeout):
-    """Converts a duration: seconds, a timedelta, or text such as "1m30s". Returns None if the value is
-    not a duration."""
-    seconds = timeout
-    if hasattr(timeout, "total_seconds"):
-        seconds = timeout.total_seconds()
-    elif isinstance(timeout, str) and re.fullmatch(r"(\d+(\.\d+)?(d|h|ms|m|s|us|µs|ns))+", timeout):
-        seconds = sum(float(n) * DURATIONS[unit] for n, unit in re.findall(r"([\d.]+)([a-zµ]+)", timeout))
-    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 1e-9 <= seconds <= 9e9:
-        return None
-    return round(seconds * 1e9)
+def nanoseconds(duration, least=1):
+    """Converts a duration: seconds, a timedelta, or text such as "1m30s"."""
+    from ._forms import parse_duration
+
+    value = round(parse_duration(duration) * 1e9)
+    if not least <= value <= 9e18:
+        raise ValueError("use a duration %s and 285 years" % ("between 1ns" if least else "between 0"))
+    return value
+
+
+def cache_age(cache):
+    """Converts the option cache to nanoseconds. -1 means results of any age, and 0 no cache."""
+    if cache is True:
+        return -1
+    from ._forms import parse_bool
+
+    try:
+        return nanoseconds(cache, least=0)
+    except ValueError as no_duration:
+        try:
+            return -1 if parse_bool(cache) else 0
+        except ValueError:
+            raise ValueError('use True, or how old a result may be, such as "7d": %s' % no_duration) from None
 
 
 def size_in_bytes(size):
-    """Converts a size: bytes, or text such as "4GB" or "512MiB". Returns None if the value is not a size."""
-    if isinstance(size, str):
-        match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]*)\s*", size)
-        if match is None or match.group(2).lower() not in SIZES:
-            return None
-        size = round(float(match.group(1)) * SIZES[match.group(2).lower()])
-    return size if type(size) is int and 1 <= size < 2**63 else None
+    """Converts a size: bytes, or text such as "4GB" or "512MiB"."""
+    from ._forms import parse_size
+
+    value = parse_size(size)
+    if not 1 <= value < 2**63:
+        raise ValueError('use a text such as "4GB" or "512MiB", or a number of bytes')
+    return value
+
+
+def cpus(cpu):
+    """Converts a number of CPUs, or text such as "500m"."""
+    from ._forms import parse_cpu
+
+    value = cpu if type(cpu) in (int, float) else parse_cpu(cpu)
+    if not 0.001 <= value <= 1e6:
+        raise ValueError("use a number of CPUs, such as 2 or 0.5")
+    return value
+
+
+def is_true(value):
+    """Converts the option protected. A text that is no boolean protects the task, which is the safe side."""
+    if not value or not isinstance(value, str):
+        return bool(value)
+    from ._forms import parse_bool
+
+    try:
+        return parse_bool(value)
+    except ValueError:
+        return True
 
 
 def is_labels(where):

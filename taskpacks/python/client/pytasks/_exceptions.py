@@ -1,0 +1,192 @@
+"""Describes an exception as JSON on the worker, and reads that description in the client.
+
+    {"classes": ["json.decoder.JSONDecodeError", "ValueError"], "args": [...], "attributes": {"pos": 0}}
+
+It is only data: the client imports nothing and calls no constructor because of it. The classes are the built-in ones
+and those of the standard library among the bases of the exception. A group also has "exceptions", a description with
+"type" and "message" for each of its members."""
+
+from __future__ import annotations
+
+import builtins
+import json
+import math
+import os
+import sys
+from typing import Any, Dict, List, Optional
+
+from ._json import message_of
+from ._stdlib import is_library_file
+
+MAX_SIZE = 16 << 10  # of a description, in bytes; every node stores it with the task
+MAX_DEPTH = 8  # of values and of groups
+# The attributes of built-in exceptions, which are not in their __dict__.
+FIELDS = (
+    "errno", "strerror", "filename", "filename2", "characters_written", "name", "path", "msg", "encoding", "object",
+    "start", "end", "reason", "lineno", "offset", "text", "end_lineno", "end_offset",
+)
+# Exceptions that would have a special meaning where the client raises them: they end loops or cancel futures.
+NOT_RAISED = ("StopIteration", "StopAsyncIteration", "BaseExceptionGroup")
+MODULES_NOT_RAISED = ("asyncio", "concurrent", "queue", "_queue")
+CONTAINERS = {"tuple": tuple, "set": set, "frozenset": frozenset}
+
+
+class NotData(Exception):
+    """A value cannot be written as JSON, or is too large."""
+
+
+def describe(err: BaseException, message: str) -> Optional[Dict[str, Any]]:
+    """Returns the description of an exception. It is None if the name of the class and message say the same."""
+    described = describe_within(err, MAX_SIZE, 0)
+    plain = [type(err).__name__] if type(err).__module__ == "builtins" else []
+    if described["classes"][:1] == plain and described == {"classes": described["classes"], "args": [message]}:
+        return None
+    return described
+
+
+def describe_within(err: BaseException, size: int, depth: int) -> Dict[str, Any]:
+    """Describes an exception in about size bytes. If it is too large, the largest attributes are left out."""
+    names = [name_of(cls) for cls in type(err).__mro__]
+    described: Dict[str, Any] = {"classes": [name for name in names if find_class(name) not in (None, Exception)]}
+    if depth:
+        described.update(type=type(err).__name__, message=shorten(message_of(err), 200))
+    members = getattr(err, "exceptions", ()) if "ExceptionGroup" in described["classes"] else ()
+    if members:
+        described["args"] = [shorten(str(getattr(err, "message", "")), 200)]
+        described["exceptions"] = describe_members(members, size - size_of(described), depth + 1)
+        return described
+    share = max(50, (size - size_of(described)) // 2 // max(1, len(err.args)))
+    described["args"] = [argument(value, share) for value in err.args[:size // 100]]
+    attributes = {}
+    for name, value in attributes_of(err).items():
+        try:
+            attributes[name] = encode(value)
+        except NotData:
+            pass
+    room = size - size_of(described) - len(',"attributes":{}')
+    for name in sorted(attributes, key=lambda name: size_of(attributes[name])):
+        room -= size_of({name: attributes[name]})
+        if room >= 0:
+            described.setdefault("attributes", {})[name] = attributes[name]
+    return described
+
+
+def describe_members(members: Any, size: int, depth: int) -> List[Dict[str, Any]]:
+    """Describes the exceptions of a group. If not all fit, it prefers one of each class, so that the same except*
+    clauses run."""
+    firsts = {type(member): index for index, member in reversed(list(enumerate(members)))}
+    described: Dict[int, Dict[str, Any]] = {}
+    for index in sorted(range(len(members)), key=lambda index: firsts[type(members[index])] != index):
+        if size < 100 or depth > MAX_DEPTH:
+            break
+        member = describe_within(members[index], max(size // (len(members) - len(described)), min(size, 1000)), depth)
+        size -= size_of(member) + 1
+        if size >= 0:
+            described[index] = member
+    return [described[index] for index in sorted(described)]
+
+
+def attributes_of(err: BaseException) -> Dict[str, object]:
+    found = {name: value for name, value in vars(err).items() if name == "__notes__" or not name.startswith("_")}
+    if "_task" in vars(err):  # a TaskFailed: these describe the other task
+        for name in "id", "reason", "type", "traceback", "url", "__notes__":
+            found.pop(name, None)
+    for cls in type(err).__mro__:
+        for name in FIELDS if cls.__module__ == "builtins" else ():
+            try:
+                value = vars(cls)[name].__get__(err)  # a subclass may have a __getattr__ that fails
+            except (KeyError, AttributeError):
+                continue
+            if value is not None:
+                found[name] = value
+    return found
+
+
+def argument(value: object, size: int) -> object:
+    """Returns an argument of an exception as JSON. If it is not data or too large, it becomes text."""
+    try:
+        data = encode(value)
+        if size_of(data) <= size:
+            return data
+    except NotData:
+        pass
+    try:
+        text = value if isinstance(value, str) else repr(value)
+    except Exception:
+        text = "<%s>" % type(value).__name__
+    while size_of(text) > size:
+        text = shorten(text, min(size, len(text) * 3 // 4))
+    return text
+
+
+def encode(value: Any, depth: int = 0) -> object:
+    """Returns a value as JSON. What JSON does not have becomes an object with one key, which is the type."""
+    if depth > MAX_DEPTH or isinstance(value, (str, bytes, list, tuple, dict, set)) and len(value) > MAX_SIZE:
+        raise NotData
+    if value is None or isinstance(value, (bool, str)) or isinstance(value, int) and value.bit_length() < 4096:
+        return value
+    if isinstance(value, float):
+        return value if math.isfinite(value) else {"float": repr(float(value))}
+    if isinstance(value, (bytes, bytearray)):
+        return {"bytes": value.decode("latin-1")}  # readable, so that the node can hide secrets in it
+    if isinstance(value, list):
+        return [encode(item, depth + 1) for item in value]
+    if isinstance(value, dict):
+        return {"dict": [[encode(key, depth + 1), encode(item, depth + 1)] for key, item in value.items()]}
+    for name, cls in CONTAINERS.items():
+        if isinstance(value, cls):
+            return {name: [encode(item, depth + 1) for item in value]}
+    if type(value).__module__.partition(".")[0] == "pathlib":
+        return {"path": os.fspath(value)}
+    raise NotData
+
+
+def decode(data: Any) -> Any:
+    """Reverses encode. A type that this client does not know stays as it is."""
+    if isinstance(data, list):
+        return [decode(item) for item in data]
+    if not isinstance(data, dict) or len(data) != 1:
+        return data
+    (kind, inner), = data.items()
+    if kind in CONTAINERS:
+        return CONTAINERS[kind](decode(inner))
+    if kind == "dict":
+        return dict(decode(inner))
+    if kind == "bytes":
+        return inner.encode("latin-1", "replace")
+    if kind == "path":
+        import pathlib
+
+        return pathlib.Path(inner)
+    return float(inner) if kind == "float" else data
+
+
+def name_of(cls: type) -> str:
+    return cls.__name__ if cls.__module__ == "builtins" else "%s.%s" % (cls.__module__, cls.__name__)
+
+
+def find_class(name: str) -> Optional[type]:
+    """Returns the class with a name if the error of a task may inherit from it. It looks only in modules that are
+    loaded: a program cannot catch a class without having imported it."""
+    path, _, short = name.rpartition(".")
+    module = sys.modules.get(path) if path else builtins
+    if module is None or path.partition(".")[0] in MODULES_NOT_RAISED:
+        return None
+    if path and path not in sys.builtin_module_names and not is_library_file(module):
+        return None
+    cls = vars(module).get(short)
+    if not isinstance(cls, type) or not issubclass(cls, Exception):
+        return None
+    if cls.__name__ == "ExceptionGroup":
+        return cls
+    # Other bases, such as the file in an HTTPError, do not work without their constructors.
+    usable = all(issubclass(base, BaseException) and base.__name__ not in NOT_RAISED for base in cls.__mro__[:-1])
+    return cls if usable else None
+
+
+def size_of(data: object) -> int:
+    return len(json.dumps(data, separators=(",", ":")))
+
+
+def shorten(text: str, length: int) -> str:
+    return text if len(text) <= length else text[:length - 3] + "..."
