@@ -243,13 +243,13 @@ var (
 		"Size of the arguments and logs of tasks that are not finished."+leaderOnly, nil, nil)
 	keysDesc = prometheus.NewDesc("pytasks_idempotency_keys",
 		"Idempotency-Keys that are kept. "+
-			"Above --max-idempotency-keys, the oldest are deleted before they expire."+leaderOnly, nil, nil)
+			"Above --max-idempotency-keys, the users who have most lose their oldest."+leaderOnly, nil, nil)
 	keyBytesDesc = prometheus.NewDesc("pytasks_idempotency_bytes",
 		"Size of the Idempotency-Keys that are kept and their answers. "+
-			"Above --max-idempotency-bytes, the oldest are deleted before they expire."+leaderOnly, nil, nil)
+			"Above --max-idempotency-bytes, the users who have most lose their oldest."+leaderOnly, nil, nil)
 	fileBytesDesc = prometheus.NewDesc("pytasks_file_bytes",
 		"Size of the files of finished tasks that are kept. "+
-			"Above --max-finished-file-bytes, the oldest tasks are deleted."+leaderOnly, nil, nil)
+			"Above --max-finished-file-bytes, the users who have most lose their oldest tasks."+leaderOnly, nil, nil)
 	workflowsDesc = prometheus.NewDesc("pytasks_workflows",
 		"Workflows that have not finished."+leaderOnly, nil, nil)
 	schedulesDesc = prometheus.NewDesc("pytasks_schedules",

@@ -70,11 +70,11 @@ type Config struct {
 	MaxFinished int
 	// MaxFinishedBytes is how many bytes of finished tasks to keep. Default: 4 GiB.
 	MaxFinishedBytes int64
-	// MaxFileBytes is how many bytes of files to keep for finished tasks. The oldest tasks are
-	// deleted first. Default: 16 GiB.
+	// MaxFileBytes is how many bytes of files to keep for finished tasks. The users who have most
+	// lose their oldest tasks. Default: 16 GiB.
 	MaxFileBytes int64
-	// MaxIdempotencyKeys is how many Idempotency-Keys to keep. The oldest are deleted first, and
-	// all after 24 hours. Default: 1,000,000.
+	// MaxIdempotencyKeys is how many Idempotency-Keys to keep. The users who have most lose their
+	// oldest, and all are deleted after 24 hours. Default: 1,000,000.
 	MaxIdempotencyKeys int
 	// MaxIdempotencyBytes limits the size of the Idempotency-Keys and their responses. Default: 512
 	// MiB.
