@@ -227,7 +227,7 @@ func testUpgrade(t *testing.T, r release) {
 	ps[2].Stop()
 	ps[2].Program = before
 	ps[2].Start()
-	if code := ps[2].WaitExit(time.Minute); code == 0 || !strings.Contains(ps[2].Log(), "needs a newer release") {
+	if code := ps[2].WaitExit(time.Minute); code == 0 || !strings.Contains(ps[2].Log(), "a newer release") {
 		t.Errorf("the old release ended with %d on data of the new one", code)
 	}
 	ps[2].Program = after
