@@ -35,27 +35,30 @@ func forEachPairing(t *testing.T, r release, test func(*testing.T, pairing)) {
 	}
 }
 
+// run runs a shell script. $TESTDATA is the folder testdata.
 func (p pairing) run(t *testing.T, script string, env ...string) {
 	t.Helper()
-	harness.RunScript(t, p.tools.Program, script, append(env, "PYTASKS_ADDR="+p.node.URL)...)
+	testdata, err := filepath.Abs("testdata")
+	must(t, err)
+	harness.RunScript(t, p.tools.Program, script, append(env, "PYTASKS_ADDR="+p.node.URL, "TESTDATA="+testdata)...)
+}
+
+// runCalls runs testdata/calls.py.
+func (p pairing) runCalls(t *testing.T) {
+	t.Helper()
+	wheel := filepath.Join(t.TempDir(), "pytasks.whl")
+	body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
+	must(t, os.WriteFile(wheel, body, 0o600))
+	p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "PYTHONPATH="+wheel)
 }
 
 // TestClients runs a Python program and a shell script that check their answers.
 func TestClients(t *testing.T) {
 	harness.NeedPython(t)
-	testdata, err := filepath.Abs("testdata")
-	must(t, err)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		forEachPairing(t, r, func(t *testing.T, p pairing) {
-			t.Run("Python", func(t *testing.T) {
-				wheel := filepath.Join(t.TempDir(), "pytasks.whl")
-				body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
-				must(t, os.WriteFile(wheel, body, 0o600))
-				p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "TESTDATA="+testdata, "PYTHONPATH="+wheel)
-			})
-			t.Run("command line", func(t *testing.T) {
-				p.run(t, `. "$TESTDATA/commands.sh"`, "TESTDATA="+testdata)
-			})
+			t.Run("Python", p.runCalls)
+			t.Run("command line", func(t *testing.T) { p.run(t, `. "$TESTDATA/commands.sh"`) })
 		})
 	})
 }

@@ -84,6 +84,8 @@ func testMixedReleases(t *testing.T, r release) {
 				checkStates()
 				used.finish(newSession(pair[1], password))
 			}
+			pairing{node: upgraded[0], tools: upgraded[0]}.runCalls(t)
+			pairing{node: old, tools: old}.runCalls(t)
 		}
 		checkStates()
 	}
@@ -96,11 +98,21 @@ func testMixedReleases(t *testing.T, r release) {
 		used.checkUnchanged(newSession(restored, password))
 		restored.Stop()
 	}
-	newSession(upgraded[0], password).await("/cluster", fmt.Sprintf(`{"level":%d}`, r.level))
+	s := newSession(upgraded[0], password)
+	s.await("/cluster", fmt.Sprintf(`{"level":%d}`, r.level))
+	var workflow string
+	if r.level == fsm.Level2 { // deleting a workflow needs level 3
+		workflow = "/workflows/" + s.create("/workflows", doubling, `"priority":7`)
+		s.await(workflow, doubled)
+		checkRefused(s, http.MethodDelete, workflow, "")
+	}
 
 	upgrade(old)
 	for _, p := range ps {
 		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
+	}
+	if workflow != "" {
+		s.do(http.MethodDelete, workflow, "")
 	}
 	checkStates()
 	for _, p := range ps {
@@ -130,10 +142,15 @@ func checkRequests(s session, level uint32, user string) {
 		if c.level == fsm.Level1 {
 			s.do(c.method, path, body)
 		} else if c.level > level {
-			if a := s.Request(http.StatusConflict, c.method, path, body, s.admin...); a.Code() != "upgrade_needed" {
-				s.T.Errorf("%s %s: got %v, want upgrade_needed", c.method, path, a)
-			}
+			checkRefused(s, c.method, path, body)
 		}
+	}
+}
+
+func checkRefused(s session, method, path, body string) {
+	s.T.Helper()
+	if a := s.Request(http.StatusConflict, method, path, body, s.admin...); a.Code() != "upgrade_needed" {
+		s.T.Errorf("%s %s: got %v, want upgrade_needed", method, path, a)
 	}
 }
 

@@ -1,6 +1,7 @@
 """Uses the Python client as programs written for release 2257499 do, and checks the answers."""
 
 import asyncio
+import uuid
 
 from pytasks import ClusterError, File, TaskFailed, cluster, item, task, workflow
 
@@ -54,12 +55,13 @@ def calls():
 
 
 async def futures():
-    future = total.options(tags="books", priority=7, timeout="5m").submit(4)
+    tag = uuid.uuid4().hex
+    future = total.options(tags=tag, priority=7, timeout="5m").submit(4)
     check(await future, 4.0)
     check((future.status, future.args["amount"], future.logs()), ("SUCCESS", 4, "adding up\n"))
     check(cluster.task(future.id).result(), 4.0)
-    check([found.id for found in cluster.tasks(tag="books")], [future.id])
-    check(next(iter(cluster.events(tag="books", status="SUCCESS", since="1h")))["task"], future.id)
+    check([found.id for found in cluster.tasks(tag=tag)], [future.id])
+    check(next(iter(cluster.events(tag=tag, status="SUCCESS", since="1h")))["task"], future.id)
     later = total.options(delay=3600).submit(1)
     check((later.status, later.cancel()), ("SCHEDULED", True))
 
