@@ -28,7 +28,7 @@ func (m *model) webhookPut(c *WebhookPut, byCluster bool) *Outcome {
 		again := c.Enable && old.Progress.Disabled
 		setter := m.users[old.ChangedBy]
 		abandoned := m.removed[old.ChangedBy] || setter != nil && !slices.Contains(setter.Scopes, ScopeAdmin)
-		takenOver := m.level >= Level3 && !byCluster && abandoned
+		takenOver := m.level >= Level3 && !byCluster && m.sub != old.ChangedBy && abandoned
 		if !again && !takenOver && w.Url == old.Url && bytes.Equal(w.Filter, old.Filter) && bytes.Equal(w.Sealed, old.Sealed) {
 			return &Outcome{}
 		}

@@ -47,7 +47,8 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	switch {
 	case old == nil:
 		next.Progress = &WebhookProgress{Index: a.changes.Index + 1}
-	case a.Level() >= Level3 && a.actor != nil && isAbandoned(old, a.users): // the actor takes it over
+	case a.Level() >= Level3 && a.actor != nil && a.actor.User != old.ChangedBy && isAbandoned(old, a.users):
+		// The actor takes it over.
 	case !enable && old.Url == next.Url && bytes.Equal(old.Filter, next.Filter) && bytes.Equal(old.Sealed, next.Sealed):
 		return &Outcome{}, nil
 	case a.actor == nil: // the cluster encrypts the key again

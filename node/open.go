@@ -214,7 +214,7 @@ func (n *Node) openSecurity() (err error) {
 	n.env = security.NewEnv(n.state, n.queue, n.secrets)
 	n.webhooks = events.NewWebhooks(events.WebhooksConfig{
 		Feed: n.events, State: n.state, Queue: n.queue, Keys: n.secrets, Dial: n.host.DialWebhook,
-		Now: n.host.Now, UserAgent: "pytasks/" + buildVersion(), Logger: n.log,
+		Now: n.host.Now, ClusterTime: n.sched.Time, UserAgent: "pytasks/" + buildVersion(), Logger: n.log,
 	})
 	n.keys, err = security.NewKeys(security.KeysConfig{
 		PrivatePEM: cfg.JWTPrivatePEM, PublicPEM: cfg.JWTPublicPEM,

@@ -63,7 +63,7 @@ func (w *Webhooks) newSender(hook *fsm.Webhook) *sender {
 	p := hook.Progress.Clone()
 	s := &sender{
 		Webhooks: w, hook: hook, log: w.log.With("webhook", hook.Name), progress: p, backlog: backlogOf(p.Retries),
-		position: fsm.EventID{Index: p.Index, Position: p.Position}, recordedAt: w.cfg.Now(),
+		position: fsm.EventID{Index: p.Index, Position: p.Position}, recordedAt: w.now(),
 	}
 	s.lastMatch, p.Retries = s.position, nil
 	return s
@@ -126,7 +126,7 @@ func (s *sender) next(ctx context.Context) ([]*delivery, error) {
 			return nil, err
 		}
 		batch, err := s.pick()
-		now := s.cfg.Now()
+		now := s.now()
 		if len(batch) > 0 || err != nil || ctx.Err() != nil || s.changed && now.Sub(s.recordedAt) >= recordEvery {
 			return batch, err
 		}
@@ -195,7 +195,7 @@ func (s *sender) noteLost(events int) {
 	if s.progress.FailingMs == 0 { // otherwise, the error says why they were late
 		s.progress.Error = "some events were deleted before it could accept them"
 	}
-	if now := s.cfg.Now(); now.Sub(s.warnedAt) > maxRetry {
+	if now := s.now(); now.Sub(s.warnedAt) > maxRetry {
 		s.warnedAt = now
 		s.log.Warn("a webhook has missed events, because they were deleted before it accepted them")
 	}
@@ -206,7 +206,7 @@ func (s *sender) pick() (batch []*delivery, err error) {
 	if !s.maySend() {
 		return nil, nil
 	}
-	now := s.cfg.Now()
+	now := s.now()
 	unsent, retries := s.backlog.due(now.UnixMilli())
 	room := batchSize / 2
 	if len(retries) == 0 || now.Before(s.retryAt) {
@@ -276,10 +276,10 @@ func (s *sender) sendAll(ctx context.Context, batch []*delivery) (sent []*delive
 	var next atomic.Int32
 	var failed atomic.Bool
 	var workers sync.WaitGroup
-	began := s.cfg.Now()
+	began := s.now()
 	for range min(parallel, len(batch)) {
 		workers.Go(func() {
-			for ctx.Err() == nil && s.maySend() && (!failed.Load() || s.cfg.Now().Sub(began) < firstRetry) {
+			for ctx.Err() == nil && s.maySend() && (!failed.Load() || s.now().Sub(began) < firstRetry) {
 				i := int(next.Add(1)) - 1
 				if i >= len(batch) {
 					return
@@ -297,7 +297,7 @@ func (s *sender) sendAll(ctx context.Context, batch []*delivery) (sent []*delive
 
 // note adds the outcome of a batch to the progress.
 func (s *sender) note(batch []*delivery) {
-	p, now := s.progress, s.cfg.Now()
+	p, now := s.progress, s.now()
 	nowMs, before := now.UnixMilli(), p.Accepted
 	var failure error
 	var retried, retryAccepted bool
@@ -307,7 +307,7 @@ func (s *sender) note(batch []*delivery) {
 		if d.err == nil {
 			s.requests.WithLabelValues(accepted).Inc()
 			p.Accepted++
-			p.AcceptedMs, d.span.count, retryAccepted = nowMs, 0, retryAccepted || isRetry
+			p.AcceptedMs, d.span.count, retryAccepted = s.cfg.Now().UnixMilli(), 0, retryAccepted || isRetry
 			continue
 		}
 		s.requests.WithLabelValues(failed).Inc()
@@ -377,7 +377,7 @@ func (s *sender) record(ctx context.Context) {
 			return
 		}
 		if err == nil || w.Progress.Number >= p.Number { // it may be written, although the request has failed
-			s.recordedAt, s.changed = s.cfg.Now(), false
+			s.recordedAt, s.changed = s.now(), false
 			return
 		}
 		s.log.Debug("progress of a webhook not recorded, will retry", "err", err)

@@ -28,7 +28,9 @@ type WebhooksConfig struct {
 	Dial      func(ctx context.Context, network, addr string) (net.Conn, error)
 	Now       func() time.Time
 	UserAgent string
-	Logger    *slog.Logger
+	// ClusterTime returns the cluster's time in ms, which goes on evenly when clocks are set. nil means Now.
+	ClusterTime func() int64
+	Logger      *slog.Logger
 }
 
 // Webhooks sends events to webhooks while this node leads. It also implements httpapi.Webhooks.
@@ -55,6 +57,14 @@ func NewWebhooks(cfg WebhooksConfig) *Webhooks {
 		w.requests.WithLabelValues(outcome)
 	}
 	return w
+}
+
+// now returns the time for timers and for the times of retries.
+func (w *Webhooks) now() time.Time {
+	if w.cfg.ClusterTime == nil {
+		return w.cfg.Now()
+	}
+	return time.UnixMilli(max(w.cfg.ClusterTime(), w.State.Now()))
 }
 
 // The outcomes of requests to webhooks.
