@@ -164,7 +164,7 @@ func (c *call) cluster() {
 	v := clusterView{ClusterStatus: c.api.Cluster.StatusWithReports(c.r.Context()), Tasks: map[string]int{}}
 	v.Health = checkHealth(&v.ClusterStatus)
 	v.Health.checkSchedules(c.api.Schedules.Schedules())
-	v.Health.checkWebhooks(c.api.Webhooks.Webhooks(), c.api.isAbandoned)
+	v.Health.checkWebhooks(c.api)
 	v.Nodes = withoutNulls(v.Nodes)
 	if v.ClusterStatus.Leader != "" {
 		v.Leader = &v.ClusterStatus.Leader

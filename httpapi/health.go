@@ -342,12 +342,12 @@ func (h *Health) checkSchedules(schedules []*fsm.Schedule) {
 }
 
 // checkWebhooks warns of webhooks that accept nothing.
-func (h *Health) checkWebhooks(webhooks []*fsm.Webhook, isAbandoned func(*fsm.Webhook) bool) {
-	for _, w := range webhooks {
-		since := time.UnixMilli(w.Progress.FailingMs).UTC().Format("2006-01-02 15:04 UTC")
+func (h *Health) checkWebhooks(a *api) {
+	for _, w := range a.Webhooks.Webhooks() {
+		since := time.UnixMilli(a.failingMs(w)).UTC().Format("2006-01-02 15:04 UTC")
 		p := HealthProblem{Severity: "warning"}
 		switch state := webhookState(w); {
-		case isAbandoned(w):
+		case a.isAbandoned(w):
 			p.Message = fmt.Sprintf("The webhook %s is disabled, because %s.", w.Name, whyAbandoned(w))
 			p.Fix = "If its server may still get events, run: pytasks webhook set " + w.Name + " URL --new-secret"
 		case state == webhookFailing:

@@ -32,10 +32,25 @@ type Webhooks interface {
 	Test(ctx context.Context, w *fsm.Webhook) (answer string, err error)
 }
 
-// isAbandoned reports whether a webhook gets no events because of its user: see fsm.State.IsAbandoned.
+// webhookFacts is an optional part of Webhooks: see the methods of fsm.State.
+type webhookFacts interface {
+	IsAbandoned(*fsm.Webhook) bool
+	ClockOffset() int64
+}
+
+// isAbandoned reports whether a webhook gets no events because of its user.
 func (a *api) isAbandoned(w *fsm.Webhook) bool {
-	state, ok := a.Webhooks.(interface{ IsAbandoned(*fsm.Webhook) bool })
-	return ok && state.IsAbandoned(w)
+	facts, ok := a.Webhooks.(webhookFacts)
+	return ok && facts.IsAbandoned(w)
+}
+
+// failingMs returns since when a webhook has accepted nothing, by the members' clocks, or 0. Its record has the
+// cluster's time.
+func (a *api) failingMs(w *fsm.Webhook) int64 {
+	if facts, ok := a.Webhooks.(webhookFacts); ok && w.Progress.FailingMs != 0 {
+		return w.Progress.FailingMs - facts.ClockOffset()
+	}
+	return w.Progress.FailingMs
 }
 
 // whyAbandoned is the error of an abandoned webhook.
@@ -93,7 +108,7 @@ func (a *api) viewWebhook(w *fsm.Webhook) WebhookView {
 		v.State, v.Error = webhookDisabled, whyAbandoned(w)
 	}
 	_ = json.Unmarshal(w.Filter, &v.Filter) // nodes with a newer release may have written other fields
-	for ms, field := range map[int64]**time.Time{p.FailingMs: &v.FailingAt, p.AcceptedMs: &v.LastAt} {
+	for field, ms := range map[**time.Time]int64{&v.FailingAt: a.failingMs(w), &v.LastAt: p.AcceptedMs} {
 		if ms != 0 {
 			at := time.UnixMilli(ms).UTC()
 			*field = &at
