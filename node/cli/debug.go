@@ -110,7 +110,7 @@ func (b *bundle) collect(ctx context.Context, c *cli, api *client.Client) error 
 		seen[base] = true
 		bar.update(float64(done)/float64(done+len(waiting)+1), "contacting "+redacted(base))
 		fmt.Fprintf(&b.about, "\nnode at    %s\n", redacted(base))
-		node, err := c.clientFor([]string{base})
+		node, err := c.clientFor([]string{withLogin(base, c.addrs())})
 		if err != nil {
 			fmt.Fprintf(&b.about, "  %v\n", err)
 			continue
@@ -214,6 +214,16 @@ func archiveName(name string) string {
 		}
 		return '-'
 	}, strings.TrimLeft(name, "."))
+}
+
+// withLogin returns the address from --addr that base stands for, which may have a password for a proxy.
+func withLogin(base string, addrs []string) string {
+	for _, addr := range addrs {
+		if full, err := client.BaseURL(addr); err == nil && redacted(full) == base {
+			return full
+		}
+	}
+	return base
 }
 
 // redacted removes the user and password from a URL.

@@ -17,20 +17,11 @@ import (
 // People may shorten the ids that the cluster generates, because nobody wants to type them. An id or a name that
 // a user chose is never completed: order-12 is not short for order-123.
 
-const (
-	// minPrefix is the length of the shortest text that is completed.
-	minPrefix = 4
-	// exampleID fills up the beginning of an id, to check its form.
-	exampleID = "00000000-0000-7000-8000-000000000000"
-)
-
 // generatedID matches the ids that the cluster generates: UUIDs of version 7, or of version 5 for retries.
 var generatedID = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-([57])[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
 
-// canComplete reports whether text can be the beginning of an id that the cluster generated.
-func canComplete(text string) bool {
-	return len(text) >= minPrefix && len(text) < len(exampleID) && generatedID.MatchString(text+exampleID[len(text):])
-}
+// shortID matches the texts that can be the beginning of a generated id, and are long enough to be completed.
+var shortID = regexp.MustCompile(`^[0-9a-f]{4}[0-9a-f-]{0,31}$`)
 
 // findTask returns text if a task has this id. Otherwise it returns the generated id that begins with text, such as
 // 01a282cb, or text if there is none.
@@ -38,7 +29,7 @@ func findTask(ctx context.Context, api *client.Client, text string) (string, err
 	if text == "" || text == "." || text == ".." || strings.Contains(text, "/") { // it would change the path
 		return "", usagef("%q is not the id of a task", text)
 	}
-	if !canComplete(text) {
+	if !shortID.MatchString(text) {
 		return text, nil
 	}
 	if _, err := api.Task(ctx, text, 0); !isNotFound(err) {
@@ -110,7 +101,7 @@ func resolveWorkflow(ctx context.Context, api *client.Client, text string) (stri
 	if text != "" { // an empty filter matches all workflows
 		found, err = firstWorkflows(ctx, api, url.Values{"name": {text}}, 1)
 	}
-	if err == nil && len(found) == 0 && canComplete(text) {
+	if err == nil && len(found) == 0 && shortID.MatchString(text) {
 		found, err = firstWorkflows(ctx, api, url.Values{"id": {text}}, 2)
 	}
 	switch {

@@ -7,8 +7,7 @@ import { field } from "../../lib/ui.js";
 // The cluster generates UUIDs of version 7, or 5 for retries. An id that a user chose is never completed: order-12 is
 // not short for order-123.
 const generated = /^[0-9a-f]{8}-[0-9a-f]{4}-([57])[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
-const example = "00000000-0000-7000-8000-000000000000";
-const canComplete = (text) => text.length >= 4 && text.length < example.length && generated.test(text + example.slice(text.length));
+const short = /^[0-9a-f]{4}[0-9a-f-]{0,31}$/; // can be the beginning of such an id
 
 // isGenerated reports whether the cluster has generated the id of a task. The id of a retry is stored like a chosen
 // one, so only the task that it retries can prove it.
@@ -27,7 +26,7 @@ async function isGenerated(task, signal) {
 // completions returns the generated ids that begin with a text, or at least two of them.
 async function completions(text, signal) {
   const ids = [];
-  for (let cursor; canComplete(text) && ids.length < 2;) {
+  for (let cursor; short.test(text) && ids.length < 2;) {
     const answer = await get("task", { id: text, limit: 100, cursor }, { signal });
     for (const task of answer.items) if (await isGenerated(task, signal)) ids.push(task.id);
     cursor = answer.next_cursor;
