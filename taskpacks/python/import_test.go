@@ -44,7 +44,7 @@ func TestImportErrors(t *testing.T) {
 		{"twice", "from pytasks import task\n@task\ndef f(): pass\n@task\ndef f(): pass\n", "PackError", "two tasks are named twice.main.f", "main.py\", line 4"},
 		{"class", "from pytasks import task\n@task\nclass C: pass\n", "TypeError", "@task is for functions", `main.py", line 2`},
 		{"method", "from pytasks import task\nclass C:\n @task\n def f(self): pass\n", "TypeError", "not for the method C.f", `main.py", line 3`},
-		{"timeout", "from pytasks import task\n@task(timeout='soon')\ndef f(): pass\n", "ValueError", `task f: timeout='soon': 'soon' is not a duration; use 30s`, `main.py", line 2`},
+		{"timeout", "from pytasks import task\n@task(timeout='soon')\ndef f(): pass\n", "ValueError", `task f: timeout='soon': use seconds, a timedelta or a text such as "30s"`, `main.py", line 2`},
 		{"attempts", "from pytasks import task\n@task(max_attempts=0)\ndef f(): pass\n", "ValueError", "max_attempts=0: use a whole number, 1 or more", ""},
 		{"name", "from pytasks import task\n@task(name='other.pack')\ndef f(): pass\n", "ValueError", "one that begins with name.", ""},
 		{"secrets", "from pytasks import task\n@task(secrets='API_KEY')\ndef f(): pass\n", "ValueError", `secrets='API_KEY': use a list of names, such as ["API_KEY"]`, ""},

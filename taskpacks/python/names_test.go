@@ -244,6 +244,24 @@ func TestPackModules(t *testing.T) {
 	}
 }
 
+// The tasks of a module that only a function imports can be called, with their decorators.
+func TestModuleImportedLater(t *testing.T) {
+	o := newOpener(t)
+	files := map[string]string{
+		"main.py":          "def later():\n from orders.jobs import g\n import orders.broken\n" + returning("1"),
+		"orders/jobs.py":   "from pytasks import task\n@task\ndef g(): return 1\ng = (lambda f: lambda: f() + 1)(g)\n",
+		"orders/broken.py": "from pytasks import task\n@task\ndef h(): pass\n1 / 0\n",
+	}
+	for _, p := range []*Pack{o.pack(t, files), o.script(t, "main.py", files)} {
+		if got := answer(t, p, p.Name+".orders.jobs.g", `{}`); got != "2" || len(p.Funcs) != 2 {
+			t.Errorf("g returned %s, and the tasks are %s; want 2, and only f and g", got, taskNames(p))
+		}
+		if len(p.Warnings) == 0 || !strings.HasPrefix(p.Warnings[0], "orders/broken.py is left out: ZeroDivisionError") {
+			t.Errorf("the warnings are %q", p.Warnings)
+		}
+	}
+}
+
 func TestPackTestsWithTasksModule(t *testing.T) {
 	p := newOpener(t).pack(t, map[string]string{"tasks.py": okModule + returning("value"), "test_tasks.py": `
 import unittest, unittest.mock

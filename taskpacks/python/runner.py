@@ -81,6 +81,7 @@ class Task:
     strict = True  # mistakes in a signature stop the pack from loading, so that its author notices
     bound = ignore_result = False
     call_wrapper = None  # calls the decorators above @task, if there are any
+    wrapper_is_known = False
 
     def __init__(self, definition):
         """Takes a pytasks._task.Task."""
@@ -98,6 +99,7 @@ class Task:
             raise ValueError("task %s: name=%r: use a name without dots, or one that begins with %s." % (
                 fn.__name__, name, pack.name
             ))
+        self.strict = not pack.is_loaded  # a file that is imported later must not stop the pack from loading
         self.rename(self.name)
 
     def rename(self, name):
@@ -108,7 +110,7 @@ class Task:
     def find_wrapper(self, warn):
         """Looks for decorators above @task, once the pack is imported. Returns a warning, or "". Without warn, it
         takes less time."""
-        fn = self.fn
+        fn, self.wrapper_is_known = self.fn, True
         if getattr(sys.modules.get(fn.__module__), "__dict__", {}).get(fn.__name__) is fn:
             return ""
         if not hasattr(_runtime.original(fn), "__code__") or not warn and "<locals>" in fn.__qualname__:
@@ -125,6 +127,8 @@ class Task:
         return isinstance(err, (Permanent, ArgumentError, ResultError))
 
     def run(self, kwargs):
+        if not self.wrapper_is_known:
+            self.find_wrapper(warn=False)
         return self.call_wrapper(kwargs) if self.call_wrapper else self.fn(**kwargs)
 
 
@@ -243,6 +247,7 @@ class Pack:
         self.release = os.path.basename(folder).partition("@")[2]  # nodes name the folder NAME@RELEASE
         self.modules = _modules.Modules(folder, name, script)
         self.workdir = None  # a pytasks._workdir.WorkingDirectory, if tasks do not start in an empty folder
+        self.is_loaded = False
         self.tasks = {}
         self.warnings = []
 
@@ -252,8 +257,12 @@ class Pack:
         self.modules.install()
 
     def load(self, warn=False):
-        """Imports the pack and collects its tasks. With warn, it also looks for likely mistakes."""
+        """Imports the pack and collects its tasks. With warn, it also imports files whose tasks a worker finds later,
+        and looks for likely mistakes."""
         self.import_tasks()
+        self.is_loaded = True
+        if warn:
+            self.import_late_tasks()
         warnings = [task.find_wrapper(warn) for task in self.tasks.values() if isinstance(task, Task)]
         self.warnings += filter(None, warnings)
         if warn and not self.script:
@@ -274,8 +283,7 @@ class Pack:
                 if is_certain:
                     raise
                 failures.append(err)
-                self.tasks = {name: task for name, task in self.tasks.items() if task.path != path}
-                self.warnings.append("%s is left out: %s: %s" % (path, type(err).__name__, message_of(err)))
+                self.leave_out(path, err)
                 continue
             if path == "main.py" and init is None:
                 init = getattr(module, "init", None)
@@ -291,6 +299,21 @@ class Pack:
                 "the pack has no tasks: add a function with the decorator @task (from pytasks import task) to main.py."
                 " `pytasks pack init hello` creates an example"
             )
+
+    def import_late_tasks(self):
+        """Imports the files with tasks that the code only imports inside its functions."""
+        from pytasks._discovery import late_files
+
+        package = "" if self.script else self.module
+        for path in late_files(self.folder, package, os.path.dirname(self.script), self.modules.imported()):
+            try:
+                _modules.load(self.modules.module_for(path))
+            except (Exception, SystemExit) as err:
+                self.leave_out(path, err)
+
+    def leave_out(self, path, err):
+        self.tasks = {name: task for name, task in self.tasks.items() if task.path != path}
+        self.warnings.append("%s is left out: %s: %s" % (path, type(err).__name__, message_of(err)))
 
     @property
     def shown_folder(self):
@@ -1322,6 +1345,8 @@ class Worker:
 
     def run_request(self, request):
         """Runs a task and returns the frame with its result or error."""
+        if request["task"] not in pack.tasks:
+            pack.import_late_tasks()
         task = pack.tasks.get(request["task"])
         if task is None:
             err = PackError("the pack on this node has no task %s" % request["task"])

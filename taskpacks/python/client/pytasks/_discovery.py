@@ -73,6 +73,24 @@ def inner_files(folder: str) -> List[str]:
     ]
 
 
+def late_files(folder: str, package: str, inside: str, imported: Set[str]) -> List[str]:
+    """Returns the files with tasks that have not run, although some code imports them, for example inside a function.
+    imported are the paths of those that have run. For package and inside, see used_as_members."""
+    waiting = {
+        path[:-len(".py")].replace("/__init__", "").replace("/", "."): path for path in python_files(folder)
+        if path not in imported and defines_tasks(folder, read(folder, path))
+    }
+    if not waiting:
+        return []
+    found = set()
+    for user, module in imports_with(folder, package, {name.rpartition(".")[2] for name in waiting}):
+        names = module[len(package) + 1:] if package and module.startswith(package + ".") else module
+        for name in () if os.path.basename(user).startswith("test_") else waiting:
+            if any((full + ".").startswith(name + ".") for full in (names, inside.replace("/", ".") + "." + names)):
+                found.add(waiting[name])
+    return sorted(found)
+
+
 def defines_tasks(folder: str, source: bytes) -> bool:
     """Reports whether a file has @task, from pytasks or through another module of the pack. Other libraries have a
     decorator with this name, too."""
@@ -133,6 +151,6 @@ def warnings_for(folder: str, package: str, members: Set[str], imported: Set[str
         "%s imports the library %s, not the pack's own module with this name; for that one, write: from . import %s"
         % (users[name], name, name) for name in sorted(members & users.keys())
     ] + [
-        "the tasks in %s are left out: import the file at the top of main.py" % path
+        "the tasks in %s are left out, because the pack has not imported this file" % path
         for path in inner_files(folder) if path not in imported
     ]

@@ -38,7 +38,7 @@ class NotData(Exception):
 def describe(err: BaseException, message: str) -> Optional[Dict[str, Any]]:
     """Returns the description of an exception. It is None if the name of the class and message say the same."""
     described = describe_within(err, MAX_SIZE, 0)
-    plain = [type(err).__name__] if type(err).__module__ == "builtins" else []
+    plain = [type(err).__name__] if find_class(type(err).__name__) not in (None, Exception) else []
     if described["classes"][:1] == plain and described == {"classes": described["classes"], "args": [message]}:
         return None
     return described

@@ -34,8 +34,8 @@ class Finder:
     ) -> Optional[ModuleSpec]:
         if name != "logging":
             return None
-        specs = (finder.find_spec(name, path, target) for finder in sys.meta_path if finder is not self)
-        spec = next(filter(None, specs), None)
+        others = [finder for finder in sys.meta_path if finder is not self and hasattr(finder, "find_spec")]
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
         if spec is not None and spec.origin is not None and type(spec.loader) is SourceFileLoader:
             spec.loader = Loader(name, spec.origin)
         return spec

@@ -156,11 +156,13 @@ class Modules:
         return name
 
     def module_for(self, path: str) -> str:
-        """Returns the name under which to import a file of an installed pack. path has / between its folders."""
+        """Returns the name under which to import a file. path has / between its folders."""
         *folders, stem = path[:-len(".py")].split("/")
+        is_plain = self.script and (folders[0] if folders else stem) not in self.hiding
+        parents = folders if is_plain else [self.package, *folders]
         if stem == "__init__":
-            return ".".join([self.package, *folders])
-        name = ".".join([self.package, *folders, stem.replace(".", "_")])
+            return ".".join(parents)
+        name = ".".join([*parents, stem.replace(".", "_")])
         if "." in stem:
             name += "_file"
             self.files[name] = os.path.join(self.folder, path)

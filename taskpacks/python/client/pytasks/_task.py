@@ -226,11 +226,16 @@ def not_celery(name):
 
 def nanoseconds(duration, least=1):
     """Converts a duration: seconds, a timedelta, or text such as "1m30s"."""
-    from ._forms import parse_duration
+    from ._forms import NOT_A_DURATION, parse_duration
 
-    value = round(parse_duration(duration) * 1e9)
+    try:
+        value = round(max(-1, min(parse_duration(duration), 1e10)) * 1e9)
+    except ValueError as err:
+        if str(err).endswith(NOT_A_DURATION):  # other errors have a better hint
+            raise ValueError('use seconds, a timedelta or a text such as "30s"') from None
+        raise
     if not least <= value <= 9e18:
-        raise ValueError("use a duration %s and 285 years" % ("between 1ns" if least else "between 0"))
+        raise ValueError("use a duration between %s and 285 years" % ("1ns" if least else "0"))
     return value
 
 

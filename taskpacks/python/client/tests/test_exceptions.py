@@ -72,7 +72,8 @@ class ExceptionsTest(unittest.TestCase):
         self.assertFalse(hasattr(got, "connection"))
 
     def test_classes_with_another_meaning(self):
-        for err in StopIteration(1), queue.Empty(), SystemExit(3), KeyboardInterrupt():
+        own = type("TimeoutError", (Exception,), {})("not the built-in one")
+        for err in StopIteration(1), queue.Empty(), SystemExit(3), KeyboardInterrupt(), own:
             self.assertIs(type(sent(err)), TaskFailed)
         got = sent(urllib.error.HTTPError("http://x", 404, "gone", {}, None))
         self.assertIsInstance(got, urllib.error.URLError)
