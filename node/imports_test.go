@@ -19,7 +19,7 @@ func TestImportOrder(t *testing.T) {
 		"httpapi":   {"fsm", "taskpacks"},
 		"scheduler": {"fsm"},
 		"fsm":       {"cluster/disk", "taskpacks/forms", "taskpacks/rawjson", "taskpacks/typo"},
-		"cluster":   {"taskpacks/textfile"},
+		"cluster":   {},
 		"taskpacks": {},
 	}
 	for _, p := range modulePackages(t) {

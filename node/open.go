@@ -11,7 +11,6 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/cluster/blob"
-	"pytasks/cluster/secret"
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/httpapi"
@@ -327,7 +326,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 		clusterCfg.Secrets = n.localSecret.Ring()
 	}
 	if cfg.TLSCert != "" {
-		if n.identity, err = secret.NewFileIdentity(cfg.TLSCA, cfg.TLSCert, cfg.TLSKey); err != nil {
+		if n.identity, err = config.SecretFiles().OpenIdentity(cfg.TLSCA, cfg.TLSCert, cfg.TLSKey); err != nil {
 			return err
 		}
 		clusterCfg.Identity = n.identity

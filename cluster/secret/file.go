@@ -8,8 +8,6 @@ import (
 	"os"
 	"strings"
 	"syscall"
-
-	"pytasks/taskpacks/textfile"
 )
 
 // maxFile is the maximum size of a file with secrets, in bytes.
@@ -18,8 +16,24 @@ const maxFile = 64 << 10
 // ReadFile reads secrets from a file, one per line. The first one is used; the others are also
 // accepted. It skips empty lines and lines that start with #. It returns an error if other users
 // can read the file.
-func ReadFile(path string) ([]Secret, error) {
-	text, err := readPrivate(path)
+func ReadFile(path string) ([]Secret, error) { return Files{}.ReadSecrets(path) }
+
+// Files reads the files with secrets and certificates that an operator has saved.
+type Files struct {
+	// Decode returns the text of a file, for example without a byte order mark. nil keeps the bytes.
+	Decode func(content []byte) []byte
+}
+
+func (f Files) text(content []byte, err error) ([]byte, error) {
+	if err != nil || f.Decode == nil {
+		return content, err
+	}
+	return f.Decode(content), nil
+}
+
+// ReadSecrets is ReadFile with f.Decode.
+func (f Files) ReadSecrets(path string) ([]Secret, error) {
+	text, err := f.text(readPrivate(path))
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +73,7 @@ func private(info fs.FileInfo, uid int) bool {
 	return others == 0
 }
 
-// readPrivate reads a text file and returns an error unless it is private.
+// readPrivate reads a file and returns an error unless it is private.
 func readPrivate(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -83,7 +97,7 @@ func readPrivate(path string) ([]byte, error) {
 	if _, err := f.ReadAt(text, 0); err != nil && len(text) > 0 {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
-	return textfile.DecodeASCII(text), nil
+	return text, nil
 }
 
 // RingFile is the file in a node's data directory that holds a SavedRing as JSON.

@@ -4,14 +4,14 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"os"
 	"sync"
 	"time"
-
-	"pytasks/taskpacks/textfile"
 )
 
 // FileIdentity is an identity with certificates of the operator's own certificate authority.
 type FileIdentity struct {
+	files                     Files
 	caFile, certFile, keyFile string
 
 	mu    sync.Mutex
@@ -23,13 +23,18 @@ type FileIdentity struct {
 // intermediate certificates, and its key, which other users must not be able to read. If a
 // certificate contains a node id (see PeerID), it is only valid for that node.
 func NewFileIdentity(caFile, certFile, keyFile string) (*FileIdentity, error) {
-	i := &FileIdentity{caFile: caFile, certFile: certFile, keyFile: keyFile}
+	return Files{}.OpenIdentity(caFile, certFile, keyFile)
+}
+
+// OpenIdentity is NewFileIdentity with f.Decode.
+func (f Files) OpenIdentity(caFile, certFile, keyFile string) (*FileIdentity, error) {
+	i := &FileIdentity{files: f, caFile: caFile, certFile: certFile, keyFile: keyFile}
 	return i, i.Reload()
 }
 
 // Reload reads the files again. If it fails, the old certificates stay in use.
 func (i *FileIdentity) Reload() error {
-	ca, err := textfile.ReadASCII(i.caFile)
+	ca, err := i.files.text(os.ReadFile(i.caFile))
 	if err != nil {
 		return fmt.Errorf("read the certificate authority: %w", err)
 	}
@@ -37,11 +42,11 @@ func (i *FileIdentity) Reload() error {
 	if !roots.AppendCertsFromPEM(ca) {
 		return fmt.Errorf("%s contains no PEM certificate", i.caFile)
 	}
-	cert, err := textfile.ReadASCII(i.certFile)
+	cert, err := i.files.text(os.ReadFile(i.certFile))
 	if err != nil {
 		return fmt.Errorf("read the node's certificate: %w", err)
 	}
-	key, err := readPrivate(i.keyFile)
+	key, err := i.files.text(readPrivate(i.keyFile))
 	if err != nil {
 		return fmt.Errorf("read the key of the node's certificate: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"pytasks/cluster/secret"
 	"pytasks/node/client"
+	"pytasks/node/config"
 )
 
 const (
@@ -107,7 +108,7 @@ leaked, this is not enough: see SECURITY.md.`,
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		next := secret.New()
 		if file != "" {
-			all, err := secret.ReadFile(file)
+			all, err := config.SecretFiles().ReadSecrets(file)
 			if err != nil {
 				return &usageError{fmt.Errorf("--secret-file: %w", err)}
 			}

@@ -18,12 +18,15 @@ type Credentials struct {
 	JWTPublicPEM  []byte          // verifies tokens; nil means the public part of JWTPrivatePEM
 }
 
+// SecretFiles returns the reader for secrets and certificates, which takes them as any editor saves them.
+func SecretFiles() secret.Files { return secret.Files{Decode: textfile.DecodeASCII} }
+
 // LoadCredentials reads the secrets and keys from the files in the options, or else from the
 // environment.
 func (c *Config) LoadCredentials(getenv func(string) string) (err error) {
 	switch text := textfile.Trim(getenv("PYTASKS_SECRET")); {
 	case c.SecretFile != "":
-		if c.Secrets, err = secret.ReadFile(c.SecretFile); err != nil {
+		if c.Secrets, err = SecretFiles().ReadSecrets(c.SecretFile); err != nil {
 			return fmt.Errorf("--secret-file: %w", err)
 		}
 	case text != "":
