@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -115,6 +116,10 @@ func restore(t *testing.T, program, snapshot, secret string) harness.Cluster {
 	return harness.Cluster{p}
 }
 
+// codeDigest matches the digest of a task's code in GET /packs. Those of release 2257499 missed some
+// edits, so this program replaces them.
+var codeDigest = regexp.MustCompile(`,\s*"code": *"[^"]*"`)
+
 // checkHeld checks that a cluster has everything that was saved, and can work with it.
 func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 	for _, id := range held.Unended {
@@ -144,7 +149,7 @@ func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 	checkNewTasks(t, ps)
 	ps.WaitPackReady("classic", len(ps))
 	var saved struct{ Packs []json.RawMessage }
-	if err := json.Unmarshal(held.Packs, &saved); err != nil {
+	if err := json.Unmarshal(codeDigest.ReplaceAll(held.Packs, nil), &saved); err != nil {
 		t.Fatal(err)
 	}
 	for _, pack := range saved.Packs {

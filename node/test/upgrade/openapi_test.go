@@ -31,7 +31,6 @@ func TestOpenAPI(t *testing.T) {
 func openAPIOf(t *testing.T, program string) (doc object) {
 	t.Helper()
 	p := harness.StartDev(t, program)
-	defer p.Stop()
 	must(t, json.Unmarshal(p.Request(http.StatusOK, http.MethodGet, "/openapi.json", "").Body, &doc))
 	return doc
 }

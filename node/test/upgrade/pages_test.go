@@ -12,6 +12,10 @@ import (
 	"pytasks/node/test/harness"
 )
 
+// readsSnapshot matches the commands that read the state in a snapshot. That takes the node's own
+// program, because a release refuses a cluster level that it does not know.
+var readsSnapshot = regexp.MustCompile(`(?m)^pytasks (snapshot (inspect|restore))`)
+
 // TestReleasedPages does what the documents of each release tell a reader to do.
 func TestReleasedPages(t *testing.T) {
 	if testing.Short() {
@@ -26,6 +30,7 @@ func TestReleasedPages(t *testing.T) {
 				t.Run(page, func(t *testing.T) {
 					script, _ := harness.ScriptOf(pages[page])
 					script = strings.ReplaceAll(script, "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
+					script = readsSnapshot.ReplaceAllString(script, "'"+p.node.Program+"' $1")
 					p.run(t, addresses.Replace(script))
 				})
 			}
