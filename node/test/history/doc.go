@@ -44,6 +44,7 @@
 // Anything inside the nodes: one assignment at a time, load, equal states, resources (I5, I8, I9,
 // I12). The order of different tasks: priorities, delays, fairness. How long things take, except
 // for the limit of WaitFinal. Lists before the end. What a wait returns when its time is up.
+// Workflows, the cache, webhooks and several users: node/test/internal/stories has those.
 // Responses do not contain the index of the state that they show, so reads of different tasks are
 // not compared. Checks that compare journals with clients need one clock for both.
 //
