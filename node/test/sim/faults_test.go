@@ -342,7 +342,7 @@ func (s *injector) setAllClocks() bool {
 	if s.rng.IntN(2) == 0 {
 		by = -by
 	}
-	s.w.note("all clocks are off by "+time.Duration(by).String(), "")
+	s.w.noteClockSet("all clocks are off by "+time.Duration(by).String(), "")
 	s.w.clockSkew.Store(by)
 	time.Sleep(s.randomTime(2*time.Second, 3*time.Minute))
 	s.w.clockSkew.Store(0)
@@ -361,7 +361,7 @@ func (s *injector) setClock() bool {
 		}
 		skew := time.Duration((2*s.rng.Float64() - 1) * float64(most))
 		m.clockSkew.Store(int64(skew))
-		s.w.note("clock is off by "+skew.String(), m.name)
+		s.w.noteClockSet("clock is off by "+skew.String(), m.name)
 	}
 	return len(ms) > 0
 }

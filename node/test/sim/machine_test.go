@@ -20,6 +20,7 @@ import (
 	"pytasks/node/config"
 	"pytasks/node/security"
 	"pytasks/node/test/history"
+	"pytasks/node/test/internal/stories"
 )
 
 // restartPause is how long a node stays down after it has exited by itself.
@@ -72,6 +73,10 @@ func (m *machine) config() config.Config {
 	cfg.DrainTimeout, cfg.MaxVoters = 10*time.Second, m.w.maxVoters
 	cfg.Isolation = config.IsolationOff      // no task has a process
 	cfg.Anonymous, cfg.RateLimit = "read", 0 // requests take no time in a simulation
+	if m.w.hasUsers {
+		cfg.Anonymous, cfg.MaxFinished = "none", maxFinished
+		cfg.TokenTTL = 1000 * time.Hour // clocks may be off by a day
+	}
 	return cfg
 }
 
@@ -142,6 +147,7 @@ func (p *process) run() error {
 			}
 			return p.disk.open()
 		},
+		DialWebhook: p.host.DialContext,
 		FreeDisk:    p.disk.freeBytes,
 		BootID:      func() []byte { return boot },
 		Watch:       func(ctx context.Context, _ func(byte), _ func()) { <-ctx.Done() },
@@ -149,7 +155,7 @@ func (p *process) run() error {
 		Fault:       p.fault,
 		Logs:        m.w,
 		Credentials: fakeCredentials(),
-	}, m.config(), history.Pack(journal{p}, nil), sumPack)
+	}, m.config(), history.Pack(journal{p}, nil), sumPack, stories.Pack(journal{p}))
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}

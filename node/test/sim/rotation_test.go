@@ -137,9 +137,17 @@ func (m *machine) adminToken(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	login := m.request(t, http.MethodPost, "/token", fmt.Sprintf(`{"user":%q,"password":"password"}`, config.FirstUser),
-		http.StatusOK)
-	return stringField(login, "token")
+	login := fmt.Sprintf(`{"user":%q,"password":"password"}`, config.FirstUser)
+	for end := time.Now().Add(startTimeout); ; time.Sleep(100 * time.Millisecond) {
+		a := m.send(t.Context(), http.MethodPost, "/token", login, "")
+		if a.Code == http.StatusOK {
+			return stringField(a.Body.Bytes(), "token")
+		}
+		if time.Now().After(end) { // a new cluster needs a moment to get its signing key
+			t.Errorf("log in: %d %s", a.Code, a.Body)
+			return ""
+		}
+	}
 }
 
 // rotateSecret asks the machine's node to change the cluster secret. It ignores the answer, because

@@ -20,6 +20,7 @@ import (
 var (
 	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 10 with -short, or 5 with the race detector")
 	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1")
+	allUsers  = flag.Bool("sim.users", false, "run the stories of several users with all seeds, not every fifth")
 )
 
 const (
@@ -64,8 +65,9 @@ func TestSim(t *testing.T) {
 }
 
 // varySettings makes clusters of different seeds differ. Some have non-voters. Some take snapshots
-// so often that a node which was away for minutes needs one.
+// so often that a node which was away for minutes needs one. Some have several users.
 func (w *world) varySettings() {
+	w.hasUsers = *allUsers || w.seed%5 == 0
 	if w.seed%3 == 0 {
 		w.maxVoters = 3
 	}
@@ -81,30 +83,42 @@ func frequentSnapshots(c *cluster.Config) { c.SnapshotEntries, c.TrailingLogs = 
 func (w *world) run() {
 	w.net.SetDelay(0, networkDelay)
 	w.startAll()
-	if w.waitHealthy(startTimeout) {
-		w.injectFaults()
+	switch {
+	case !w.waitHealthy(startTimeout):
+	case w.hasUsers:
+		w.playStories()
+	default:
+		w.sendTasks()
 	}
 	w.stopAll()
+	if w.stories != nil {
+		w.checkStateFile()
+	}
 }
 
-// injectFaults injects faults while clients send requests, and waits until the cluster is healthy
-// again.
-func (w *world) injectFaults() {
-	load, hangUp := w.newWorkload(history.Config{
-		Writers: 3, Readers: 3, Rate: clientRate, Duration: faultTime, FinalTimeout: 2 * time.Minute,
-	})
-	defer hangUp()
+// injectFaults injects faults while load runs, and waits until the cluster is healthy again. It returns false
+// if it does not get healthy.
+func (w *world) injectFaults(load func(context.Context)) bool {
 	reserved := &reservations{machines: map[*machine]bool{}}
 	until := time.Now().Add(faultTime - 30*time.Second)
 	var wg sync.WaitGroup
-	wg.Go(func() { load.Run(context.Background()) })
+	wg.Go(func() { load(context.Background()) })
 	for i := range uint64(2) {
 		s := &injector{w: w, rng: rand.New(rand.NewPCG(w.seed, i)), reserved: reserved}
 		wg.Go(func() { s.run(until) })
 	}
 	wg.Wait()
 	w.note("no more faults", "")
-	if !w.waitHealthy(healTimeout) {
+	return w.waitHealthy(healTimeout)
+}
+
+// sendTasks lets clients submit, read and cancel tasks while there are faults.
+func (w *world) sendTasks() {
+	load, hangUp := w.newWorkload(history.Config{
+		Writers: 3, Readers: 3, Rate: clientRate, Duration: faultTime, FinalTimeout: 2 * time.Minute,
+	})
+	defer hangUp()
+	if !w.injectFaults(load.Run) {
 		return
 	}
 	if err := load.WaitFinal(context.Background()); err != nil {

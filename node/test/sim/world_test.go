@@ -2,9 +2,7 @@ package sim
 
 import (
 	"bytes"
-	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -19,6 +17,7 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/cluster/simnet"
 	"pytasks/node/test/history"
+	"pytasks/node/test/internal/stories"
 )
 
 // world is a cluster of real nodes on simulated machines in virtual time, with its clients.
@@ -41,11 +40,16 @@ type world struct {
 	clockSkew atomic.Int64   // of all clocks, in ns
 	wg        sync.WaitGroup // every node's process
 	finished  bool           // the run is complete, so its history can be checked
+	// hasUsers means that the clients are users with tokens, and that the nodes keep few results. stories is
+	// what these users have seen; nil until they are done.
+	hasUsers bool
+	stories  *stories.Record
 
 	mu         sync.Mutex
 	log        bytes.Buffer // of all nodes, with notes about faults; guarded by mu
 	violations []string     // guarded by mu
 	faults     int          // faults that had an effect; guarded by mu
+	clocksSet  time.Time    // when a fault first changed a clock; guarded by mu
 }
 
 // newWorld returns a world whose machines are off. The caller must be in a synctest bubble.
@@ -101,6 +105,16 @@ func (w *world) countFault(effect bool) {
 	defer w.mu.Unlock()
 	if effect {
 		w.faults++
+	}
+}
+
+// noteClockSet records that a fault has changed a clock.
+func (w *world) noteClockSet(what, node string) {
+	w.note(what, node)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.clocksSet.IsZero() {
+		w.clocksSet = time.Now()
 	}
 }
 
@@ -183,23 +197,26 @@ func (w *world) problem() string {
 	return ""
 }
 
-// newWorkload returns clients for each node. They run on a machine of their own, which has no
-// faults.
-func (w *world) newWorkload(cfg history.Config) (*history.Workload, func()) {
-	var nodes []history.Node
+// clientsIP is the address of the machine on which the clients run. It has no faults.
+const clientsIP = "10.9.9.9"
+
+// apis returns where clients reach the nodes.
+func (w *world) apis() (nodes []history.Node) {
 	for _, m := range w.machines {
 		nodes = append(nodes, history.Node{Name: m.name, URL: "http://" + m.ip + ":8080"})
 	}
-	clients := w.net.Host("10.9.9.9")
-	transport := &http.Transport{
-		DialContext: func(ctx context.Context, _, addr string) (net.Conn,
-			error) {
-			return clients.Dial(ctx, addr)
-		},
-		MaxIdleConnsPerHost: 4,
-		IdleConnTimeout:     time.Minute,
-	}
-	cfg.Nodes, cfg.Recorder, cfg.Seed = nodes, w.history, w.seed
+	return nodes
+}
+
+// newTransport returns a transport for the clients on a host.
+func newTransport(host *simnet.Host) *http.Transport {
+	return &http.Transport{DialContext: host.DialContext, MaxIdleConnsPerHost: 4, IdleConnTimeout: time.Minute}
+}
+
+// newWorkload returns clients for each node.
+func (w *world) newWorkload(cfg history.Config) (*history.Workload, func()) {
+	transport := newTransport(w.net.Host(clientsIP))
+	cfg.Nodes, cfg.Recorder, cfg.Seed = w.apis(), w.history, w.seed
 	cfg.Transport = func(int) http.RoundTripper { return transport }
 	load, err := history.NewWorkload(cfg)
 	if err != nil {
@@ -250,6 +267,12 @@ func (w *world) report(t *testing.T) {
 			t.Logf("%d faults\n%v", w.faults, r)
 		}
 	}
+	if w.stories != nil {
+		found = append(found, stories.Check(w.stories, w.journal.Entries())...)
+		if *seedCount == 1 {
+			t.Logf("%d faults\n%v", w.faults, w.stories)
+		}
+	}
 	if len(found) == 0 {
 		return
 	}
@@ -259,6 +282,12 @@ func (w *world) report(t *testing.T) {
 	}
 	if err == nil {
 		err = w.history.History().Save(filepath.Join(dir, "history.jsonl"))
+	}
+	if err == nil {
+		err = os.WriteFile(filepath.Join(dir, "violations"), []byte(strings.Join(found, "\n")+"\n"), 0o600)
+	}
+	if err == nil && w.stories != nil {
+		err = w.stories.Save(filepath.Join(dir, "stories.json"))
 	}
 	t.Errorf("seed %d broke %d promises; log and history are in %s (%v):\n%s", w.seed, len(found), dir, err,
 		strings.Join(found[:min(len(found), 20)], "\n"))
