@@ -50,7 +50,7 @@ func (n *node) send(within time.Duration, method, path, body string, headers ...
 		return response{}, err
 	}
 	req.Header.Set("Content-Type", "application/json")
-	if token := n.token(); token != "" && method != http.MethodGet {
+	if token := n.token(); token != "" && (method != http.MethodGet || n.isPrivate) {
 		req.Header.Set("Authorization", token)
 	}
 	for i := 0; i < len(headers); i += 2 {

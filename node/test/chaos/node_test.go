@@ -29,8 +29,9 @@ type node struct {
 	flags   []string
 	note    func(kind, node string) // records what happens to the node
 	// replaces is the name of a node that is gone for good. Its clients use this node instead.
-	replaces string
-	removed  bool // removed from the cluster, so it stays down
+	replaces  string
+	removed   bool // removed from the cluster, so it stays down
+	isPrivate bool // it wants a token for reads, too
 
 	mu   sync.Mutex
 	host *host // guarded by mu while clients run
@@ -79,8 +80,11 @@ func (n *node) start() {
 	log, err := os.OpenFile(filepath.Join(n.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	check(n.t, err)
 	defer log.Close() // the process has its own
-	args := []string{"start", "--name", n.name, "--data-dir", n.data(), "--pprof", "--anonymous", "read",
+	args := []string{"start", "--name", n.name, "--data-dir", n.data(), "--pprof",
 		"--http", n.host.ip + ":8080", "--gossip", n.gossip(), "--cluster", n.host.ip + ":7947"}
+	if !n.isPrivate {
+		args = append(args, "--anonymous", "read")
+	}
 	cmd := exec.Command(n.program, append(args, n.flags...)...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // ends with the host's thread
@@ -207,6 +211,7 @@ type resources struct {
 	anonymous   int64 // memory without pages of files, in bytes
 	descriptors int
 	goroutines  int
+	state       int64 // size of the state file, in bytes
 }
 
 // memory returns how much memory the process uses, in bytes.
@@ -252,6 +257,10 @@ func (n *node) resources() (resources, error) {
 	}
 	u.descriptors = len(open)
 	goroutines, err := n.metric("go_goroutines")
-	u.goroutines = int(goroutines)
+	if err != nil {
+		return u, err
+	}
+	state, err := n.metric("pytasks_state_bytes")
+	u.goroutines, u.state = int(goroutines), int64(state)
 	return u, err
 }

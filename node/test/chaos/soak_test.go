@@ -19,20 +19,36 @@ const (
 	sampleInterval  = 500 * time.Millisecond
 )
 
-// TestSoak keeps a cluster busy for a long time, with short network failures. The nodes' memory,
-// goroutines and descriptors must not grow. Old finished tasks are deleted, so that the state has a
-// constant size. The history of every round is checked.
+// TestSoak keeps two clusters busy for a long time, with short network failures. One runs many tasks. The
+// other has several users with workflows, cached calls, limits and webhooks. The nodes' memory, goroutines,
+// descriptors and state files must not grow. Old records are deleted, so that the state has a constant size.
+// The history of every round is checked.
 func TestSoak(t *testing.T) {
 	if flags.soak == 0 {
 		t.Skip("takes 20 minutes; run make soak")
 	}
 	needsRoot(t)
-	c := newCluster(t, program(t), t.TempDir(), 3, "--max-finished", "15000")
-	c.all.start()
+	t.Run("tasks", func(t *testing.T) {
+		t.Parallel()
+		c := newCluster(t, program(t), t.TempDir(), 3,
+			"--max-finished", "15000", "--max-idempotency-keys", "5000", "--keep-audit", "2m")
+		c.all.start()
+		c.soak(t, c.soakRound)
+	})
+	t.Run("users", func(t *testing.T) {
+		t.Parallel()
+		c := newSharedCluster(t)
+		c.soak(t, c.playRound)
+	})
+}
+
+// soak runs rounds until the time is over, and checks that the nodes' resources do not grow.
+func (c *cluster) soak(t *testing.T, round func(t *testing.T, number int)) {
+	t.Helper()
 	var samples []sample // sums over all nodes, because a leader uses more than the others and leaders change
 	start := time.Now()
 	for number := 1; time.Since(start) < flags.soak; number++ {
-		c.soakRound(t, number)
+		round(t, number)
 		for range samplesPerRound {
 			time.Sleep(sampleInterval)
 			all := sample{at: time.Since(start)}
@@ -41,6 +57,7 @@ func TestSoak(t *testing.T) {
 				check(t, err)
 				all.anonymous += u.anonymous
 				all.goroutines += u.goroutines
+				all.state += u.state
 				all.descriptors += u.descriptors
 			}
 			samples = append(samples, all)
@@ -52,6 +69,7 @@ func TestSoak(t *testing.T) {
 		slack float64 // growth that is allowed in any case
 	}{
 		"bytes of memory": {func(u resources) float64 { return float64(u.anonymous) }, 32 << 20},
+		"bytes of state":  {func(u resources) float64 { return float64(u.state) }, 16 << 20},
 		"goroutines":      {func(u resources) float64 { return float64(u.goroutines) }, 15},
 		"descriptors":     {func(u resources) float64 { return float64(u.descriptors) }, 10},
 	} {
@@ -75,34 +93,53 @@ func (c *cluster) soakRound(t *testing.T, number int) {
 		Name: fmt.Sprintf("round%d", number), Recorder: recorder, Seed: uint64(number), Rate: 15, Duration: roundTime, FinalTimeout: 3 * time.Minute,
 		Transport: func(int) http.RoundTripper { return loopbackHost{transport} },
 	}
-	for _, n := range c.all {
-		cfg.Nodes = append(cfg.Nodes, history.Node{Name: n.name, URL: "http://" + n.name + ":8080"})
-	}
+	cfg.Nodes = c.apis()
 	load, err := history.NewWorkload(cfg)
 	check(t, err)
+	c.splitDuring(t, number, load.Run)
+	check(t, load.WaitFinal(context.Background()))
+	report := history.Check(recorder.History(), c.readJournals(t), history.Options{Faults: 1})
+	t.Logf("round %d:\n%s", number, report)
+	for _, v := range report.Violations {
+		t.Errorf("round %d: %s", number, v)
+	}
+}
+
+// splitDuring cuts a node off for a moment in the middle of a round. It returns when load has returned and
+// the cluster is healthy.
+func (c *cluster) splitDuring(t *testing.T, round int, load func(context.Context)) {
+	t.Helper()
 	loaded := make(chan struct{})
 	go func() {
-		load.Run(context.Background())
+		load(t.Context())
 		close(loaded)
 	}()
 	time.Sleep(roundTime / 2)
-	check(t, c.network.split(c.all[number%len(c.all)].host))
+	check(t, c.network.split(c.all[round%len(c.all)].host))
 	time.Sleep(3 * time.Second)
 	check(t, c.network.heal())
 	<-loaded
 	c.all.waitHealthy(healTimeout)
-	check(t, load.WaitFinal(context.Background()))
+}
+
+// apis returns where clients that connect with dial reach the nodes.
+func (c *cluster) apis() (nodes []history.Node) {
+	for _, n := range c.all {
+		nodes = append(nodes, history.Node{Name: n.name, URL: "http://" + n.name + ":8080"})
+	}
+	return nodes
+}
+
+// readJournals returns the attempts that all nodes have run.
+func (c *cluster) readJournals(t *testing.T) []history.Entry {
+	t.Helper()
 	var journals []string
 	for _, n := range c.all {
 		journals = append(journals, n.journal())
 	}
 	entries, err := history.ReadJournal(journals...)
 	check(t, err)
-	report := history.Check(recorder.History(), entries, history.Options{Faults: 1})
-	t.Logf("round %d:\n%s", number, report)
-	for _, v := range report.Violations {
-		t.Errorf("round %d: %s", number, v)
-	}
+	return entries
 }
 
 // sample is what nodes used at a certain time.

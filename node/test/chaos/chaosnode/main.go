@@ -1,6 +1,6 @@
-// Command chaosnode is the program with two additions for tests. The pack "chaos" writes each attempt
-// that it runs to the file CHAOS_JOURNAL. The file CHAOS_FAILPOINTS, if that is set, breaks the node at
-// exact points of its code; see package failpoint.
+// Command chaosnode is the program with two additions for tests. The packs "chaos" and "stories" write
+// each attempt that they run to the file CHAOS_JOURNAL. The file CHAOS_FAILPOINTS, if that is set, breaks
+// the node at exact points of its code; see package failpoint.
 package main
 
 import (
@@ -12,6 +12,7 @@ import (
 	"pytasks/node"
 	"pytasks/node/test/failpoint"
 	"pytasks/node/test/history"
+	"pytasks/node/test/internal/stories"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/test"
 )
@@ -27,7 +28,7 @@ func main() {
 		b := failpoint.New(file)
 		host.Now, host.Fault = b.Now, b.Hit
 	}
-	node.MainOn(host, test.Pack, history.Pack(journal, func(ctx context.Context, lasting time.Duration) error {
+	node.MainOn(host, test.Pack, stories.Pack(journal), history.Pack(journal, func(ctx context.Context, lasting time.Duration) error {
 		host, err := process.New(process.Config{Dir: fmt.Sprintf("%s.%d", path, time.Now().UnixNano())})
 		if err != nil {
 			return err
