@@ -13,6 +13,10 @@
 # Every process that runs tasks imports this package when it starts. So this file only loads what
 # packs need, and __getattr__ loads the rest when it is first used.
 
+from ._stdlib import protect_package
+
+protect_package()  # before anything imports a module that a file of the program may hide
+
 from ._errors import Permanent, Retry, TaskStopped
 from ._runtime import Call, current, progress
 
