@@ -229,7 +229,12 @@ func (r *rerun) checkStep(step *fsm.RerunStep) *problem {
 		return refuse("its task is no longer kept; start a new workflow")
 	}
 	for _, earlier := range r.w.Steps[i].After {
-		if !r.again[earlier] && r.w.States[earlier].Task == nil {
+		if r.again[earlier] {
+			continue
+		}
+		if kept, err := r.isKept(r.w.States[earlier].Task); err != nil {
+			return &problem{err: err}
+		} else if !kept {
 			name := r.w.Steps[earlier].Name
 			return refuse("the result of the step " + name + " is no longer kept; start a new workflow")
 		}
@@ -260,6 +265,19 @@ func (r *rerun) checkStep(step *fsm.RerunStep) *problem {
 		}
 	}
 	return p
+}
+
+// isKept reports whether the cluster has the result of a step. That of a step with parts is in its parts, which
+// a purge deletes first.
+func (r *rerun) isKept(step *fsm.Task) (bool, error) {
+	if step.GetStatus() != fsm.Status_SUCCESS || step.Parts == nil || r.api.State == nil {
+		return step != nil, nil
+	}
+	err := results.EachSucceeded(r.api.State, fsm.Key(step.Key), nil)
+	if errors.Is(err, results.ErrPartsGone) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // cacheAgain returns the option cache of a step for the code that it runs now. t is its last task.
