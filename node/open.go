@@ -77,7 +77,7 @@ func (n *Node) openState() error {
 		return err
 	}
 	n.onClose(n.state.Close)
-	n.catalog.Pack = n.state.Pack
+	n.catalog.Records = n.state
 	n.catalog.Update(n.state.Nodes(), n.state.Packs())
 	n.stats = stats.New(n.state, n.host.Now, n.log)
 	n.link = newLink(n.state, n.dir.ID)

@@ -16,9 +16,9 @@ import (
 // uses the installed pack, or else the one compiled into this program, or else one compiled into
 // other nodes, or else a script. It is safe for concurrent use, except for Update.
 type Catalog struct {
-	// Pack returns the latest record of a pack, as fsm.State.Pack does. Pack.Runs changes without an
+	// Records has the latest record of each pack, as fsm.State does. Pack.Runs changes without an
 	// Update. nil means the records of the last Update. Set it before the catalog is used.
-	Pack func(name string) *fsm.Pack
+	Records interface{ Pack(name string) *fsm.Pack }
 
 	compiled *taskpacks.Registry
 	log      *slog.Logger
@@ -160,8 +160,8 @@ func (c *Catalog) SpecIn(name, release string) (spec *taskpacks.Spec, installed 
 // them, it looks for versions of the user who sent release.
 func (c *Catalog) NewerScript(name, release, user string) string {
 	p := (*c.packs.Load())[taskpacks.PackOf(name)]
-	if c.Pack != nil {
-		p = c.Pack(taskpacks.PackOf(name))
+	if c.Records != nil {
+		p = c.Records.Pack(taskpacks.PackOf(name))
 	}
 	releases := p.GetReleases()
 	if user == "" {

@@ -22,14 +22,18 @@ func TestNewerScriptAfterRevert(t *testing.T) {
 	}
 	c := NewCatalog(compiled, slog.New(slog.DiscardHandler))
 	c.Update(nil, []*fsm.Pack{{Name: "sim", Releases: releases}})
-	c.Pack = func(string) *fsm.Pack {
+	c.Records = packRecords(func(string) *fsm.Pack {
 		return &fsm.Pack{Name: "sim", Releases: releases, Runs: []*fsm.ScriptRun{
 			{User: "ann", Release: "broken"}, {User: "ann", Release: "good"}, {User: "bob", Release: "broken"},
 		}}
-	}
+	})
 	for release, want := range map[string]string{"broken": "good", "good": ""} {
 		if got := c.NewerScript("sim.main.f", release, "ann"); got != want {
 			t.Errorf("after %s: got %q, want %q", release, got, want)
 		}
 	}
 }
+
+type packRecords func(name string) *fsm.Pack
+
+func (f packRecords) Pack(name string) *fsm.Pack { return f(name) }
