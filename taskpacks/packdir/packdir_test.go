@@ -116,7 +116,7 @@ func TestOpen(t *testing.T) {
 
 func TestOpenProblems(t *testing.T) {
 	tests := []struct{ manifest, want string }{
-		{`{`, "package.json: line 1: unexpected end of JSON input"},
+		{`{`, "package.json: line 1, column 1: not valid JSON: unexpected end of JSON input"},
 		{`{"kind": "perl"}`, `pack folder: kind "perl": use "python", "command" or "wasm"`},
 		{`{"kind": "command"}`, `must list its tasks in package.json`},
 		{`{"kind": "command", "tasks": {"f": {}}}`, `pack folder: task f: it has no program`},

@@ -309,6 +309,20 @@ class Ids(TestWithNode):
         with self.assertRaisesRegex(ValueError, "more than one task id starts with"):
             cluster.task("01a2b3c4")
 
+    def test_node_says_that_an_id_was_chosen(self):
+        self.make(self.GENERATED)
+        self.node.tasks[self.GENERATED]["custom_id"] = True
+        with self.assertRaises(ClusterError):
+            cluster.task("01a2b3c4")
+
+    def test_id_of_a_retry_is_completed(self):
+        retry = "886313e1-3b8a-5372-9b90-0c9aee199e5d"
+        self.make("first", retry)
+        with self.assertRaises(ClusterError):
+            cluster.task("886313e1")
+        self.node.tasks["first"]["retried_as"] = retry
+        self.assertEqual(cluster.task("886313e1").id, retry)
+
     def test_exact_match_wins(self):
         self.make(self.GENERATED, "01a2b3c4")
         self.assertEqual(pytasks.cluster.task("01a2b3c4").id, "01a2b3c4")
