@@ -59,7 +59,13 @@ func (c *call) rerunWorkflow() {
 		})
 		return
 	}
-	c.catchUp() // the newest code may have been installed through another node
+	// A node that is behind may miss the newest code, and may have parts that a purge has deleted.
+	ctx, cancel := c.context()
+	defer cancel()
+	if err := c.api.Cluster.CatchUp(ctx); err != nil {
+		c.failRead(err)
+		return
+	}
 	r := rerun{call: c, w: w, body: body}
 	if p := r.choose(); p != nil {
 		c.refuse(p)
@@ -74,7 +80,7 @@ func (c *call) rerunWorkflow() {
 		c.sendRerun(id, w.Status, nil)
 		return
 	}
-	ctx, cancel := c.context()
+	ctx, cancel = c.context()
 	defer cancel()
 	if _, err := c.api.Workflows.RerunWorkflow(c.withActor(ctx), command); err != nil {
 		c.failWorkflowWrite(err, id)

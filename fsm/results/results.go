@@ -213,7 +213,7 @@ func (f *filler) addStep(ctx context.Context, step *fsm.Task, path string) error
 	switch {
 	case step == nil:
 		return errDeleted
-	case step.Parts.GetFirstKey() == nil:
+	case step.Parts == nil, step.Parts.Earlier != nil && step.Parts.FirstKey == nil: // a rerun that created no parts
 		return f.addTask(ctx, step, path)
 	}
 	if index, rest, ok := refs.SplitPath(path); ok {

@@ -22,6 +22,7 @@ func newGraph(state State, w *fsm.Workflow) *graph {
 // end says how a step has ended, for the decisions about the steps after it.
 type end struct {
 	skipped bool
+	gone    bool // its task is no longer kept
 	// failure says which step has failed: this one, or an earlier one that caused it to be skipped.
 	// It is "" if there is none.
 	failure string
@@ -56,7 +57,7 @@ func (g *graph) endOf(i uint32) (end, error) {
 	case err != nil:
 		return end{}, err
 	case t == nil: // some steps of an old workflow run again, and this one is no longer kept
-		e = end{failure: "step " + step.Name + " is no longer kept", stops: true}
+		e = end{gone: true, failure: "step " + step.Name + " is no longer kept", stops: true}
 	case fsm.Key(t.Key) == g.succeeds, t.Status == fsm.Status_SUCCESS:
 	case t.Reason == fsm.ReasonSkipped:
 		e, err = g.endOfSkipped(step)

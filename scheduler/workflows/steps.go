@@ -84,6 +84,10 @@ func (g *graph) decide(step *fsm.Step) (c *fsm.Command, needsResults bool, err e
 	switch {
 	case err != nil:
 		return nil, false, err
+	case why != "" && slices.ContainsFunc(step.After, func(i uint32) bool { return g.ends[i].gone }):
+		// A purge came between the checks of a rerun and its start. If the step were skipped, the workflow
+		// would succeed without it.
+		return failStep(step, why), false, nil
 	case why != "":
 		return skipStep(step, why), false, nil
 	case condition.Value != nil || step.Each != nil || step.Cache != nil:
