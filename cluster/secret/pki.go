@@ -11,7 +11,7 @@ import (
 
 // FileIdentity is an identity with certificates of the operator's own certificate authority.
 type FileIdentity struct {
-	files                     Files
+	files                     *Files
 	caFile, certFile, keyFile string
 
 	mu    sync.Mutex
@@ -28,7 +28,7 @@ func NewFileIdentity(caFile, certFile, keyFile string) (*FileIdentity, error) {
 
 // OpenIdentity is NewFileIdentity with f.Decode.
 func (f Files) OpenIdentity(caFile, certFile, keyFile string) (*FileIdentity, error) {
-	i := &FileIdentity{files: f, caFile: caFile, certFile: certFile, keyFile: keyFile}
+	i := &FileIdentity{files: &f, caFile: caFile, certFile: certFile, keyFile: keyFile}
 	return i, i.Reload()
 }
 
