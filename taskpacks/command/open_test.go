@@ -17,7 +17,7 @@ func TestOpenRefuses(t *testing.T) {
 		{`"f": {"argv": ["bin/x"], "module": "x.wasm"}`, `is for packs of kind "wasm"`},
 		{`"f": {"argv": ["bin/x"], "input": "xml"}`, `input "xml": use "json" or "argv"`},
 		{`"f": {"argv": ["bin/x"], "output": "xml"}`, `output "xml": use "json", "text" or "fd4"`},
-		{`"f": {"argv": ["bin/x"], "timeout": "5"}`, `timeout "5": use a duration such as "30s"`},
+		{`"f": {"argv": ["bin/x"], "timeout": "soon"}`, `timeout "soon"`},
 		{`"f": {"argv": ["bin/x"], "timeout": "-5s"}`, `timeout "-5s"`},
 		{`"f": {"argv": ["bin/x"], "max_attempts": -1}`, "max_attempts -1: use 1 or more"},
 		{`"f": {"argv": ["bin/x"], "params": [{"name": "a b", "type": "int"}]}`, `param "a b": use a name`},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/big"
 	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -36,6 +37,9 @@ func jsonNumber(text string) (string, error) {
 	m := decimal.FindStringSubmatch(digits)
 	if m == nil {
 		return "", nil
+	}
+	if _, err := strconv.ParseFloat(digits, 64); err != nil && m[5] != "" { // such as the commit 12e34567
+		return "", fmt.Errorf("%.40s is too large for a number; write it in quotes for text", text)
 	}
 	fraction := m[3] + m[4]
 	if fraction == "." {

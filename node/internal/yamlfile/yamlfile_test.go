@@ -34,6 +34,7 @@ func TestToJSON(t *testing.T) {
 func TestMistakes(t *testing.T) {
 	for text, want := range map[string]string{
 		"a:\n  zip: 01234":       `line 2: 01234 is ambiguous; write "01234"`,
+		"sha: 12e34567":          "line 1: 12e34567 is too large for a number",
 		"a: 1\nb: .inf":          "line 2: JSON has no number .inf",
 		"1: a\n'1': b":           `line 2: the key "1" is already in line 1`,
 		"a: 1\n---\nb: 2":        "line 2: a second document",
