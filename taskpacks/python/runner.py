@@ -80,7 +80,7 @@ class Task:
 
     strict = True  # mistakes in a signature stop the pack from loading, so that its author notices
     bound = ignore_result = False
-    call_wrapper = None  # calls the decorators above @task, if there are any
+    call_wrapper = None  # calls the function through its decorators, unless a call by name does that
     wrapper_is_known = False
 
     def __init__(self, definition):
@@ -111,6 +111,10 @@ class Task:
         """Looks for decorators above @task, once the pack is imported. Returns a warning, or "". Without warn, it
         takes less time."""
         fn, self.wrapper_is_known = self.fn, True
+        if hasattr(fn, "__wrapped__"):
+            from pytasks._wrappers import below
+
+            self.call_wrapper = below(fn)
         if getattr(sys.modules.get(fn.__module__), "__dict__", {}).get(fn.__name__) is fn:
             return ""
         if not hasattr(_runtime.original(fn), "__code__") or not warn and "<locals>" in fn.__qualname__:

@@ -68,6 +68,28 @@ def replaced(x: int): return x
 def assigned(x: int): return x
 assigned = doubled(assigned)
 
+def remembers(fn):
+    seen = {}
+    @functools.wraps(fn)
+    def wrapper(*args, **kwargs):
+        if args not in seen: seen[args] = fn(*args, **kwargs)
+        return seen[args]
+    return wrapper
+
+def reads_name(fn):
+    @functools.wraps(fn)
+    def wrapper(extra=0, *args, **kwargs): return extra + kwargs["x"] + fn(*args, **kwargs)
+    return wrapper
+
+@task
+@doubled
+@remembers
+def remembered(x: int, y: int = 0): return x + y
+
+@task
+@reads_name
+def read_by_name(x: int): return x
+
 @registers
 @task
 def registered(x: int): return x
@@ -113,7 +135,9 @@ func TestDecoratorAboveTask(t *testing.T) {
 		{"instance", `{"x":3,"y":2}`, "10"}, {"cached", x, "1"}, {"cached", x, "1"}, {"awaited", x, "6"},
 		{"replaced", x, `"replaced"`}, {"assigned", x, "6"}, {"registered", x, "3"}, {"below", x, "6"}, {"again", x, "12"},
 		{"redefined", x, "3"}, {"loop1", x, "1"}, {"loop2", x, "2"}, {"sent", x, "3"},
-		{"misfit", x, "error: the decorator above @task does not take the arguments of misfit: put @task above"},
+		{"misfit", x, "error: the decorator of misfit does not take its arguments"},
+		{"remembered", x, "6"}, {"remembered", `{"x":4}`, "8"}, {"remembered", `{"x":4,"y":1}`, "10"},
+		{"read_by_name", x, "6"},
 		{"order", `{"c":1,"a":1,"b":1}`, `"abc"`},
 	} {
 		if got := answer(t, p, tt.task, tt.args); got != tt.want && (tt.task != "misfit" || !strings.HasPrefix(got, tt.want)) {

@@ -165,15 +165,17 @@ class Workflow:
         if not iterables:
             raise TypeError("map needs a step, or a list of items")
         if not any(isinstance(items, Placeholder) for items in iterables):
-            each = list(zip(*iterables) if len(iterables) > 1 else iterables[0])
+            # One by one, because a generator may change an item after it has yielded it.
+            values = zip(*iterables) if len(iterables) > 1 else iterables[0]
+            each = "[%s]" % ",".join(task.encode(value, "items[%d]" % n) for n, value in enumerate(values))
             items = [item[n] for n in range(len(iterables))] if len(iterables) > 1 else [item]
         elif len(iterables) > 1:
             raise TypeError("map takes only one step: let a task combine the lists first")
         else:
-            each, items = iterables[0], [item]
+            each, items = task.encode(iterables[0], "items"), [item]
         if '{"$item":' in task.encode(options):
             items = []
-        return self._add(task, items, options, loads(task.encode(each, "items")))
+        return self._add(task, items, options, loads(each))
 
     def _send(self):
         """Sends the workflow. The cluster starts it once, even if the request has to be repeated."""

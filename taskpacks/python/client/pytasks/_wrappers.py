@@ -1,4 +1,4 @@
-"""Decorators above @task.
+"""Decorators above @task, and how to call those below it.
 
     @retrying
     @task
@@ -14,6 +14,7 @@ import dis
 import functools
 import inspect
 import sys
+from types import CodeType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from ._parts import is_main_check
@@ -38,8 +39,13 @@ def prepare(fn: Function) -> Tuple[Optional[Callable[[Dict[str, Any]], Any]], st
     elif has_decorator_above(fn, source):
         why = "the name %s does not lead to it" % fn.__name__
     else:
-        return None, ""
-    return None, "runs without the decorator above @task, because %s: %s" % (why, ADVICE)
+        return below(fn), ""
+    return below(fn), "runs without the decorator above @task, because %s: %s" % (why, ADVICE)
+
+
+def below(fn: Function) -> Optional[Callable[[Dict[str, Any]], Any]]:
+    """Returns a function that calls fn as the decorators below @task need it, or None for a call by name."""
+    return caller(fn, fn) if needs_positions(fn, fn) else None
 
 
 def wrapper_of(fn: Function, source: bytes) -> Optional[Function]:
@@ -154,12 +160,39 @@ def sends_task(layer: object, chain: List[object]) -> bool:
     return any(isinstance(name, str) and name in names and method in METHODS for name, method in zip(steps, steps[1:]))
 
 
+def needs_positions(wrapper: Function, fn: Function) -> bool:
+    """Reports whether a decorator of fn would miss or refuse arguments that it gets by name. A memoizer with the
+    key args would take all calls as equal."""
+    names = list(inspect.signature(fn).parameters)
+    layer: Any = wrapper
+    while hasattr(layer, "__wrapped__"):
+        own = not inspect.isfunction(layer) and inspect.isfunction(getattr(type(layer), "__call__"))
+        function = type(layer).__call__ if own else layer
+        if inspect.isfunction(function):
+            code = function.__code__
+            named, rest, keywords = inspect.getargs(code)
+            required = named[own:code.co_argcount - len(function.__defaults__ or ())]
+            if set(required) - set(names) or rest and loads_of(code, rest) > loads_of(code, keywords):
+                return True
+        layer = layer.__wrapped__
+    return False
+
+
+def loads_of(code: CodeType, name: Optional[str]) -> int:
+    """Returns in how many places code reads a variable."""
+    loads = [step.argval for step in dis.get_instructions(code) if "LOAD_FAST" in step.opname or "DEREF" in step.opname]
+    return sum(value.count(name) if isinstance(value, tuple) else value == name for value in loads)
+
+
 def caller(wrapper: Function, fn: Function) -> Callable[[Dict[str, Any]], Any]:
     """Returns a function that calls a wrapper with the arguments of a task. Tasks get them by name, but a wrapper may
-    have other names, or only *args. So it passes required arguments by position, as most calls do."""
+    have other names, or only *args. So it passes required arguments by position, as most calls do, and all that it can
+    if a decorator looks only there."""
     parameters = inspect.signature(fn).parameters.values()
     names = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
     required = sum(p.default is p.empty for p in parameters if p.name in names)
+    if needs_positions(wrapper, fn):
+        required = len(names)
     try:
         own = not inspect.isfunction(wrapper) and inspect.isfunction(getattr(type(wrapper), "__call__"))
         signature = inspect.signature(getattr(wrapper, "__call__") if own else wrapper, follow_wrapped=False)
@@ -177,7 +210,7 @@ def caller(wrapper: Function, fn: Function) -> Callable[[Dict[str, Any]], Any]:
             except TypeError:
                 continue
             return wrapper(*args, **kwargs)
-        raise TypeError("the decorator above @task does not take the arguments of %s: %s" % (fn.__name__, ADVICE))
+        raise TypeError("the decorator of %s does not take its arguments: give it *args and **kwargs" % fn.__name__)
 
     return call
 

@@ -69,6 +69,16 @@ class WorkflowTest(unittest.TestCase):
             "a": [{"$from": "add"}, {"$from": "add", "path": "/b~1c~0/0"}], "d": [{"$from": "add", "path": "/x/y"}],
         }})
 
+    def test_map_of_a_generator_that_reuses_its_item(self):
+        def configs():
+            config = {}
+            for config["n"] in range(3):
+                yield config
+
+        with workflow("w"):
+            add.map(configs(), x=item["n"])
+        self.assertEqual(self.sent()[0]["each"], [{"n": 0}, {"n": 1}, {"n": 2}])
+
     def test_map(self):
         with workflow("w"):
             numbers = add.map([1, 2])
