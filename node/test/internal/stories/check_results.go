@@ -67,14 +67,18 @@ func (s *Story) explains(t Task) bool {
 	case "cancelled":
 		return s.Cancelled
 	case "input": // a purge can delete parts between the checks of a rerun and its start
-		return !s.Quiet && slices.ContainsFunc(s.Runs, Run.isRerun)
+		i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.lists(t) })
+		return !s.Quiet && s.Runs[i].isRerun() && !s.Runs[i].PartsGone
 	case "error":
-		isOfFirstRun := slices.ContainsFunc(s.Runs[0].Tasks, func(first Task) bool { return first.ID == t.ID })
 		// The list after the first run may lack a task that was deleted, but then no later list has it.
-		return slices.Contains(s.Failing, t.N) && isOfFirstRun
+		return slices.Contains(s.Failing, t.N) && s.Runs[0].lists(t)
 	}
 	// A rerun whose request got no answer can start after a later one has ended.
 	return !isFinal(t.Status) && slices.ContainsFunc(s.Runs, Run.isRerun)
+}
+
+func (r Run) lists(t Task) bool {
+	return slices.ContainsFunc(r.Tasks, func(listed Task) bool { return listed.ID == t.ID })
 }
 
 func (r Run) isRerun() bool { return r.Request == RerunFailed || r.Request == RerunSecond }
@@ -157,7 +161,7 @@ func checkHits(s *Story) (bad []string) {
 	for _, t := range s.Runs[1].Tasks {
 		switch {
 		case t.Status != success || t.hasParts() || t.Step == alarmStep:
-		case slices.ContainsFunc(s.Runs[0].Tasks, func(first Task) bool { return first.ID == t.ID }):
+		case s.Runs[0].lists(t):
 			kept = append(kept, t)
 		default:
 			repeated = append(repeated, t)

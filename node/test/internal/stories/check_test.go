@@ -179,6 +179,10 @@ func TestCheckAccepts(t *testing.T) {
 		"a start too soon after clocks were set": func(e *example) {
 			e.rate.Sent, e.ClocksSet = start.Add(time.Second), start.Add(time.Second)
 		},
+		"a purge while a rerun starts": func(e *example) {
+			fail(e.rerun, 4, failure, "input")
+			e.rerun.Quiet = false
+		},
 		"a second step that was asked for": func(e *example) {
 			e.rerun.Runs[0].Tasks = append(e.rerun.Runs[0].Tasks, last(e.rerun).Tasks[2])
 			e.ran(e.rerun, valueOf(1), 5, 6)
@@ -219,6 +223,10 @@ func TestCheckFinds(t *testing.T) {
 		{"a failure without a cause", func(e *example) { fail(e.rate, 0, failure, "error") }, `reason "error"`},
 		{"a part that fails again", func(e *example) { fail(e.rerun, 1, failure, "error") }, `reason "error"`},
 		{"a step without its input", func(e *example) { fail(e.rerun, 4, failure, "input") }, `reason "input"`},
+		{"a rerun that should have been refused", func(e *example) {
+			fail(e.rerun, 4, failure, "input")
+			e.rerun.Quiet, last(e.rerun).PartsGone = false, true
+		}, `reason "input"`},
 		{"a cancel by nobody", func(e *example) { fail(e.rate, 0, revoked, "cancelled") }, `reason "cancelled"`},
 		{"a part that goes on", func(e *example) { fail(e.cachedWorkflow, 3, "STARTED", "") }, "is STARTED"},
 		{"swapped parts", func(e *example) { slices.Reverse(last(e.rerun).Workflow.Steps[1].Result) }, "step second"},

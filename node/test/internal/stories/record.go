@@ -84,6 +84,8 @@ type Run struct {
 	Request Request
 	// Refused is the error code with which a rerun was refused, or "".
 	Refused string `json:",omitempty"`
+	// PartsGone means that parts which had succeeded were already deleted when the user asked for a rerun.
+	PartsGone bool `json:",omitempty"`
 	// Workflow is nil for tasks without a workflow, and after a refusal.
 	Workflow *Workflow `json:",omitempty"`
 	// Tasks are all tasks of the story that the cluster had, also those of earlier runs.

@@ -97,6 +97,10 @@ func (p *player) rerun(ctx context.Context, id string, r Request) error {
 	if r == RerunSecond {
 		body = object{"from": secondStep}
 	}
+	partsGone, err := p.hasLostParts(ctx)
+	if err != nil {
+		return err
+	}
 	a, err := p.ask(ctx, post("/workflows/"+id+"/rerun", body))
 	if err != nil {
 		return err
@@ -105,10 +109,20 @@ func (p *player) rerun(ctx context.Context, id string, r Request) error {
 	if err := p.awaitWorkflow(ctx, id, r); err != nil {
 		return err
 	}
-	if !a.ok() && a.status != http.StatusConflict {
-		p.story.Runs[len(p.story.Runs)-1].Refused = a.code()
+	run := &p.story.Runs[len(p.story.Runs)-1]
+	if run.PartsGone = partsGone; !a.ok() && a.status != http.StatusConflict {
+		run.Refused = a.code()
 	}
 	return nil
+}
+
+// hasLostParts reports whether the cluster has deleted a part of the first step that had succeeded in the
+// first run.
+func (p *player) hasLostParts(ctx context.Context) (bool, error) {
+	tasks, err := p.list(ctx, p.filter())
+	return slices.ContainsFunc(p.story.Runs[0].Tasks, func(t Task) bool {
+		return t.Step == firstStep && t.Part != nil && t.Status == success && !Run{Tasks: tasks}.lists(t)
+	}), err
 }
 
 // workflowInputs returns the inputs for a new workflow.
@@ -192,11 +206,14 @@ func (p *player) rerunWorkflow(ctx context.Context) error {
 	return p.conclude(ctx, id)
 }
 
-// rerunLate runs the failed part of a workflow again after newer results have begun to push the workflow
-// out of the cluster.
+// rerunLate runs the failed part or the second step of a workflow again, after newer results have begun to
+// push the workflow out of the cluster.
 func (p *player) rerunLate(ctx context.Context) error {
-	p.story.Inputs = p.newInputs(p.cfg.MaxFinished / 5)
-	p.story.Failing = p.story.Inputs[:1]
+	p.story.Inputs = p.newInputs(p.cfg.MaxFinished / 10)
+	r := RerunSecond
+	if p.rng.IntN(2) == 0 {
+		r, p.story.Failing = RerunFailed, p.story.Inputs[:1]
+	}
 	id, err := p.firstRun(ctx)
 	if err != nil {
 		return err
@@ -214,7 +231,7 @@ func (p *player) rerunLate(ctx context.Context) error {
 		}
 		pause(ctx, pollEvery)
 	}
-	return p.rerun(ctx, id, RerunFailed)
+	return p.rerun(ctx, id, r)
 }
 
 // cancelWorkflow cancels a workflow while it runs. None of its tasks may go on.
