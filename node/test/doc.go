@@ -21,6 +21,7 @@
 //	sim        simulated clusters in virtual time, with random faults
 //	chaos      real processes on hosts whose network and disks break; needs root
 //
-// They record what clients see and check it with package history. Package failpoint kills a node at
+// They record what clients see and check it with package history, and with internal/stories for workflows,
+// caches, limits and webhooks of several users. Package failpoint kills a node at
 // an exact point of its code. Package browser uses web pages in a real Chromium.
 package test
