@@ -266,7 +266,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 	case *Command_WorkflowRerun:
 		a.Target, a.Count = key(k.WorkflowRerun.Key), uint64(len(k.WorkflowRerun.Steps))
 	case *Command_ScheduleFire:
-		a.Target, a.Detail = k.ScheduleFire.Name, strings.Join(out.Ids, "")
+		a.Target, a.Detail = k.ScheduleFire.Name, cmp.Or(out.Ids...) // a repeated key may belong to a batch
 	case *Command_LimitPut:
 		a.Target, a.Detail = k.LimitPut.Type, k.LimitPut.auditText()
 	case *Command_LimitRemove:
