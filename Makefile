@@ -38,7 +38,7 @@ dist: ## build the release archives, .deb and .rpm packages
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: test-deps check lint-scripts ## check the code and run the tests, in about six minutes
+test: test-deps check lint-scripts ## check the code and run the tests, in about ten minutes
 	@.ci/test -short -timeout 20m
 
 test-all: test test-rest ## run everything: make test, then make test-rest
