@@ -24,6 +24,7 @@ import (
 type testCluster struct {
 	t     *testing.T
 	nodes map[string]*Blobs
+	calls sync.WaitGroup // the calls between nodes that are running
 
 	mu         sync.Mutex
 	down       map[string]bool       // by node; guarded by mu
@@ -56,7 +57,19 @@ func newTestCluster(t *testing.T) *testCluster {
 			Logger: slog.New(slog.DiscardHandler),
 		})
 	}
+	t.Cleanup(c.stop)
 	return c
+}
+
+// stop takes all nodes down and waits for their calls. Replicate returns as soon as a majority has
+// a blob, so the last node may still be writing to its folder when a test ends.
+func (c *testCluster) stop() {
+	c.change(func() {
+		for id := range c.nodes {
+			c.down[id] = true
+		}
+	})
+	c.calls.Wait()
 }
 
 func (n testNode) Peers() []string {
@@ -65,11 +78,13 @@ func (n testNode) Peers() []string {
 
 func (n testNode) Call(ctx context.Context, to, method string, body []byte) ([]byte, error) {
 	n.mu.Lock()
-	down := n.down[to]
-	n.mu.Unlock()
-	if down {
+	if n.down[to] {
+		n.mu.Unlock()
 		return nil, fmt.Errorf("%s is down", to)
 	}
+	n.calls.Add(1)
+	n.mu.Unlock()
+	defer n.calls.Done()
 	return n.nodes[to].Handlers()[method](ctx, n.id, body)
 }
 
@@ -226,7 +241,7 @@ func TestRemoveUnused(t *testing.T) {
 		a.RemoveUnused(t.Context())
 	}
 	c.wantOn(task, "a")
-	c.change(func() { c.down["c"] = true })                   // a second transfer could go on after the test has ended
+	c.change(func() { c.down["c"] = true })                   // so that only b gets a copy
 	if err := a.Replicate(t.Context(), task, 4); err != nil { // the log is about to refer to it again
 		t.Fatal(err)
 	}
