@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -36,12 +37,13 @@ func TestModel(t *testing.T) {
 	if testing.Short() {
 		shards = shortShards
 	}
+	var starting sync.Mutex
 	t.Run("shards", func(t *testing.T) {
 		for i := range shards {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				t.Parallel()
 				dir, n := fastDir(t), 0
-				rapid.Check(t, func(rt *rapid.T) {
+				checkShard(t, i, &starting, func(rt *rapid.T) {
 					n++
 					r := &replay{t: rt, dir: filepath.Join(dir, fmt.Sprint(n)), model: newModel(), reached: &reached}
 					defer func() { _ = os.RemoveAll(r.dir) }()
@@ -51,6 +53,26 @@ func TestModel(t *testing.T) {
 		}
 	})
 	reached.check(t)
+}
+
+// checkShard is rapid.Check with other sequences for each shard, also if the seed is fixed. Shard 0
+// uses that seed itself. rapid reads it from a global flag, so a shard holds starting until its
+// first sequence begins.
+func checkShard(t *testing.T, shard int, starting *sync.Mutex, property func(*rapid.T)) {
+	t.Helper()
+	starting.Lock()
+	option := flag.Lookup("rapid.seed").Value.(flag.Getter)
+	seed := option.Get().(uint64)
+	set := func(seed uint64) { _ = option.Set(fmt.Sprint(seed)) } // any uint64 is valid
+	started := sync.OnceFunc(func() { set(seed); starting.Unlock() })
+	defer started()
+	if seed != 0 { // 0 means a random seed
+		set(seed + uint64(shard)<<32)
+	}
+	rapid.Check(t, func(rt *rapid.T) {
+		started()
+		property(rt)
+	})
 }
 
 // fastDir returns a temporary directory, in memory if the system supports that.
