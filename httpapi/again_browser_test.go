@@ -14,9 +14,6 @@ import (
 
 // TestRunAgainKeepsOptions: the form for running a task again submits it with the options of the earlier one.
 func TestRunAgainKeepsOptions(t *testing.T) {
-	s := newSetup(func(o *Options) { o.Packs, o.LoopbackOnly = addPack{}, true })
-	server := httptest.NewServer(s)
-	defer server.Close()
 	p := browser.Open(t)
 	for id, options := range map[string]string{
 		"all": `"retry":{"max_attempts":4,"on":["ConnectionError","timeout"],"initial":7,"factor":3,"max":90,"jitter":0},
@@ -24,6 +21,8 @@ func TestRunAgainKeepsOptions(t *testing.T) {
 			"priority":7,"timeout":1.5,"tags":["a","b"],"where":{"zone":"eu"},"cpu":0.5,"memory":"1GB"`,
 		"once": `"retry":{"max_attempts":2,"on":[]},"deadline":30,"cache":true`,
 	} {
+		// The page of the case before is still open, and reads the tasks of its own server.
+		s := newSetup(func(o *Options) { o.Packs, o.LoopbackOnly = addPack{}, true })
 		wantStatus(t, s.do("POST", "/task", `{"type":"test.main.add","args":{"x":1,"y":2},`+options+`}`), 200)
 		want := s.tasks.last(t)
 		s.tasks.tasks[id] = &fsm.Task{
@@ -32,6 +31,8 @@ func TestRunAgainKeepsOptions(t *testing.T) {
 			Cache: &fsm.TaskCache{Options: want.Cache}, Tags: want.Tags, Where: want.Where, Resources: want.Resources,
 		}
 		s.tasks.wait = func(context.Context, string) (*fsm.Task, error) { return s.tasks.tasks[id], nil }
+		server := httptest.NewServer(s)
+		defer server.Close()
 		p.Goto(server.URL + "/?" + id + "#run/test.main.add?from=" + id)
 		p.ClickNamed("button", "Run")
 		p.Until(`/failure|failed/i.test(document.querySelector(".result")?.textContent)`)

@@ -62,18 +62,19 @@ const retryFor = 30 * time.Second
 
 // SendPatiently is Send for clients that repeat a request after a 503, because on a busy machine the
 // cluster may lose its leader for some seconds. If a request may have succeeded, it is
-// repeated only if that is safe. New tasks are safe to repeat: they get an Idempotency-Key if they have
-// no id.
+// repeated only if that is safe. New tasks and workflows are safe to repeat: they get an Idempotency-Key
+// if they have no id.
 func (p *Process) SendPatiently(method, path, body string, headers ...string) (Response, error) {
 	route, _, _ := strings.Cut(path, "?")
 	submits := method == http.MethodPost &&
-		(route == "/task" || route == "/tasks/batch" || strings.HasPrefix(route, "/run/"))
+		(route == "/task" || route == "/tasks/batch" || route == "/workflows" || strings.HasPrefix(route, "/run/"))
 	hasID := route == "/task" && StringField([]byte(body), "id") != ""
 	if submits && !hasID && !slices.Contains(headers, "Idempotency-Key") {
 		headers = append(slices.Clone(headers), newKey()...)
 	}
 	safe := method == http.MethodGet || submits || slices.Contains(headers, "Idempotency-Key") ||
-		route == "/users" || strings.HasSuffix(route, "/cancel") || route == "/tasks/retry" // the second request changes nothing
+		route == "/users" || strings.HasSuffix(route, "/cancel") || route == "/tasks/retry" || // the second request changes nothing
+		route == "/env" || strings.HasSuffix(route, "/labels") || method == http.MethodPut && strings.HasPrefix(route, "/limits/")
 	for start := time.Now(); ; time.Sleep(100 * time.Millisecond) {
 		a, err := p.Send(method, path, body, headers...)
 		if err != nil || a.Status != http.StatusServiceUnavailable || !safe && a.Code() != "no_leader" ||

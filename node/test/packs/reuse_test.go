@@ -89,9 +89,10 @@ func (s shop) start(steps string) string {
 func (s shop) results(id string) map[string][]string {
 	s.t.Helper()
 	var w client.Workflow
-	if err := s.Cluster[len(s.Cluster)-1].GetJSON("/workflows/"+id+"?wait=60s", &w); err != nil || !w.Finished() {
-		s.t.Fatalf("the workflow is %+v, %v", w, err)
-	}
+	harness.Eventually(s.t, 2*time.Minute, "the workflow finishes", func() error {
+		w = client.Workflow{}
+		return s.Cluster[len(s.Cluster)-1].GetJSON("/workflows/"+id+"?wait=5s", &w) // 202 while it runs
+	})
 	results := map[string][]string{}
 	for _, step := range w.Steps {
 		var list []json.RawMessage
@@ -195,7 +196,7 @@ func TestReuse(t *testing.T) {
 		harness.CheckContains(t, s.Cluster[2].CLI("workflow", "rm", id), "DELETED")
 		for _, p := range s.Cluster {
 			p.Request(404, http.MethodGet, "/workflows/"+id+"?consistency=linearizable", "")
-			harness.CheckContains(t, string(p.Request(200, http.MethodGet, "/tasks/count?tag=gone", "").Body), `"total":0`)
+			harness.CheckContains(t, string(p.Request(200, http.MethodGet, "/tasks/count?tag=gone&consistency=linearizable", "").Body), `"total":0`)
 		}
 		id = s.start(`{"name":"a","type":"test.main.echo","args":{"value":1},"where":{"zone":"none"}}`)
 		s.Cluster[1].Request(409, http.MethodDelete, "/workflows/"+id, "")

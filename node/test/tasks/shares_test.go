@@ -26,7 +26,7 @@ func TestUsersShareLimits(t *testing.T) {
 	}
 	refused := func(status int, code, limit, path, body string) {
 		t.Helper()
-		a, err := p.Send("POST", path, body, bob...)
+		a, err := p.SendPatiently("POST", path, body, bob...)
 		if err != nil || a.Status != status || a.Code() != code || !strings.Contains(string(a.Body), limit) {
 			t.Errorf("POST %s: got %v, %v; want %d %s because of %s", path, a, err, status, code, limit)
 		}
@@ -54,6 +54,7 @@ func TestUsersShareLimits(t *testing.T) {
 	run(ann)
 
 	p.Request(200, "POST", "/files", strings.Repeat("a", 1<<20), bob...)
+	p.Request(200, "GET", "/tasks/count?consistency=linearizable", "", bob...) // the quota counts what this node has applied
 	refused(413, "upload_quota", "--max-user-upload-bytes", "/files", "one more")
 	p.Request(200, "POST", "/files", "one more", ann...)
 }

@@ -73,6 +73,8 @@ func (s session) awaitResult(id, want string) {
 	if why := difference(task.Raw, []byte(`{"status":"SUCCESS","result":`+want+`}`)); why != "" {
 		s.T.Fatalf("%s: %s", why, task.Raw)
 	}
+	// The result may have come from the leader. The next requests expect that this node has it.
+	s.do(http.MethodGet, "/task/"+id+"?consistency=linearizable", "")
 }
 
 // useFeatures uses each feature of cluster level 2 through one node. Some tasks and a workflow stay

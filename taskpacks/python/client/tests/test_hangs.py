@@ -20,11 +20,22 @@ from pytasks import ClusterError, File, _json, _watcher, cluster, workflow
 from pytasks._transfer import Content
 
 
+class TimeOfTest:
+    """Replaces the module time with a clock. Threads of earlier tests may still repeat requests: they keep time."""
+
+    def __init__(self, clock):
+        self.clock, self.earlier = clock, set(threading.enumerate()) - {threading.current_thread()}
+
+    def __getattr__(self, name):
+        return getattr(time if threading.current_thread() in self.earlier else self.clock, name)
+
+
 class Loops(TestWithNode):
     def setUp(self):
         super().setUp()
         self.pauses = []
-        self.patch("pytasks._backoff.time", unittest.mock.Mock(monotonic=self.now, sleep=self.pauses.append))
+        self.clock = unittest.mock.Mock(monotonic=self.now, sleep=self.pauses.append)
+        self.patch("pytasks._backoff.time", TimeOfTest(self.clock))
 
     def now(self):
         return sum(self.pauses)
@@ -79,7 +90,7 @@ class Loops(TestWithNode):
         def pause(seconds):
             self.node.events.append({"id": 0})
 
-        self.patch("pytasks._backoff.time.sleep", pause)
+        self.clock.sleep = pause
         self.assertEqual(next(cluster.events()), {"id": 0})
         self.assertEqual(self.node.count("/events"), 3)
 
