@@ -27,6 +27,7 @@ type authState struct {
 	keys           *SigningKeys            // nil until the first SigningKeysPut
 	secretRotation *SecretRotation         // nil if none is in progress
 	env            map[string]*EnvVariable // by envKey
+	envIndex       uint64                  // see State.EnvIndex; not stored
 	webhooks       map[string]*Webhook     // by name
 }
 

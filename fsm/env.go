@@ -65,7 +65,7 @@ func (a *applier) envPut(c *EnvPut) (*Outcome, error) {
 	if err := a.putAuth(key, next, v); err != nil {
 		return nil, err
 	}
-	a.auth.env[key] = v
+	a.auth.env[key], a.auth.envIndex = v, a.changes.Index
 	return &Outcome{}, nil
 }
 
@@ -75,7 +75,7 @@ func (a *applier) envRemove(c *EnvRemove) (*Outcome, error) {
 		if v.Name == c.Name && (c.Pack == "" || v.Pack == c.Pack) {
 			delete(a.auth.env, key)
 			a.active.auth[key] = nil
-			out.Code = Code_OK
+			a.auth.envIndex, out.Code = a.changes.Index, Code_OK
 		}
 	}
 	return out, nil
@@ -87,6 +87,14 @@ func (s *State) EnvVariable(pack, name string) *EnvVariable {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return cmp.Or(s.auth.env[envKey(name, pack)], s.auth.env[envKey(name, AllPacks)])
+}
+
+// EnvIndex returns a log index after which no environment variable has changed. A node that has
+// applied it has the same variables as this one, or newer ones. It may differ between nodes.
+func (s *State) EnvIndex() uint64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.auth.envIndex
 }
 
 // EnvVariables returns the environment variables for tasks, sorted by name and pack.

@@ -8199,6 +8199,7 @@ type AssignmentNotice struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // log index of the assignments
 	Tasks         []*Task                `protobuf:"bytes,2,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	EnvIndex      uint64                 `protobuf:"varint,3,opt,name=env_index,json=envIndex,proto3" json:"env_index,omitempty"` // State.EnvIndex of the leader; a node that has not applied it ignores the notice
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8245,6 +8246,13 @@ func (x *AssignmentNotice) GetTasks() []*Task {
 		return x.Tasks
 	}
 	return nil
+}
+
+func (x *AssignmentNotice) GetEnvIndex() uint64 {
+	if x != nil {
+		return x.EnvIndex
+	}
+	return 0
 }
 
 // Heartbeat is the message that each node sends to the leader every second.
@@ -9110,10 +9118,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tbody_hash\x18\x01 \x01(\fR\bbodyHash\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x03 \x01(\x03R\texpiresMs\"Q\n" +
+	"expires_ms\x18\x03 \x01(\x03R\texpiresMs\"n\n" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
-	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\"\xc8\x02\n" +
+	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xc8\x02\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +

@@ -278,6 +278,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 		if auth, err = loadAuth(tx); err != nil {
 			return err
 		}
+		auth.envIndex = applied
 		if audits, err = loadAudits(tx); err != nil {
 			return err
 		}

@@ -65,6 +65,9 @@ type Options struct {
 	// LendCPUs lets other tasks use the CPUs of t while t waits for another task. Call resume when t
 	// continues. It returns when t has its CPUs back, or when ctx ends.
 	LendCPUs func(ctx context.Context, t *fsm.Task) (resume func())
+	// CatchUpEnv waits until State has every change of a variable that was committed so far. nil means
+	// Cluster.CatchUp.
+	CatchUpEnv func(context.Context) error
 	// Debug serves the paths below /debug/, for programs on this machine that may read everything.
 	// nil means that there are none.
 	Debug http.Handler
@@ -126,6 +129,9 @@ func (o *Options) setDefaults() {
 	o.Registry = cmp.Or(o.Registry, prometheus.NewRegistry())
 	if o.Now == nil {
 		o.Now = time.Now
+	}
+	if o.CatchUpEnv == nil {
+		o.CatchUpEnv = o.Cluster.CatchUp
 	}
 	setDefault(&o.TokenTTL, time.Hour)
 	setDefault(&o.WriteTimeout, 2500*time.Millisecond)
@@ -274,7 +280,7 @@ func New(o Options) http.Handler {
 		localKeys: auth.NewLocalKeySet(), codes: loginCodes{codes: map[string]loginCode{}},
 		largeBodies: semaphore.NewWeighted(o.MaxLargeBodies), watched: semaphore.NewWeighted(maxWatched),
 	}
-	a.rules = taskRules{o.Catalog, o.Files, o.State, o.Cluster.CatchUp, o.MaxArgs, o.WriteTimeout}
+	a.rules = taskRules{o.Catalog, o.Files, o.State, o.Cluster.CatchUp, o.CatchUpEnv, o.MaxArgs, o.WriteTimeout}
 	a.describer, a.clients = newDescriber(a), &clients{api: a}
 	a.calls.New = func() any { return &call{api: a, submitter: submitter{rules: &a.rules}} }
 

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"time"
@@ -43,9 +44,17 @@ func (r *taskRequest) readCache(p *optionParser, spec *taskpacks.Spec) {
 
 // setCache sets the cache of a task whose options are valid. The arguments of a step may not be known yet, so
 // it gets r.stepCache instead.
-func (s *submitter) setCache(r *taskRequest, n *fsm.NewTask, spec *taskpacks.Spec) {
+func (s *submitter) setCache(ctx context.Context, r *taskRequest, n *fsm.NewTask, spec *taskpacks.Spec) *problem {
 	if r.cacheRule == nil {
-		return
+		return nil
+	}
+	if len(spec.Secrets) > 0 && !s.hasLatestEnv { // a key with an old variable would find an old result
+		ctx, cancel := context.WithTimeout(ctx, s.rules.timeout)
+		defer cancel()
+		if s.rules.catchUpEnv(ctx) != nil {
+			return &problem{err: fsm.ErrNoLeader}
+		}
+		s.hasLatestEnv = true
 	}
 	c := s.rules.cacheOf(spec, n.Release, r.cacheRule)
 	switch {
@@ -59,6 +68,7 @@ func (s *submitter) setCache(r *taskRequest, n *fsm.NewTask, spec *taskpacks.Spe
 	default:
 		n.Cache = c.ForArgs(r.args)
 	}
+	return nil
 }
 
 // hasRefs reports whether the args of a step refer to results of other steps, or to an item.

@@ -63,7 +63,7 @@ func (c *call) deleteOne(ctx context.Context, id string) error {
 
 // deleteWorkflow is DELETE /workflows/:id. It deletes a finished workflow with the tasks of all its runs.
 func (c *call) deleteWorkflow() {
-	w, ok := c.changeableWorkflow("delete")
+	w, ok := c.changeableWorkflow("delete", Linearizable)
 	if !ok {
 		return
 	}

@@ -40,8 +40,10 @@ func NewPlanner(o PlannerOptions) *Planner {
 	noCatchUp := func(context.Context) error { return nil } // a Planner only reads the data of this node
 	return &Planner{
 		PlannerOptions: o,
-		rules:          taskRules{catalog: o.Catalog, state: o.State, maxArgs: fsm.MaxScheduleTask, catchUp: noCatchUp},
-		times:          map[[2]string]*cron.Times{},
+		rules: taskRules{
+			catalog: o.Catalog, state: o.State, maxArgs: fsm.MaxScheduleTask, catchUp: noCatchUp, catchUpEnv: noCatchUp,
+		},
+		times: map[[2]string]*cron.Times{},
 	}
 }
 

@@ -200,7 +200,9 @@ func (s *submitter) newTask(ctx context.Context, r *taskRequest, n *fsm.NewTask)
 	if faults := append(r.readOptions(n, spec), s.checkUnknown(r)...); faults != nil {
 		return &problem{code: codeInvalid, message: faults[0].Message, faults: faults}
 	}
-	s.setCache(r, n, spec)
+	if p := s.setCache(ctx, r, n, spec); p != nil {
+		return p
+	}
 	if s.task != nil && !isSet(r.priority) {
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.

@@ -43,7 +43,9 @@ func (c *call) rerunWorkflow() {
 		c.badQuery(`Send {"from": STEP}, {"only": "failed"} or {"only": "changed"}.`)
 		return
 	}
-	w, ok := c.changeableWorkflow("cancel")
+	// A node that is behind may miss the end of the workflow and the newest code, and may have parts that a
+	// purge has deleted.
+	w, ok := c.changeableWorkflow("cancel", Linearizable)
 	if !ok {
 		return
 	}
@@ -57,13 +59,6 @@ func (c *call) rerunWorkflow() {
 			code:    codeInvalid,
 			message: fmt.Sprintf("This workflow was already run again %d times. Start a new one.", w.Reruns),
 		})
-		return
-	}
-	// A node that is behind may miss the newest code, and may have parts that a purge has deleted.
-	ctx, cancel := c.context()
-	defer cancel()
-	if err := c.api.Cluster.CatchUp(ctx); err != nil {
-		c.failRead(err)
 		return
 	}
 	r := rerun{call: c, w: w, body: body}
@@ -80,7 +75,7 @@ func (c *call) rerunWorkflow() {
 		c.sendRerun(id, w.Status, nil)
 		return
 	}
-	ctx, cancel = c.context()
+	ctx, cancel := c.context()
 	defer cancel()
 	if _, err := c.api.Workflows.RerunWorkflow(c.withActor(ctx), command); err != nil {
 		c.failWorkflowWrite(err, id)

@@ -24,19 +24,21 @@ type submitter struct {
 	task         *fsm.Task    // the running task that sent the request with its own token, or nil
 
 	// files has the sizes of files that the caller may use, by SHA-256. nil if none are known.
-	files    map[[32]byte]int64
-	warnings []string // for the answer
-	caughtUp bool     // specIn has already waited for the node to catch up
+	files        map[[32]byte]int64
+	warnings     []string // for the answer
+	caughtUp     bool     // specIn has already waited for the node to catch up
+	hasLatestEnv bool     // setCache has already waited for the variables
 }
 
 // taskRules are what the checks of new tasks depend on.
 type taskRules struct {
-	catalog Catalog
-	files   Files
-	state   State                       // may be nil, see Options
-	catchUp func(context.Context) error // see Cluster.CatchUp
-	maxArgs int64                       // see Options
-	timeout time.Duration               // of requests to other nodes
+	catalog    Catalog
+	files      Files
+	state      State                       // may be nil, see Options
+	catchUp    func(context.Context) error // see Cluster.CatchUp
+	catchUpEnv func(context.Context) error // see Options
+	maxArgs    int64                       // see Options
+	timeout    time.Duration               // of requests to other nodes
 }
 
 // mayRun returns nil if the caller may run tasks of a type, otherwise the reason.

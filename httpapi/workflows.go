@@ -161,7 +161,7 @@ func (c *call) listWorkflows() {
 // cancelWorkflow is POST /workflows/:id/cancel. Cancelling a workflow twice succeeds, so that a
 // caller who got no answer can repeat the request.
 func (c *call) cancelWorkflow() {
-	w, ok := c.changeableWorkflow("cancel")
+	w, ok := c.changeableWorkflow("cancel", Default)
 	if !ok {
 		return
 	}
@@ -191,12 +191,12 @@ func (c *call) cancelWorkflow() {
 
 // changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
 // or "delete". If ok is false, it has already answered with an error.
-func (c *call) changeableWorkflow(how string) (w *fsm.WorkflowState, ok bool) {
+func (c *call) changeableWorkflow(how string, consistency Consistency) (w *fsm.WorkflowState, ok bool) {
 	if p := c.mayChangeAny(how); p != nil {
 		c.refuse(p)
 		return nil, false
 	}
-	if w, ok = c.visibleWorkflow(c.params.ByName("id"), Default); !ok {
+	if w, ok = c.visibleWorkflow(c.params.ByName("id"), consistency); !ok {
 		return nil, false
 	}
 	if !c.caller.May(auth.TasksWrite) && !c.caller.Owns(w.Owner) {

@@ -24,6 +24,7 @@ const (
 	methodStepDown     = "stepdown"  // nothing -> id of the next leader, on the leader
 	methodWaitApplied  = "apply"     // log index -> nothing, once the node has applied it, on any node
 	methodAppliedIndex = "applied"   // nothing -> index that the leader has applied, on the leader
+	methodEnvIndex     = "envindex"  // nothing -> index of the last change of a variable, on the leader
 	methodLog          = "log"       // logRequest -> part of an attempt's log, on the node that runs it
 	methodItems        = "items"     // logRequest -> part of what an attempt has yielded, on the node that runs it
 	methodReport       = "report"    // nothing -> report, on any node
@@ -115,6 +116,12 @@ func (c *calls) handlers() map[string]cluster.Handler {
 				return nil, fsm.ErrNoLeader
 			}
 			return binary.BigEndian.AppendUint64(nil, c.link.state.Applied()), nil
+		},
+		methodEnvIndex: func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+			if err := c.link.CatchUp(ctx); err != nil { // a new leader may not have applied its log yet
+				return nil, err
+			}
+			return binary.BigEndian.AppendUint64(nil, c.link.state.EnvIndex()), nil
 		},
 		methodStepDown: func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 			id, err := c.link.stepDown(ctx)

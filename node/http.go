@@ -126,6 +126,7 @@ func (n *Node) openAPI() error {
 	}
 	options := httpapi.Options{
 		Tasks: tasks, Workflows: workflowAPI{tasks}, State: n.state, Do: n.queue.Do,
+		CatchUpEnv: n.link.catchUpEnv,
 		Cluster: &clusterAPI{
 			reporter: n.reporter, cluster: n.cluster, link: n.link, state: n.state, queue: n.queue,
 			log: n.log, name: cfg.Name,

@@ -99,6 +99,7 @@ func (l *link) NotifyAssigned(id string, n *fsm.AssignmentNotice) {
 	if id == l.self {
 		return // its executor observes its own state
 	}
+	n.EnvIndex = l.state.EnvIndex()
 	go func() {
 		body, err := n.MarshalVT()
 		if err != nil {
@@ -182,6 +183,17 @@ func (l *link) CatchUp(ctx context.Context) error {
 			return fsm.ErrNoLeader
 		}
 	}
+}
+
+// catchUpEnv waits until this node has every change of a variable that was committed so far. CatchUp
+// would wait for all other changes, too, which takes up to 200 ms on a follower.
+func (l *link) catchUpEnv(ctx context.Context) error {
+	if !l.cluster.IsLeader() {
+		if answer, err := l.cluster.CallLeader(ctx, methodEnvIndex, nil); err == nil && len(answer) == 8 {
+			return l.state.WaitApplied(ctx, binary.BigEndian.Uint64(answer))
+		}
+	}
+	return l.CatchUp(ctx) // a leader of an older release does not know the method
 }
 
 // watchMembers records the load of all nodes, and calls suspect for each node that gossip finds

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
@@ -32,14 +33,21 @@ func (w workflowAPI) Workflow(id string) (*fsm.Workflow, error) { return w.state
 // ReadWorkflow returns a workflow and the state of its steps. Unless c is Stale, that includes every change that
 // the leader confirmed before the call.
 func (w workflowAPI) ReadWorkflow(ctx context.Context, id string, c httpapi.Consistency) (*fsm.WorkflowState, error) {
+	if c == httpapi.Default {
+		isBehind := w.followLeader(ctx)
+		state, err := w.state.WorkflowState(id)
+		// A node that is behind may have missed the start of the workflow, or a rerun. Callers ask again
+		// if a workflow is unfinished, but they would take the results of the earlier run for the new ones.
+		mayBeOld := errors.Is(err, fsm.ErrNotFound) || err == nil && isBehind && state.Status.Final()
+		if !mayBeOld {
+			return state, err
+		}
+		c = httpapi.Linearizable
+	}
 	if err := w.refresh(ctx, c); err != nil {
 		return nil, err
 	}
-	state, err := w.state.WorkflowState(id)
-	if c == httpapi.Default && errors.Is(err, fsm.ErrNotFound) { // perhaps the leader did not answer in time
-		return w.ReadWorkflow(ctx, id, httpapi.Linearizable)
-	}
-	return state, err
+	return w.state.WorkflowState(id)
 }
 
 // WaitWorkflow waits until a workflow is finished. A workflow finishes together with its last step, so
@@ -62,9 +70,12 @@ func (w workflowAPI) WaitWorkflow(ctx context.Context, id string) (*fsm.Workflow
 	}
 }
 
+// latestTimeout bounds latestWorkflow. It leaves time to catch up after freshTimeout has passed.
+const latestTimeout = freshTimeout + 2*time.Second
+
 // latestWorkflow returns the latest state of a workflow, even if ctx has ended.
 func (w workflowAPI) latestWorkflow(ctx context.Context, id string) (*fsm.WorkflowState, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), freshTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), latestTimeout)
 	defer cancel()
 	return w.ReadWorkflow(ctx, id, httpapi.Default)
 }

@@ -188,11 +188,12 @@ func (e *Executor) canStart(a *attempt) bool {
 }
 
 // AcceptNotice accepts assignments directly from the leader. It ignores those that this node's
-// state has already applied, because Observe has handled them.
+// state has already applied, because Observe has handled them. If the state lacks a change of a
+// variable, it leaves the assignments to Observe, so that no task runs with an old value.
 func (e *Executor) AcceptNotice(n *fsm.AssignmentNotice) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.cfg.Applied() >= n.Index {
+	if applied := e.cfg.Applied(); applied >= n.Index || applied < n.EnvIndex {
 		return
 	}
 	for _, t := range n.Tasks {

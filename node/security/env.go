@@ -60,8 +60,8 @@ func (e *Env) Secrets(ctx context.Context, index uint64, taskType string, names 
 	var env []string
 	for _, name := range names {
 		if e.state.EnvVariable(pack, name) == nil {
-			// This node may be behind. It waits only now, because that can take 100 ms. A new value
-			// of an existing variable is on all reachable nodes before `pytasks env set` ends.
+			// This node may be behind, if the leader is too old to send AssignmentNotice.EnvIndex. It
+			// waits only now, because that can take 100 ms.
 			if err := e.state.WaitApplied(ctx, index); err != nil {
 				return nil, err
 			}

@@ -155,7 +155,7 @@ func (p *process) run() error {
 		Fault:       p.fault,
 		Logs:        m.w,
 		Credentials: fakeCredentials(),
-	}, m.config(), history.Pack(journal{p}, nil), sumPack, stories.Pack(journal{p}))
+	}, m.config(), history.Pack(journal{p}, nil), sumPack, behindPack, stories.Pack(journal{p}))
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
