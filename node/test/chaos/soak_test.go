@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -148,30 +149,27 @@ type sample struct {
 	resources
 }
 
-// trend returns the mean of a value, and how much the line of best fit grows from the first sample
-// to the last.
+// trend returns the mean of a value, and how much it grows from the first sample to the last. It takes the
+// median of the slopes between all pairs of samples, so that a short peak does not count as growth: each check
+// of a password takes 19 MiB, which Go returns to the system only some time later.
 func trend(samples []sample, value func(resources) float64) (mean, growth float64) {
-	var meanAt float64
-	count := float64(len(samples))
-	for _, s := range samples {
-		meanAt += s.at.Seconds() / count
-		mean += value(s.resources) / count
+	var slopes []float64
+	for i, s := range samples {
+		mean += value(s.resources) / float64(len(samples))
+		for _, earlier := range samples[:i] {
+			slopes = append(slopes, (value(s.resources)-value(earlier.resources))/(s.at-earlier.at).Seconds())
+		}
 	}
-	var covariance, variance float64
-	for _, s := range samples {
-		d := s.at.Seconds() - meanAt
-		covariance += d * (value(s.resources) - mean)
-		variance += d * d
-	}
-	if variance == 0 {
+	if len(slopes) == 0 {
 		return mean, 0
 	}
+	slices.Sort(slopes)
 	lasted := samples[len(samples)-1].at - samples[0].at
-	return mean, covariance / variance * lasted.Seconds()
+	return mean, slopes[len(slopes)/2] * lasted.Seconds()
 }
 
 // TestTrend checks that trend finds a growth of 2 per second under noise, and about none in noise
-// alone.
+// alone, even with a peak at the end.
 func TestTrend(t *testing.T) {
 	var growing, flat []sample
 	for i := range 101 {
@@ -179,6 +177,9 @@ func TestTrend(t *testing.T) {
 		at := time.Duration(i) * time.Second
 		growing = append(growing, sample{at, resources{goroutines: 100 + 2*i + noise}})
 		flat = append(flat, sample{at, resources{goroutines: 100 + noise}})
+	}
+	for i := 96; i < len(flat); i++ {
+		flat[i].goroutines += 100
 	}
 	value := func(u resources) float64 { return float64(u.goroutines) }
 	if mean, growth := trend(growing, value); mean < 200 || mean > 213 || growth < 195 || growth > 205 {
