@@ -8199,7 +8199,7 @@ type AssignmentNotice struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // log index of the assignments
 	Tasks         []*Task                `protobuf:"bytes,2,rep,name=tasks,proto3" json:"tasks,omitempty"`
-	EnvIndex      uint64                 `protobuf:"varint,3,opt,name=env_index,json=envIndex,proto3" json:"env_index,omitempty"` // State.EnvIndex of the leader; a node that has not applied it ignores the notice
+	EnvIndex      uint64                 `protobuf:"varint,3,opt,name=env_index,json=envIndex,proto3" json:"env_index,omitempty"` // State.EnvIndex of the leader; the tasks wait until the node has applied it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

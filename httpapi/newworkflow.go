@@ -44,7 +44,7 @@ func (c *call) startWorkflow() {
 	}
 	w, p := c.newWorkflow(c.r.Context(), object)
 	if p != nil {
-		if out := c.refuseUnlessRepeated(k, func() { c.refuse(p) }); out != nil {
+		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
 			c.sendStarted(out.Ids[0], out.Status, wait)
 		}
 		return

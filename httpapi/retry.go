@@ -51,7 +51,7 @@ func (c *call) retry() {
 		c.failRead(err)
 		return
 	case p != nil:
-		if out := c.refuseUnlessRepeated(k, func() { c.refuse(p) }); out != nil {
+		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
 			c.sendQueued(out, old.Type, wait)
 		}
 		return

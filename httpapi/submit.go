@@ -82,7 +82,7 @@ func (c *call) submitOne(request *taskRequest, content ...[]byte) {
 	}
 	n := new(fsm.NewTask)
 	if p := c.newTask(c.r.Context(), request, n); p != nil {
-		if out := c.refuseUnlessRepeated(k, func() { c.refuse(p) }); out != nil {
+		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
 			name, _ := rawjson.Text(request.taskType)
 			c.sendQueued(out, string(name), wait)
 		}
@@ -132,6 +132,10 @@ func (c *call) submitBatch() {
 		i := len(tasks)
 		request := readTask(value)
 		if p := c.newTask(c.r.Context(), &request, &records[i]); p != nil {
+			if p.err != nil { // no fault of this task: the others would wait for the cluster in vain, too
+				refused = []batchProblem{{i, p}}
+				break
+			}
 			if refused = append(refused, batchProblem{i, p}); len(refused) == maxFaults {
 				break
 			}
@@ -144,7 +148,7 @@ func (c *call) submitBatch() {
 	if refused == nil {
 		out = c.enqueue(tasks, k)
 	} else {
-		out = c.refuseUnlessRepeated(k, func() { c.refuseBatch(refused) })
+		out = c.refuseUnlessRepeated(k, refused[0].problem, func(*problem) { c.refuseBatch(refused) })
 	}
 	if out != nil {
 		c.buf = appendStrings(append(c.buf[:0], `{"ids":`...), out.Ids)
@@ -215,6 +219,10 @@ type batchFault struct {
 // of all of them.
 func (c *call) refuseBatch(refused []batchProblem) {
 	first := refused[0]
+	if first.err != nil {
+		c.refuse(first.problem)
+		return
+	}
 	message := first.message
 	if first.field != "" {
 		message = first.message + ": " + first.text
@@ -244,9 +252,9 @@ func (c *call) enqueue(tasks []*fsm.NewTask, k idempotencyKey) *fsm.Outcome {
 // refuseUnlessRepeated returns the first outcome, because after an error, the client would believe
 // that its tasks never ran. If the submission is new, refuseUnlessRepeated calls refuse and returns
 // nil. It also returns nil if it has answered with another error.
-func (c *call) refuseUnlessRepeated(k idempotencyKey, refuse func()) *fsm.Outcome {
-	if k.key == "" {
-		refuse()
+func (c *call) refuseUnlessRepeated(k idempotencyKey, p *problem, refuse func(*problem)) *fsm.Outcome {
+	if k.key == "" || errors.Is(p.err, fsm.ErrNoLeader) { // after a 503, the client tries again anyway
+		refuse(p)
 		return nil
 	}
 	ctx, cancel := c.context()
@@ -257,7 +265,7 @@ func (c *call) refuseUnlessRepeated(k idempotencyKey, refuse func()) *fsm.Outcom
 		c.failRead(err)
 		return nil
 	case out == nil || err != nil:
-		refuse()
+		refuse(p)
 		return nil
 	}
 	return out

@@ -185,7 +185,7 @@ func (t *taskAPI) refresh(ctx context.Context, c httpapi.Consistency) error {
 	case httpapi.Linearizable:
 		return t.link.CatchUp(ctx)
 	case httpapi.Default:
-		t.followLeader(ctx) // after a timeout, slightly old data is fine
+		_ = t.followLeader(ctx) // after a timeout, slightly old data is fine
 	}
 	return nil
 }
@@ -193,16 +193,18 @@ func (t *taskAPI) refresh(ctx context.Context, c httpapi.Consistency) error {
 // followLeader waits until this node has applied everything that the leader has applied, for at
 // most freshTimeout. Followers learn about commits up to 200 ms late. Unlike CatchUp, followLeader
 // does not ask a majority, so the answer may come from a leader that has just been replaced and
-// does not know it yet. isBehind is true if the leader has answered, and this node has not got that
-// far in time.
-func (t *taskAPI) followLeader(ctx context.Context) (isBehind bool) {
+// does not know it yet. The error is fsm.ErrNoLeader if no leader has answered.
+func (t *taskAPI) followLeader(ctx context.Context) error {
 	if t.link.cluster.IsLeader() {
-		return false
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, freshTimeout)
 	defer cancel()
 	answer, err := t.link.cluster.CallLeader(ctx, methodAppliedIndex, nil)
-	return err == nil && len(answer) == 8 && t.state.WaitApplied(ctx, binary.BigEndian.Uint64(answer)) != nil
+	if err != nil || len(answer) != 8 {
+		return fsm.ErrNoLeader
+	}
+	return t.state.WaitApplied(ctx, binary.BigEndian.Uint64(answer))
 }
 
 // NodeName returns the name of a node, "" if there is no such node.

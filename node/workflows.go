@@ -30,21 +30,34 @@ func (w workflowAPI) RerunWorkflow(ctx context.Context, r *fsm.WorkflowRerun) (*
 // Workflow returns the record of a workflow from this node's state, which may be slightly out of date.
 func (w workflowAPI) Workflow(id string) (*fsm.Workflow, error) { return w.state.Workflow(id) }
 
-// ReadWorkflow returns a workflow and the state of its steps. Unless c is Stale, that includes every change that
-// the leader confirmed before the call.
+// electionTime is how long the read of a finished workflow waits for a leader. After that, it returns this
+// node's copy, so that results can be read without a majority.
+const electionTime = 1500 * time.Millisecond
+
+// ReadWorkflow returns a workflow and the state of its steps. With httpapi.Default, an unfinished workflow may be
+// slightly out of date, and a finished one only if this node reaches no leader.
 func (w workflowAPI) ReadWorkflow(ctx context.Context, id string, c httpapi.Consistency) (*fsm.WorkflowState, error) {
-	if c == httpapi.Default {
-		isBehind := w.followLeader(ctx)
-		state, err := w.state.WorkflowState(id)
-		// A node that is behind may have missed the start of the workflow, or a rerun. Callers ask again
-		// if a workflow is unfinished, but they would take the results of the earlier run for the new ones.
-		mayBeOld := errors.Is(err, fsm.ErrNotFound) || err == nil && isBehind && state.Status.Final()
-		if !mayBeOld {
-			return state, err
+	if c != httpapi.Default {
+		if err := w.refresh(ctx, c); err != nil {
+			return nil, err
 		}
-		c = httpapi.Linearizable
+		return w.state.WorkflowState(id)
 	}
-	if err := w.refresh(ctx, c); err != nil {
+	behind := w.followLeader(ctx)
+	state, err := w.state.WorkflowState(id)
+	if errors.Is(err, fsm.ErrNotFound) { // perhaps the leader did not answer in time
+		return w.ReadWorkflow(ctx, id, httpapi.Linearizable)
+	}
+	if err != nil || behind == nil || !state.Status.Final() {
+		return state, err
+	}
+	// This node may have missed a rerun, and the caller would take the earlier results for the new ones.
+	if !errors.Is(behind, fsm.ErrNoLeader) {
+		return w.ReadWorkflow(ctx, id, httpapi.Linearizable)
+	}
+	ctx, cancel := context.WithTimeout(ctx, electionTime)
+	defer cancel()
+	if err := w.link.CatchUp(ctx); err != nil && !errors.Is(err, fsm.ErrNoLeader) {
 		return nil, err
 	}
 	return w.state.WorkflowState(id)

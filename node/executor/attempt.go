@@ -30,6 +30,7 @@ var errTimeout = errors.New("the attempt took longer than its timeout")
 type attempt struct {
 	task        *fsm.Task
 	noticeIndex uint64      // log index of the assignment, if it came in a notice from the leader; 0 if the state showed it
+	envIndex    uint64      // from the notice: the state has the current variables once it has applied this index
 	args        []byte      // of the task; nil until loaded if they are a blob
 	files       []*fsm.File // that args refer to
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts

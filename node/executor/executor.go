@@ -182,22 +182,25 @@ func (e *Executor) LeaderAnswered(applied uint64) {
 // canStart reports whether an attempt may start now. If this node was cut off or suspended, its
 // state may still show assignments that ended long ago. So no attempt starts without recent contact
 // with a leader, and an attempt that only the state shows must wait until the state has caught up
-// with that leader. mu is held.
+// with that leader. An attempt from a notice waits only for the variables. mu is held.
 func (e *Executor) canStart(a *attempt) bool {
-	return time.Since(e.lastLeaderContact) <= LeaderTimeout && (a.noticeIndex > 0 || e.cfg.Applied() >= e.leaderApplied)
+	needed := e.leaderApplied
+	if a.noticeIndex > 0 {
+		needed = a.envIndex
+	}
+	return time.Since(e.lastLeaderContact) <= LeaderTimeout && (needed == 0 || e.cfg.Applied() >= needed)
 }
 
 // AcceptNotice accepts assignments directly from the leader. It ignores those that this node's
-// state has already applied, because Observe has handled them. If the state lacks a change of a
-// variable, it leaves the assignments to Observe, so that no task runs with an old value.
+// state has already applied, because Observe has handled them.
 func (e *Executor) AcceptNotice(n *fsm.AssignmentNotice) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if applied := e.cfg.Applied(); applied >= n.Index || applied < n.EnvIndex {
+	if e.cfg.Applied() >= n.Index {
 		return
 	}
 	for _, t := range n.Tasks {
-		e.accept(t, n.Index)
+		e.accept(t, n)
 	}
 	e.startAttempts()
 }
@@ -214,7 +217,7 @@ func (e *Executor) Observe(c fsm.Changes) {
 		t := ch.New
 		switch {
 		case t.Status == fsm.Status_STARTED && e.assignedHere(t):
-			e.accept(t, 0)
+			e.accept(t, nil)
 		case ch.Old != nil && ch.Old.Status == fsm.Status_STARTED && ch.Old.NodeBoot.GetNode() == e.boot.Node:
 			e.drop(fsm.Key(t.Key), ch.Old.Attempt)
 		}
@@ -240,7 +243,7 @@ func (e *Executor) Resync(index uint64, assigned []*fsm.Task) {
 		}
 	}
 	for _, t := range assigned {
-		e.accept(t, 0)
+		e.accept(t, nil)
 	}
 	e.startAttempts()
 }
@@ -250,9 +253,9 @@ func (e *Executor) assignedHere(t *fsm.Task) bool {
 	return t.NodeBoot.Is(e.boot)
 }
 
-// accept adds an attempt to those that wait, unless this node has it already. noticeIndex is 0 if the
+// accept adds an attempt to those that wait, unless this node has it already. notice is nil if the
 // state shows the assignment. Call startAttempts afterwards. mu is held.
-func (e *Executor) accept(t *fsm.Task, noticeIndex uint64) {
+func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	if !e.assignedHere(t) || e.closed {
 		return
 	}
@@ -263,7 +266,10 @@ func (e *Executor) accept(t *fsm.Task, noticeIndex uint64) {
 		}
 		e.drop(k, a.task.Attempt)
 	}
-	a := &attempt{task: t, args: t.Args, files: t.Files, noticeIndex: noticeIndex, items: &taskpacks.Items{}}
+	a := &attempt{
+		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{},
+		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(),
+	}
 	e.attempts[k] = a
 	e.waiting = append(e.waiting, a)
 }

@@ -404,6 +404,19 @@ func TestStateBehindLeader(t *testing.T) {
 	})
 }
 
+// TestNoticeWaitsForVariables: a task from a notice starts when the state has the last change of a variable,
+// even if the leader is far ahead by then.
+func TestNoticeWaitsForVariables(t *testing.T) {
+	testExecutor(t, 4, func(t *testing.T, h *harness) {
+		other := newTask(2, "echo", 1)
+		h.AcceptNotice(&fsm.AssignmentNotice{Index: 9, EnvIndex: 1, Tasks: []*fsm.Task{newTask(1, "echo", 1)}})
+		h.LeaderAnswered(100)
+		h.wantReports(0, 0)
+		h.setStatus(other, fsm.Status_SUCCESS) // index 1
+		h.wantReports(1, 0)
+	})
+}
+
 // TestNoLeaderContact: nothing starts if no leader has answered for LeaderTimeout.
 func TestNoLeaderContact(t *testing.T) {
 	testExecutor(t, 4, func(t *testing.T, h *harness) {

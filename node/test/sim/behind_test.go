@@ -82,8 +82,8 @@ func TestVariableOnSlowNode(t *testing.T) {
 		set := func(pack, value string) {
 			l.do(l.leader, http.MethodPost, "/env", fmt.Sprintf(`{"name":"RATE","pack":%q,"value":%q}`, pack, value))
 		}
+		const call = `{"type":"behind.main.rate","args":{},"cache":true,"where":{"slow":"yes"}}`
 		check := func(what string, at *machine, want string) {
-			const call = `{"type":"behind.main.rate","args":{},"cache":true,"where":{"slow":"yes"}}`
 			if got := stringField(l.do(at, http.MethodPost, "/task?wait=30s", call), "result"); got != want {
 				l.t.Errorf("%s: got %q, want %q", what, got, want)
 			}
@@ -96,6 +96,12 @@ func TestVariableOnSlowNode(t *testing.T) {
 		check("run on the slow node", l.leader, "2")
 		set("behind", "3")
 		check("submitted to the slow node", l.slow, "3")
+		set("behind", "4")
+		began, batch := time.Now(), `{"tasks":[`+strings.Repeat(call+",", 9)+call+`]}`
+		a := l.slow.send(l.t.Context(), http.MethodPost, "/tasks/batch", batch, l.token)
+		if took := time.Since(began); a.Code != http.StatusServiceUnavailable || took > 3*time.Second {
+			l.t.Errorf("a batch: got %d %s after %s, want 503 within 3s", a.Code, a.Body, took)
+		}
 		l.do(l.leader, http.MethodDelete, "/env/RATE?pack=behind", "")
 		check("removed", l.leader, "shared")
 	})
@@ -129,5 +135,30 @@ func TestWorkflowOnSlowNode(t *testing.T) {
 		rerun(l.slow)
 		result(l.leader, "?wait=60s")
 		l.do(l.slow, http.MethodDelete, path, "")
+	})
+}
+
+// TestWorkflowWithoutLeader checks that a node which is cut off for a moment does not miss a rerun, and that it
+// still shows a finished workflow if it stays cut off.
+func TestWorkflowWithoutLeader(t *testing.T) {
+	withLaggard(t, func(l laggard) {
+		l.slow.setDisk(func(d *disk) { d.latency = 0 })
+		const steps = `{"steps":[{"name":"a","type":"behind.main.id","args":{}}]}`
+		path := "/workflows/" + stringField(l.do(l.leader, http.MethodPost, "/workflows", steps), "id")
+		check := func(what, query, want string) {
+			if got := stringField(l.do(l.slow, http.MethodGet, path+query, ""), "status"); got != want {
+				l.t.Errorf("%s: got %s, want %s", what, got, want)
+			}
+		}
+		check("first run", "?wait=60s", "SUCCESS")
+		network := l.slow.w.net
+		network.Isolate(l.slow.ip)
+		l.do(l.leader, http.MethodPost, path+"/rerun", `{"from":"a"}`)
+		time.AfterFunc(600*time.Millisecond, network.HealAll)
+		check("cut off for a moment", "", "STARTED")
+		check("second run", "?wait=60s", "SUCCESS")
+		network.Isolate(l.slow.ip)
+		check("cut off for good", "", "SUCCESS")
+		network.HealAll()
 	})
 }
