@@ -140,7 +140,7 @@ func probeInterpreter(ctx context.Context, path, folder string) (interpreter, er
 	cmd.WaitDelay = killGrace // for the output of a child, if the interpreter is a script
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Run(); err != nil {
+	if err := runProbe(cmd); err != nil {
 		if ctx.Err() != nil {
 			return interpreter{}, fmt.Errorf("start %s: %w", path, ctx.Err())
 		}

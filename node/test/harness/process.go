@@ -93,6 +93,7 @@ func NewProcess(t *testing.T, name string, flags ...string) *Process {
 	p.ChangePorts()
 	t.Cleanup(func() {
 		p.Kill()
+		p.waitForChildren()
 		if _, race, found := strings.Cut(p.Log(), "WARNING: DATA RACE"); found {
 			t.Errorf("%s has a data race: %.3000s", p.Name, race)
 		}
@@ -171,6 +172,25 @@ func (p *Process) Kill() {
 		_ = p.Cmd.Process.Kill()
 		<-p.Ended
 	}
+}
+
+// waitForChildren waits until no process names p.Dir in its arguments or environment. Children of a killed
+// node end a moment after it, and those of earlier releases may finish their work first. If one of them
+// wrote to p.Dir while the test removes it, the test would fail. Without /proc, it returns at once.
+func (p *Process) waitForChildren() {
+	namesDir := func(file string) bool {
+		text, _ := os.ReadFile(file) // the process may have ended
+		return bytes.Contains(text, []byte(p.Dir+"/"))
+	}
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		processes, _ := filepath.Glob("/proc/[0-9]*")
+		if !slices.ContainsFunc(processes, func(dir string) bool {
+			return namesDir(dir+"/cmdline") || namesDir(dir+"/environ")
+		}) {
+			return
+		}
+	}
+	p.T.Logf("a process still uses the folder of %s", p.Name)
 }
 
 // Signal sends a signal to the process.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -52,6 +53,30 @@ func TestNodeIsKilled(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestKilledWhileProbingPython checks that the Python which compiles the runner ends with its node.
+func TestKilledWhileProbingPython(t *testing.T) {
+	python := filepath.Join(t.TempDir(), "python")
+	if err := os.WriteFile(python, []byte("#!/bin/sh\necho $$ >\"$0.pid\"\nexec sleep 60\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	p := harness.StartCluster(t, 1, "--python", python)[0]
+	pack, installed := harness.CopyPack(t, "caller"), make(chan struct{})
+	go func() {
+		defer close(installed)
+		_, _ = p.TryCLI("pack", "install", pack) // fails when the node is killed
+	}()
+	var pid []byte
+	harness.Eventually(t, time.Minute, "the node has started Python", func() (err error) {
+		if pid, err = os.ReadFile(python + ".pid"); err == nil && len(pid) == 0 {
+			err = errors.New("the file is still empty")
+		}
+		return err
+	})
+	p.Kill()
+	harness.Eventually(t, 10*time.Second, "Python ends", func() error { return checkEnded(strings.TrimSpace(string(pid))) })
+	<-installed
 }
 
 // checkEnded returns an error if a process is running.
