@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build demo dist test test-all test-rest test-deps race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
+.PHONY: help build demo dist test test-all test-rest test-deps test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -50,6 +50,12 @@ test-rest: lint vuln ## after make test: the tests that it skipped or shortened,
 
 test-deps: ## install the Debian packages that make test needs; without root, list them
 	@.ci/install
+
+# To select: make test-vm GUESTS=debian13
+GUESTS ?= .
+test-vm: ## install the .deb in Debian 12 and 13 under qemu, and test it there; needs root
+	@.ci/install vm
+	go test ./node/test/vm -run 'TestGuests/$(GUESTS)' -vm -count 1 -timeout 0 -v
 
 race: ## run all tests with the race detector
 	go test -race ./fsm -rapid.checks=5
