@@ -20,6 +20,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -64,14 +65,21 @@ func open(dir string, full int64) (*Log, error) {
 	if err := errors.Join(syncDir(filepath.Dir(dir)), syncDir(dir)); err != nil {
 		return nil, err
 	}
-	unfinished, _ := filepath.Glob(filepath.Join(dir, "*"+unfinishedExtension)) // the only error is a bad pattern
-	for _, path := range unfinished {
-		if err := os.Remove(path); err != nil {
-			return nil, err
+	files, err := os.ReadDir(dir) // sorted by name, and the names are indexes with leading zeros
+	if err != nil {
+		return nil, err
+	}
+	var paths []string
+	for _, f := range files {
+		switch path := filepath.Join(dir, f.Name()); {
+		case strings.HasSuffix(path, unfinishedExtension):
+			if err := os.Remove(path); err != nil {
+				return nil, err
+			}
+		case strings.HasSuffix(path, extension):
+			paths = append(paths, path)
 		}
 	}
-	paths, _ := filepath.Glob(filepath.Join(dir, "*"+extension))
-	slices.Sort(paths) // the names are indexes with leading zeros
 	l := &Log{dir: dir, full: full}
 	for _, path := range paths {
 		s, err := openSegment(path, full/growths)

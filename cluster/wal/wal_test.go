@@ -326,3 +326,22 @@ func TestReadWhileWriting(t *testing.T) {
 	close(done)
 	wg.Wait()
 }
+
+// TestDirectoryIsNoPattern: a log opens again whatever its path contains, and leaves its neighbors alone.
+func TestDirectoryIsNoPattern(t *testing.T) {
+	for _, name := range []string{"data[1]", "data[", "data*", "data?", `data\1`} {
+		parent := t.TempDir()
+		dir, neighbor := filepath.Join(parent, name), filepath.Join(parent, "data1")
+		writeFiles(t, neighbor, map[string][]byte{"1" + unfinishedExtension: nil})
+		l, want := openSmall(t, dir), newEntries(1, 3, 10)
+		if err := errors.Join(l.StoreLogs(want), l.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := read(dir); err != nil || !slices.EqualFunc(got, want, equal) {
+			t.Errorf("%s: got %d entries, %v; want %d", name, len(got), err, len(want))
+		}
+		if len(files(t, neighbor)) != 1 {
+			t.Errorf("%s: a file of another log was removed", name)
+		}
+	}
+}

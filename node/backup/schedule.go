@@ -139,10 +139,11 @@ func (s *Schedule) list() (backups []savedBackup, err error) {
 
 // removeUnfinished removes what is left of a backup that this node was writing when it stopped.
 func (s *Schedule) removeUnfinished() error {
-	parts, err := filepath.Glob(filepath.Join(s.cfg.Dir, s.cfg.Node+"-*"+extension+unfinished))
-	for _, part := range parts {
-		if _, own := s.timeOf(strings.TrimSuffix(filepath.Base(part), unfinished)); own {
-			err = errors.Join(err, os.Remove(part))
+	entries, err := os.ReadDir(s.cfg.Dir)
+	for _, e := range entries {
+		name, isPart := strings.CutSuffix(e.Name(), unfinished)
+		if _, own := s.timeOf(name); own && isPart {
+			err = errors.Join(err, os.Remove(filepath.Join(s.cfg.Dir, e.Name())))
 		}
 	}
 	return err

@@ -64,7 +64,7 @@ func value(t *testing.T, c prometheus.Collector) float64 {
 // TestSchedule: backups are written at regular intervals, also across restarts. The newest ones of
 // this node are kept, and files of others are left alone.
 func TestSchedule(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "new", "directory")
+	dir := filepath.Join(t.TempDir(), "new", "directory[1]") // not a pattern
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
