@@ -136,6 +136,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 	for _, open := range []func() error{
 		func() error { return n.registerPacks(compiled) },
 		n.openDataDir,
+		func() error { n.cfg.DataDir = n.dir.Path; return nil }, // from here on, no path has a link in it
 		n.openListeners,
 		n.openState,
 		n.openBlobs,

@@ -14,6 +14,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/config"
+	"pytasks/taskpacks/process"
 )
 
 // IdentityFile contains the node's id and its boot number, as JSON.
@@ -37,7 +38,7 @@ var ErrInUse = errors.New("is in use by another process")
 
 // Dir is a node's data directory, locked against a second process.
 type Dir struct {
-	Path string
+	Path string // after Open: absolute and without links
 	identity
 	lock  *os.File
 	fault fsm.Fault
@@ -46,8 +47,9 @@ type Dir struct {
 // Open creates the directory if it does not exist, locks it and begins a new boot. fault is nil
 // except in tests, which use it to make a node fail while it writes its identity.
 func Open(path string, fault fsm.Fault) (*Dir, error) {
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, fmt.Errorf("create data directory: %w", err)
+	path, err := makeFolder(filepath.Clean(path))
+	if err != nil {
+		return nil, err
 	}
 	if err := makePrivate(path); err != nil {
 		return nil, err
@@ -189,10 +191,16 @@ func writeDurably(file string, text []byte, fault fsm.Fault) error {
 	return SyncDir(filepath.Dir(file))
 }
 
-// Sub returns the path of a subdirectory. It creates the subdirectory if it does not exist.
-func (d *Dir) Sub(name string) (string, error) {
-	path := filepath.Join(d.Path, name)
-	if err := os.MkdirAll(path, 0o700); err != nil {
+// Sub returns the path of a subdirectory, without links. It creates the subdirectory if it does not exist.
+func (d *Dir) Sub(name string) (string, error) { return makeFolder(filepath.Join(d.Path, name)) }
+
+// makeFolder creates a folder if it does not exist, and returns its absolute path without links.
+func makeFolder(path string) (string, error) {
+	err := os.MkdirAll(path, 0o700)
+	if err == nil {
+		path, err = process.RealPath(path)
+	}
+	if err != nil {
 		return "", fmt.Errorf("create data directory: %w", err)
 	}
 	return path, nil

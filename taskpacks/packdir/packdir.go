@@ -14,6 +14,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
 	"pytasks/taskpacks/cron"
+	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python"
 	"pytasks/taskpacks/wasm"
 )
@@ -52,6 +53,9 @@ func (r *Runtime) Open(ctx context.Context, dir, name string, packages []string)
 	m, err := taskpacks.ReadManifest(dir, name, NameOf(filepath.Base(dir)))
 	if err != nil {
 		return nil, err
+	}
+	if dir, err = process.RealPath(dir); err != nil {
+		return nil, fmt.Errorf("the folder of the pack: %w", err)
 	}
 	if m.Kind != taskpacks.PackWASM {
 		if r.cfg.Require && !r.cfg.Sandbox.Holds() {

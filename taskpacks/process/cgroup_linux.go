@@ -172,8 +172,7 @@ func (g *cgroup) reapOrphans() bool {
 // removeLeftovers kills the processes in the cgroups of an earlier Host with the same prefix, and
 // removes the cgroups.
 func (c *cgroups) removeLeftovers() {
-	paths, _ := filepath.Glob(filepath.Join(c.base, c.prefix+"*"))
-	for _, path := range paths {
+	for _, path := range entriesOf(c.base, c.prefix) {
 		g := &cgroup{path: path}
 		g.kill()
 		for range maxKillChecks {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"syscall"
@@ -179,12 +178,13 @@ func isZombie(pid int) bool {
 // they start their own session. If a process has a user of its own, that user owns the folder.
 func killLeftovers(dir string) {
 	users := map[sandbox.User]bool{}
-	for _, pattern := range []string{"/*/run-*", "/*/run-*/run-*"} {
-		folders, _ := filepath.Glob(dir + pattern)
-		for _, folder := range folders {
-			var info unix.Stat_t
-			if err := unix.Lstat(folder, &info); err == nil && sandbox.IsUser(info.Uid) {
-				users[sandbox.User(info.Uid)] = true
+	for _, scratch := range entriesOf(dir, "") {
+		for _, base := range entriesOf(scratch, folderPrefix) {
+			for _, folder := range append(entriesOf(base, folderPrefix), base) {
+				var info unix.Stat_t
+				if err := unix.Lstat(folder, &info); err == nil && sandbox.IsUser(info.Uid) {
+					users[sandbox.User(info.Uid)] = true
+				}
 			}
 		}
 	}

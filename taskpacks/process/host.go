@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -99,14 +98,14 @@ func open(cfg Config, proc string) (*Host, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	dir, err := filepath.Abs(cfg.Dir)
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, fmt.Errorf("process: make scratch folder: %w", err)
+	}
+	dir, err := RealPath(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("process: scratch folder: %w", err)
 	}
 	cfg.Dir = dir
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("process: make scratch folder: %w", err)
-	}
 	if err := cfg.Sandbox.Admit(dir); err != nil {
 		return nil, fmt.Errorf("process: let tasks enter the scratch folder: %w", err)
 	}
@@ -157,9 +156,9 @@ func (h *Host) NewUser() sandbox.User { return h.cfg.Sandbox.NewUser() }
 // Share lets programs read a folder of the node, whatever user they run as. No program may be able
 // to write to it.
 func (h *Host) Share(dir string) error {
-	dir, err := filepath.Abs(dir)
+	real, err := RealPath(dir)
 	if err == nil {
-		err = h.cfg.Sandbox.Share(dir)
+		err = h.cfg.Sandbox.Share(real)
 	}
 	if err != nil {
 		return fmt.Errorf("let tasks read %s: %w", dir, err)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 )
@@ -21,6 +22,7 @@ if [ "$1" ]; then
 		[ -e "$file" ] && echo 1 >"$file"
 	done
 fi
+[ "$2" ] || exit
 for try in 1 2 3 4 5 6 7 8 9 10; do # more than once, because the processes may be starting others
 	found=$(grep -lsF "=$2" /proc/[0-9]*/environ)
 	[ "$found" ] || exit
@@ -48,7 +50,11 @@ func (k *orphanKiller) start(h *Host) {
 		if h.cgroups != nil {
 			cgroups = filepath.Join(h.cgroups.base, h.cgroups.prefix)
 		}
-		shell := exec.Command("/bin/sh", "-c", orphanScript, "sh", cgroups, h.cfg.Dir+"/"+folderPrefix)
+		folders := h.cfg.Dir + "/" + folderPrefix
+		if strings.Contains(folders, "\n") {
+			folders = "" // grep would look for each line, and find processes that are not ours
+		}
+		shell := exec.Command("/bin/sh", "-c", orphanScript, "sh", cgroups, folders)
 		shell.Dir = "/"
 		// Clear finds the processes of tasks by their environment. With this HOME, it also finds and kills the
 		// shell. Otherwise, a slow shell could kill the tasks of the next node that uses this folder.

@@ -20,11 +20,9 @@ const folderPrefix = "run-"
 // Clear empties a folder, or creates it. Before that, it kills the processes that Hosts with their
 // Dir in this folder left running when their node was killed.
 func Clear(dir string) error {
-	dir, err := filepath.Abs(dir)
-	if err != nil {
-		return fmt.Errorf("clear a folder: %w", err)
+	if real, err := RealPath(dir); err == nil {
+		killLeftovers(real)
 	}
-	killLeftovers(dir)
 	if err := removeAll(dir); err != nil {
 		return fmt.Errorf("clear %s: %w", dir, err)
 	}
