@@ -18,6 +18,7 @@ import (
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/security"
+	"pytasks/taskpacks/sandbox"
 )
 
 // Host is everything that a node uses from its machine. ThisMachine returns the real one. Tests pass
@@ -55,6 +56,8 @@ type Host struct {
 
 	// TuneCluster changes settings of package cluster that have no flag. nil in production.
 	TuneCluster func(*cluster.Config)
+	// TuneSandbox changes settings of the sandbox that have no flag. nil in production.
+	TuneSandbox func(*sandbox.Config)
 	// Fault is called at named points of the code where a crash would do the most harm. Tests make
 	// the node crash, wait or fail there. nil in production.
 	Fault fsm.Fault

@@ -150,10 +150,14 @@ func (n *Node) openPacks() (err error) {
 	if err := n.openSandbox(dirs["work"]); err != nil {
 		return err
 	}
+	env, unset := n.cfg.TaskEnv.Resolve()
+	for _, name := range unset {
+		n.log.Warn("tasks do not get a variable of --task-env, because the node does not have it", "name", name)
+	}
 	n.runtime, err = packdir.New(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
-		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult,
+		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, Env: env,
 		Sandbox: n.sandbox, Require: n.cfg.Isolation == config.IsolationRequire, Logger: n.log,
 	})
 	if err != nil {
@@ -175,18 +179,11 @@ func (n *Node) openSandbox(work string) (err error) {
 		n.log.Warn("tasks can read the node's files and secrets, because --isolation is off")
 		return nil
 	}
-	private := []string{cfg.DataDir}
-	for _, path := range []string{
-		cfg.DataPool, cfg.BackupDir, cfg.SecretFile, cfg.TLSKey, cfg.HTTPTLSKey, cfg.JWTPrivateKey, n.host.TokenDir,
-	} {
-		if path != "" {
-			private = append(private, path)
-		}
+	box := cfg.Sandbox(work, n.host.TokenDir)
+	if n.host.TuneSandbox != nil {
+		n.host.TuneSandbox(&box)
 	}
-	n.sandbox, err = sandbox.Open(sandbox.Config{
-		Read: cfg.TaskRead, Write: cfg.TaskWrite, Private: private, Dir: work,
-	})
-	if err != nil {
+	if n.sandbox, err = sandbox.Open(box); err != nil {
 		return err
 	}
 	n.log.Info("tasks run in a sandbox", "layers", strings.Join(n.sandbox.Layers(), ", "))

@@ -38,7 +38,8 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
 			return nil
 		},
 	}
-	config.Bind(cmd.Flags(), &cfg, "python", "task-timeout", "task-max-memory", "isolation", "task-read", "task-write")
+	config.Bind(cmd.Flags(), &cfg, "python", "task-timeout", "task-max-memory", "isolation", "task-read", "task-write",
+		"task-env")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
 			return err
@@ -93,10 +94,11 @@ func packFolder(path string) (string, error) {
 func (c *cli) withPack(
 	ctx context.Context, cfg config.Config, dir, scratch string, do func(*packdir.Opened) error,
 ) (err error) {
+	env, _ := cfg.TaskEnv.Resolve()
 	var box *sandbox.Sandbox
 	if cfg.Isolation != config.IsolationOff {
 		if box, err = sandbox.Open(sandbox.Config{
-			Read: cfg.TaskRead, Write: cfg.TaskWrite,
+			Read: cfg.TaskRead, Write: cfg.TaskWrite, Env: env,
 			SameUser: true, // others could not read the pack in the user's own folder
 		}); err != nil {
 			return err
@@ -104,7 +106,7 @@ func (c *cli) withPack(
 	}
 	runtime, err := packdir.New(packdir.Config{
 		WorkDir: scratch, EnvDir: filepath.Join(cacheDir(scratch), "pytasks", "envs"), Python: cfg.Python,
-		StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory, MaxResult: cfg.MaxResult,
+		StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory, MaxResult: cfg.MaxResult, Env: env,
 		Sandbox: box, Logger: c.warnings(),
 	})
 	if err != nil {

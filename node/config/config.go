@@ -121,6 +121,9 @@ type Config struct {
 	// TaskRead and TaskWrite are files and folders that all tasks may read, or read and write, in
 	// addition to their own and those of the system. Default: none.
 	TaskRead, TaskWrite []string
+	// TaskEnv are more environment variables for the processes of tasks and of installers. Default:
+	// none.
+	TaskEnv Variables
 	// WorkerIdle is how long to keep the process of a pack that has no tasks to run. Default: 60s.
 	WorkerIdle time.Duration
 	// WorkerMaxRSS is how many bytes of memory the process of a pack may keep after a task. If it

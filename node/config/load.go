@@ -82,6 +82,8 @@ func Options(c *Config) []Option {
 			"sandbox for task code: default; require, to run no packs without it; or off", &c.Isolation},
 		{"task-read", "", "more files and folders that tasks may read", &c.TaskRead},
 		{"task-write", "", "more files and folders that tasks may read and write", &c.TaskWrite},
+		{"task-env", "", "environment variable for tasks: NAME=VALUE, or NAME to pass on the node's value; repeatable",
+			&c.TaskEnv},
 		{"worker-idle", "", "how long to keep the process of a pack that has no tasks to run", &c.WorkerIdle},
 		{"worker-max-rss", "", "how much memory the process of a pack may keep after a task; 0 means no limit",
 			&c.WorkerMaxRSS},
@@ -173,6 +175,11 @@ func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
 		}
 		if text := getenv(o.Env()); text != "" {
 			values, source = []string{text}, o.Env()
+			if _, ok := o.Field.(*Variables); ok {
+				if values, err = splitVariables(text); err != nil {
+					return fmt.Errorf("%s: %w", source, err)
+				}
+			}
 		}
 		for _, text := range values {
 			if err := f.Value.Set(text); err != nil {
@@ -186,6 +193,15 @@ func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
 // Env returns the name of the option's environment variable.
 func (o Option) Env() string {
 	return "PYTASKS_" + strings.ToUpper(strings.ReplaceAll(o.Name, "-", "_"))
+}
+
+// isList reports whether the option takes several values.
+func (o Option) isList() bool {
+	switch o.Field.(type) {
+	case *[]string, *Variables:
+		return true
+	}
+	return false
 }
 
 // ReadConfigFile returns the values in a YAML file by the name of the option. The path can be
@@ -220,7 +236,7 @@ func readConfigFile(path string) (values map[string][]string, lines map[string]i
 			return nil, nil, fmt.Errorf("%s:%d: %q is set twice; keep one of the two", path, key.Line, key.Value)
 		}
 		values[name], err = yamlValues(value)
-		if _, isList := known[name].Field.(*[]string); !isList && len(values[name]) > 1 {
+		if !known[name].isList() && len(values[name]) > 1 {
 			err = errors.New("write a single value")
 		}
 		if err != nil {
@@ -280,12 +296,19 @@ func yamlValues(n *yaml.Node) ([]string, error) {
 // comments, without their values.
 func Write(w io.Writer, cfg *Config) error {
 	doc := &yaml.Node{Kind: yaml.MappingNode}
+	comments := cfg.masked()
 	for _, o := range Options(cfg) {
 		value := &yaml.Node{}
 		var plain any = (&setting{ptr: o.Field}).String() // as on the command line
 		switch p := o.Field.(type) {
 		case *[]string:
 			plain = append([]string{}, *p...)
+		case *Variables:
+			inherited, masked := p.public()
+			plain = append([]string{}, inherited...)
+			for _, entry := range masked {
+				comments += fmt.Sprintf("# %s %s\n", o.Name, entry)
+			}
 		case *bool:
 			plain = *p
 		case *int:
@@ -300,7 +323,7 @@ func Write(w io.Writer, cfg *Config) error {
 	if err != nil {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
-	_, err = w.Write(append(text, cfg.masked()...))
+	_, err = w.Write(append(text, comments...))
 	return err
 }
 

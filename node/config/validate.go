@@ -188,6 +188,9 @@ func (c *Config) checkStrings() error {
 			return fmt.Errorf("--task-read or --task-write %q: use an absolute path", path)
 		}
 	}
+	if err := c.TaskEnv.check(); err != nil {
+		return err
+	}
 	if c.RateLimit < 0 {
 		return fmt.Errorf("--rate-limit %d is negative; use requests per second, or 0 for no limit", c.RateLimit)
 	}

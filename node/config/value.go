@@ -48,6 +48,8 @@ func (v *setting) Set(text string) error {
 				*p = append(*p, item)
 			}
 		}
+	case *Variables: // Validate checks them, because the caller would add the value to an error from here
+		p.add(text)
 	}
 	v.changed = true
 	return nil
@@ -67,6 +69,8 @@ func (v *setting) String() string {
 		return ShortDuration(*p)
 	case *[]string:
 		return strings.Join(*p, ",")
+	case *Variables:
+		return p.String()
 	}
 	return ""
 }
@@ -82,7 +86,7 @@ func (v *setting) Type() string {
 		return "size"
 	case *time.Duration:
 		return "duration"
-	case *[]string:
+	case *[]string, *Variables:
 		return "strings"
 	}
 	return "string"

@@ -34,6 +34,8 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
+	Env []string // "KEY=value", added to the environment of all processes
+
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
 	Logger  *slog.Logger
@@ -53,7 +55,7 @@ type Runtime struct {
 func New(cfg Config) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
-		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult,
+		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: cfg.Env,
 		Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {

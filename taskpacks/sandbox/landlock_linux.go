@@ -49,8 +49,14 @@ type landlock struct {
 	scoped  uint64 // what is possible only inside the sandbox
 }
 
-func findLandlock() (l landlock) {
+// findLandlock asks the kernel. limit is Config.MaxLandlock.
+func findLandlock(limit int) (l landlock) {
 	version, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
+	if limit == NoLandlock {
+		errno = unix.ENOSYS
+	} else if limit > 0 {
+		version = min(version, uintptr(limit))
+	}
 	if errno != 0 {
 		l.err = errno
 		return l

@@ -15,6 +15,9 @@ type Config struct {
 	// Read and Write are files and folders that all processes may read, or read and write, in
 	// addition to those of the system.
 	Read, Write []string
+	// Env is the operator's part of the environment of processes, as "KEY=value". They may read the
+	// libraries and certificates that variables such as LD_LIBRARY_PATH and SSL_CERT_FILE name.
+	Env []string
 	// Private are files and folders that no process may use, even if a folder around them is
 	// allowed. Only Access can allow something inside of them.
 	Private []string
@@ -23,7 +26,13 @@ type Config struct {
 	Dir string
 	// SameUser makes all processes run as the user of this one, even if that is root.
 	SameUser bool
+	// MaxLandlock is for tests. The sandbox behaves as on a kernel with at most this version of
+	// Landlock. 0 means no limit, and NoLandlock a kernel without it.
+	MaxLandlock int
 }
+
+// NoLandlock is a value of Config.MaxLandlock.
+const NoLandlock = -1
 
 // Access is what one process may use, in addition to what all may.
 type Access struct {

@@ -22,7 +22,8 @@ type Sandbox struct {
 
 // Open returns a Sandbox that uses all layers that this system has.
 func Open(cfg Config) (*Sandbox, error) {
-	s := &Sandbox{landlock: findLandlock(), seccomp: hasSeccomp()}
+	s := &Sandbox{landlock: findLandlock(cfg.MaxLandlock), seccomp: hasSeccomp()}
+	cfg.Read = slices.Concat(cfg.Read, pathsIn(cfg.Env))
 	for _, paths := range []*[]string{&cfg.Read, &cfg.Write, &cfg.Private} {
 		*paths = slices.Clone(*paths)
 		for i, path := range *paths {
@@ -105,6 +106,12 @@ func (s *Sandbox) Layers() (names []string) {
 // Holds reports whether tasks cannot read the node's secrets.
 func (s *Sandbox) Holds() bool {
 	return s != nil && (s.users.enabled() || s.landlock.version > 0 && s.seccomp)
+}
+
+// CanRename reports whether processes with a user from NewUser can rename and link files from one
+// folder to another. If not, that fails with EXDEV, and Gaps says why.
+func (s *Sandbox) CanRename() bool {
+	return s == nil || s.landlock.version == 0 || s.landlock.version >= landlockRefer
 }
 
 // NewUser returns a user for a process: one that no other process has, or 0 if the node cannot give

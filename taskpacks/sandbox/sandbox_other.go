@@ -33,6 +33,9 @@ func (s *Sandbox) Gaps() []string {
 // Holds returns false.
 func (s *Sandbox) Holds() bool { return false }
 
+// CanRename returns true.
+func (s *Sandbox) CanRename() bool { return true }
+
 // IsUser returns false.
 func IsUser(uint32) bool { return false }
 
