@@ -16,7 +16,8 @@ type Sandbox struct {
 	landlock landlock
 	seccomp  bool
 	users    users
-	system   tree // what all processes may use
+	account  *account // nil without Config.User
+	system   tree     // what all processes may use
 	gaps     []string
 }
 

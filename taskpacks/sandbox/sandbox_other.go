@@ -42,6 +42,18 @@ func IsUser(uint32) bool { return false }
 // NewUser returns 0.
 func (s *Sandbox) NewUser() User { return 0 }
 
+// NewTaskUser returns 0.
+func (s *Sandbox) NewTaskUser() User { return 0 }
+
+// Owner returns the ids with which chown changes nothing.
+func (s *Sandbox) Owner(User) (uid, gid int) { return -1, -1 }
+
+// UserOf returns 0.
+func UserOf(uid, gid uint32) User { return 0 }
+
+// Processes returns nothing.
+func (u User) Processes() []int { return nil }
+
 // Admit does nothing.
 func (s *Sandbox) Admit(string) error { return nil }
 
