@@ -150,6 +150,12 @@ func (h *Host) Close() error {
 	return h.null.Close()
 }
 
+// Env returns Config.Env.
+func (h *Host) Env() []string { return slices.Clone(h.cfg.Env) }
+
+// Sandbox returns Config.Sandbox, which may be nil.
+func (h *Host) Sandbox() *sandbox.Sandbox { return h.cfg.Sandbox }
+
 // NewUser returns a user for several programs that write to the same folders: see Program.User.
 func (h *Host) NewUser() sandbox.User { return h.cfg.Sandbox.NewUser() }
 
