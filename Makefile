@@ -3,8 +3,8 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 BUILD := build
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo devel)
-LDFLAGS := -s -w -X pytasks/node.version=$(VERSION)
+LDFLAGS := -s -w
+PREFIX ?= /usr/local
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.6.0
@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build demo dist test test-all test-rest test-deps test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
+.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -32,7 +32,14 @@ help: ## list these commands
 build: ## build the static binary ./pytasks
 	CGO_ENABLED=0 go build -trimpath -ldflags '$(LDFLAGS)' -o pytasks .
 
-dist: ## build the release archives, .deb and .rpm packages
+install: build ## build the binary and copy it to PREFIX=/usr/local, below DESTDIR if that is set
+	install -d "$(DESTDIR)$(PREFIX)/bin"
+	install -m 0755 pytasks "$(DESTDIR)$(PREFIX)/bin/pytasks"
+
+uninstall: ## remove what make install has copied
+	rm -f "$(DESTDIR)$(PREFIX)/bin/pytasks"
+
+dist: ## build the wheels, archives, .deb and .rpm packages of a release
 	./deploy/dist.sh
 
 demo: build ## start three nodes on this machine, run tasks and kill the leader

@@ -37,8 +37,7 @@ WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
-ARG VERSION=devel
-RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X pytasks/node.version=${VERSION}" -o /out/pytasks .
+RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w" -o /out/pytasks .
 
 FROM base
 COPY --from=build /out/pytasks /usr/local/bin/pytasks

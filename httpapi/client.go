@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -20,15 +21,15 @@ const (
 	latestWheel = "pytasks.whl"
 	// latestStubs is the file of the package that describes the task types.
 	latestStubs = "tasks.pyi"
-	// keptClients is how many versions a node still serves after the task types have changed.
+	// keptClients is how many packages a node still serves after the task types have changed.
 	// Installers read the index first, and get the package a moment later.
 	keptClients = 4
 )
 
-// clientVersion is one version of the Python client.
+// clientVersion is one package of the Python client.
 type clientVersion struct {
 	name  string           // of the package
-	index *file            // the page with a link to the package
+	link  string           // to the package, in HTML
 	files map[string]*file // by name
 }
 
@@ -37,25 +38,49 @@ type clients struct {
 	api *api
 
 	mu      sync.Mutex
-	plain   *clientVersion   // without the task types
+	plain   []*clientVersion // without the task types: the current version, then the earlier ones
 	typed   []*clientVersion // newest first
 	version uint64           // of the catalog when the newest one was made
 }
 
-// latest returns the newest version of the client, with or without the task types.
-func (s *clients) latest(types bool) (*clientVersion, error) {
+// offered returns the packages in the index, with or without the one that has the task types. The
+// first is the one that installers choose.
+func (s *clients) offered(types bool) ([]*clientVersion, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !types {
-		if s.plain == nil {
-			v, err := newClientVersion(s.api.Version, nil, 0)
-			if err != nil {
-				return nil, err
-			}
-			s.plain = v
-		}
-		return s.plain, nil
+	if err := s.makePlain(); err != nil || !types {
+		return s.plain, err
 	}
+	v, err := s.latestTyped()
+	return append([]*clientVersion{v}, s.plain...), err
+}
+
+// makePlain sets s.plain. An earlier version has today's code, which runs the programs of every release.
+// It is yanked (PEP 592), so installers take it only for a pin, and then show the reason.
+func (s *clients) makePlain() error {
+	if s.plain != nil {
+		return nil
+	}
+	current := client.Version(s.api.Version)
+	var plain []*clientVersion
+	for _, version := range append([]string{current}, client.EarlierVersions(s.api.Version)...) {
+		wheel, err := client.NewWheelAs(version, nil, 0)
+		if err != nil {
+			return err
+		}
+		yanked := ""
+		if version != current {
+			yanked = fmt.Sprintf(` data-yanked="The cluster was upgraded, so this file contains pytasks %s. `+
+				`Change your pin to pytasks==%[1]s."`, current)
+		}
+		plain = append(plain, newClientVersion(wheel, yanked))
+	}
+	s.plain = plain
+	return nil
+}
+
+// latestTyped returns the package with the current task types. The caller holds s.mu.
+func (s *clients) latestTyped() (*clientVersion, error) {
 	catalog := s.api.Catalog
 	version := catalog.Version() // before the specs: see describer
 	if s.typed != nil && s.version == version {
@@ -65,10 +90,13 @@ func (s *clients) latest(types bool) (*clientVersion, error) {
 		_, release, _ := catalog.Spec(spec.Name)
 		return taskpacks.IsScript(release) // scripts change all the time, and their authors have them
 	})
-	v, err := newClientVersion(s.api.Version, client.Stubs(specs), catalog.Installed())
+	stubs := client.Stubs(specs)
+	wheel, err := client.NewWheel(s.api.Version, stubs, catalog.Installed())
 	if err != nil {
 		return nil, err
 	}
+	v := newClientVersion(wheel, "")
+	v.files[latestStubs] = newFile(stubs, typeText)
 	if s.version = version; s.typed == nil || s.typed[0].name != v.name {
 		s.typed = slices.Insert(s.typed, 0, v)
 		s.typed = s.typed[:min(len(s.typed), keptClients)]
@@ -78,17 +106,13 @@ func (s *clients) latest(types bool) (*clientVersion, error) {
 
 // file returns a file of the client, or nil if no version has it.
 func (s *clients) file(name string, types bool) (*file, error) {
-	plain, err := s.latest(false)
+	versions, err := s.offered(types)
 	if err != nil {
 		return nil, err
 	}
-	versions := []*clientVersion{plain}
 	if types {
-		if _, err := s.latest(true); err != nil {
-			return nil, err
-		}
 		s.mu.Lock()
-		versions = append(slices.Clone(s.typed), plain)
+		versions = slices.Concat(versions, s.typed)
 		s.mu.Unlock()
 	}
 	for _, v := range versions {
@@ -99,24 +123,17 @@ func (s *clients) file(name string, types bool) (*file, error) {
 	return nil, nil
 }
 
-func newClientVersion(program string, stubs []byte, changed uint64) (*clientVersion, error) {
-	wheel, err := client.NewWheel(program, stubs, changed)
-	if err != nil {
-		return nil, err
-	}
+// newClientVersion returns the files of a wheel. attributes are added to its link.
+func newClientVersion(wheel *client.Wheel, attributes string) *clientVersion {
 	// The link is relative, because a proxy may add a path.
-	link := fmt.Sprintf(`<a href="%s#sha256=%s" data-requires-python="%s">%s</a>`,
-		strings.ReplaceAll(wheel.Name, "+", "%2B"), wheel.SHA256,
-		strings.ReplaceAll(client.Requires, ">", "&gt;"), wheel.Name)
+	link := fmt.Sprintf(`<a href="%s#sha256=%s" data-requires-python="%s"%s>%[1]s</a>`,
+		wheel.Name, wheel.SHA256, strings.ReplaceAll(client.Requires, ">", "&gt;"), attributes)
 	f := newFile(wheel.Content, typeBinary)
-	v := &clientVersion{
-		name: wheel.Name, index: indexPage(link), files: map[string]*file{wheel.Name: f, latestWheel: f},
-	}
-	if stubs != nil {
-		v.files[latestStubs] = newFile(stubs, typeText)
-	}
-	return v, nil
+	return &clientVersion{name: wheel.Name, link: link, files: map[string]*file{wheel.Name: f, latestWheel: f}}
 }
+
+// typedWheel matches the name of a package with the task types, which has a build tag.
+var typedWheel = regexp.MustCompile(`^pytasks-[^-]+-\d+h`)
 
 func indexPage(link string) *file {
 	return newFile([]byte("<!DOCTYPE html>\n<html><head><meta name=\"pypi:repository-version\" content=\"1.0\">"+
@@ -132,13 +149,17 @@ func (c *call) packageIndex() {
 	if types {
 		c.catchUp() // so that all nodes offer the same version
 	}
-	v, err := c.api.clients.latest(types)
+	versions, err := c.api.clients.offered(types)
 	if err != nil {
 		c.fail(codeInternal, err)
 		return
 	}
+	links := make([]string, len(versions))
+	for i, v := range versions {
+		links[i] = v.link
+	}
 	c.w.Header().Add("Vary", "Authorization")
-	c.sendFile(v.index)
+	c.sendFile(indexPage(strings.Join(links, "<br>\n")))
 }
 
 // packageFile is GET /simple/pytasks/:file.
@@ -161,7 +182,7 @@ func (c *call) packageFile() {
 	case f != nil:
 		c.w.Header().Add("Vary", "Authorization")
 		c.sendFile(f)
-	case !types && (name == latestStubs || strings.Contains(name, "+")):
+	case !types && (name == latestStubs || typedWheel.MatchString(name)):
 		c.refuse(refused)
 	default:
 		c.refuse(&problem{

@@ -5,11 +5,19 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
+	"maps"
+	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/taskpacks"
 )
 
 // packageLink returns the path of the package that an index links to. It checks the hash in the link.
@@ -45,7 +53,7 @@ func TestPackageIndex(t *testing.T) {
 		t.Errorf("without a token, the package is %s", plain)
 	}
 	typed := packageLink(t, s, "Authorization", token)
-	if !strings.HasPrefix(typed, "/simple/pytasks/pytasks-1.2.0%2B0.h") {
+	if !strings.HasPrefix(typed, "/simple/pytasks/pytasks-1.2.0-0h") {
 		t.Errorf("with a token, the package is %s", typed)
 	}
 	bare := strings.TrimPrefix(token, "Bearer ")
@@ -85,15 +93,15 @@ func TestPackageIndex(t *testing.T) {
 	}
 }
 
-// TestPackageChanges: after a pack was installed, the index has a newer version. Programs that have
+// TestPackageChanges: after a pack was installed, the index has a newer file. Programs that have
 // read the old index still get the old file.
 func TestPackageChanges(t *testing.T) {
 	catalog := newCatalog()
 	s := newSetup(func(o *Options) { o.Catalog = catalog })
 	before := packageLink(t, s)
 	catalog.version++
-	if got := packageLink(t, s); !strings.Contains(got, "%2B10.h") {
-		t.Errorf("got %s, want the log index of the installation in the version", got)
+	if got := packageLink(t, s); !strings.Contains(got, "-10h") {
+		t.Errorf("got %s, want the log index of the installation in the build tag", got)
 	}
 	wantStatus(t, s.do("GET", before, ""), 200)
 	for range keptClients {
@@ -121,5 +129,54 @@ func TestPackageChanges(t *testing.T) {
 	catalog.version++
 	if w := s.do("GET", "/simple/pytasks/tasks.pyi", ""); strings.Contains(w.Body.String(), "hypot") {
 		t.Error("the stubs contain the tasks of a script")
+	}
+}
+
+// TestPinsStayInstallable: pip installs what it has recorded after packs have changed, from a node that
+// has just started, and from a cluster that was upgraded.
+func TestPinsStayInstallable(t *testing.T) {
+	catalog := newCatalog()
+	// install returns the output of pip, the pin that it records, and the stubs.
+	install := func(version, requirement string) (output, pin, stubs string) {
+		t.Helper()
+		s := newSetup(func(o *Options) { o.Version, o.Catalog = version, catalog })
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			answer := s.do("GET", r.URL.Path, "")
+			maps.Copy(w.Header(), answer.Header())
+			w.WriteHeader(answer.Code)
+			w.Write(answer.Body.Bytes())
+		}))
+		defer server.Close()
+		pip := func(args ...string) string {
+			cmd := exec.Command("python3", append([]string{"-m", "pip", "--isolated", "--disable-pip-version-check"}, args...)...)
+			cmd.Env = append(os.Environ(), "PIP_CONFIG_FILE="+os.DevNull)
+			out, err := cmd.CombinedOutput()
+			if err != nil {
+				t.Fatalf("pip %q: %v\n%s", args, err, out)
+			}
+			return string(out)
+		}
+		dir := t.TempDir()
+		output = pip("install", "--no-cache-dir", "--no-compile", "--target", dir, "--index-url", server.URL+"/simple", requirement)
+		text, err := os.ReadFile(filepath.Join(dir, "pytasks", "_tasks.pyi"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return output, strings.TrimSpace(pip("freeze", "--path", dir)), string(text)
+	}
+	_, pin, stubs := install("1.2.0.dev0", "pytasks")
+	if pin != "pytasks==1.2.0.dev0" || !strings.Contains(stubs, "hypot") {
+		t.Fatalf("got %s with the stubs\n%s\nwant the version of the node, with its task types", pin, stubs)
+	}
+	catalog.specs = slices.DeleteFunc(slices.Clone(catalog.specs), func(s *taskpacks.Spec) bool {
+		return strings.HasSuffix(s.Name, "hypot")
+	})
+	catalog.version++
+	if _, again, stubs := install("1.2.0.dev0", pin); again != pin || strings.Contains(stubs, "hypot") {
+		t.Errorf("got %s with the stubs\n%s\nwant %s, with the new task types", again, stubs, pin)
+	}
+	output, old, _ := install("1.2.0", "pytasks==0")
+	if old != "pytasks==0" || !strings.Contains(output, "Change your pin to pytasks==1.2.0") {
+		t.Errorf("got %s and the output\n%s\nwant the pinned version and a warning", old, output)
 	}
 }

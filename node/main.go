@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"pytasks/node/cli"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
+	pythonclient "pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -25,11 +27,8 @@ const gcPercent = 200
 // soft limit. If your tasks need more memory, set GOMEMLIMIT.
 const memoryLimit = 256 << 20
 
-// version is set by the linker: -X pytasks/node.version=v1.2.3.
-var version = devel
-
-// devel is the version of a build without one.
-const devel = "devel"
+// version replaces the version of pytasks if the linker sets it: -X pytasks/node.version=v1.2.3.
+var version string
 
 // Main runs the command line, and does not return. packs are the packs of this program. The first
 // SIGINT or SIGTERM stops the running command gracefully, the second one at once.
@@ -74,12 +73,5 @@ func MainOn(host Host, packs ...taskpacks.Pack) {
 	os.Exit(cli.Program{Version: buildVersion(), Open: open}.Execute(ctx, os.Args[1:]))
 }
 
-// buildVersion returns the version of the program: the one set by the linker, or else that of the
-// module.
-func buildVersion() string {
-	info, ok := debug.ReadBuildInfo()
-	if version == devel && ok && info.Main.Version != "" && info.Main.Version != "(devel)" {
-		return info.Main.Version
-	}
-	return version
-}
+// buildVersion returns the version of the program.
+func buildVersion() string { return cmp.Or(version, pythonclient.PackageVersion()) }

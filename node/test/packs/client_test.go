@@ -45,7 +45,7 @@ func TestPipInstall(t *testing.T) {
 		}
 	}
 	const showStubs = "import pytasks; print(open(pytasks.__path__[0] + '/_tasks.pyi').read())"
-	harness.CheckContains(t, python(install...), "Successfully installed pytasks-")
+	harness.CheckContains(t, python(append(install, "--force-reinstall")...), "Successfully installed pytasks-")
 	harness.CheckContains(t, python("-c", showStubs), "class Task_classic_main_hypot(", "def remote(self, x: float, y: float)")
 
 	// The stubs command updates the stubs without installing the package again.

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
-	"regexp"
 	"slices"
 )
 
@@ -23,34 +22,51 @@ type Wheel struct {
 	SHA256  string // of Content, in hexadecimal digits
 }
 
+// spare is the name of a second copy of the package, at the end of sys.path. The distribution
+// pytasks-cluster has the same files as this one, and pip deletes them when it uninstalls either.
+const spare = "_pytasks_spare"
+
 // NewWheel returns the wheel of the package. program is the version of pytasks. Without stubs, the
-// wheel does not know which tasks are installed. With stubs, its version ends with the number changed,
-// which should grow whenever tasks are installed, so that `pip install --upgrade` gets the new stubs.
+// wheel does not know which tasks are installed. With stubs, its name has a build tag that begins with
+// the number changed, which should grow whenever tasks are installed. Installers prefer the highest
+// build tag, but record only the version, so a pin does not depend on the tasks.
 //
 // The same arguments give the same bytes on every node, because installers compare the file from one
 // node with the hash from another.
 func NewWheel(program string, stubs []byte, changed uint64) (*Wheel, error) {
-	version, files := Version(program), Files()
+	return NewWheelAs(Version(program), stubs, changed)
+}
+
+// NewWheelAs is NewWheel for a version in the form that Python packages need, such as one of
+// EarlierVersions.
+func NewWheelAs(version string, stubs []byte, changed uint64) (*Wheel, error) {
+	files := Files()
+	copied, err := archive(files, "")
+	if err != nil {
+		return nil, fmt.Errorf("write the wheel: %w", err)
+	}
+	files[spare+".zip"], files[spare+".pth"] = copied, []byte(spare+".zip\n")
+	name := "pytasks-" + version
+	info := name + ".dist-info/"
+	tags := "Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 	if stubs != nil {
 		files[stubsFile] = stubs
-		version += fmt.Sprintf("+%d.%s", changed, hashOf(files))
+		build := fmt.Sprint(changed) + hashOf(files)
+		name, tags = name+"-"+build, tags+"Build: "+build+"\n"
 	}
-	info := "pytasks-" + version + ".dist-info/"
 	files[info+"METADATA"] = []byte("Metadata-Version: 2.1\nName: pytasks\nVersion: " + version +
 		"\nSummary: Run Python functions on a pytasks cluster\nRequires-Python: " + Requires + "\n")
-	files[info+"WHEEL"] = []byte("Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+	files[info+"WHEEL"] = []byte(tags)
 	content, err := archive(files, info+"RECORD")
 	if err != nil {
 		return nil, fmt.Errorf("write the wheel: %w", err)
 	}
 	sum := sha256.Sum256(content)
-	return &Wheel{
-		Name: "pytasks-" + version + "-py3-none-any.whl", Content: content, SHA256: hex.EncodeToString(sum[:]),
-	}, nil
+	return &Wheel{Name: name + "-py3-none-any.whl", Content: content, SHA256: hex.EncodeToString(sum[:])}, nil
 }
 
-// hashOf returns a short hash of some files. It begins with a letter, so that it is never taken for a
-// number, which would lose its leading zeros.
+// hashOf returns a short hash of some files. It begins with a letter, which separates it from the
+// number before it.
 func hashOf(files map[string][]byte) string {
 	sum := sha256.New()
 	for _, path := range slices.Sorted(maps.Keys(files)) {
@@ -59,8 +75,8 @@ func hashOf(files map[string][]byte) string {
 	return "h" + hex.EncodeToString(sum.Sum(nil)[:4])
 }
 
-// archive returns a zip file with these files and a list of them, which is the file record. They are
-// not compressed: another version of the compressor might write other bytes.
+// archive returns a zip file with these files and a list of them, which is the file record, unless
+// that is "". They are not compressed: another version of the compressor might write other bytes.
 func archive(files map[string][]byte, record string) ([]byte, error) {
 	var out, list bytes.Buffer
 	w := zip.NewWriter(&out)
@@ -85,27 +101,12 @@ func archive(files map[string][]byte, record string) ([]byte, error) {
 			return nil, err
 		}
 	}
-	fmt.Fprintf(&list, "%s,,\n", record)
-	if err := add(record, list.Bytes()); err != nil {
-		return nil, err
+	if record != "" {
+		fmt.Fprintf(&list, "%s,,\n", record)
+		if err := add(record, list.Bytes()); err != nil {
+			return nil, err
+		}
 	}
 	err := w.Close()
 	return out.Bytes(), err
-}
-
-// describedVersion matches what git describe says: a tag, and how many commits came after it.
-var describedVersion = regexp.MustCompile(`^v?(\d+(?:\.\d+)+)(?:-?(a|b|rc)\.?(\d+))?(?:-(\d+)-g[0-9a-f]+)?(?:[-+]|$)`)
-
-// Version returns the version of pytasks in the form that Python packages need: "v1.2-3-gabc" becomes
-// "1.2.post3". Builds without a version get "0".
-func Version(program string) string {
-	m := describedVersion.FindStringSubmatch(program)
-	if m == nil {
-		return "0"
-	}
-	version := m[1] + m[2] + m[3]
-	if m[4] != "" {
-		version += ".post" + m[4]
-	}
-	return version
 }

@@ -28,7 +28,7 @@ func newWheel(t *testing.T, program string, stubs []byte, changed uint64) *Wheel
 // every file.
 func TestWheel(t *testing.T) {
 	w := newWheel(t, "v1.2.0", []byte("class Tasks: ...\n"), 37)
-	if !strings.HasPrefix(w.Name, "pytasks-1.2.0+37.h") || !strings.HasSuffix(w.Name, "-py3-none-any.whl") {
+	if !strings.HasPrefix(w.Name, "pytasks-1.2.0-37h") || !strings.HasSuffix(w.Name, "-py3-none-any.whl") {
 		t.Errorf("the wheel is named %s", w.Name)
 	}
 	if sum := sha256.Sum256(w.Content); w.SHA256 != hex.EncodeToString(sum[:]) {
@@ -55,7 +55,7 @@ func TestWheel(t *testing.T) {
 		sum := sha256.Sum256(text)
 		record += fmt.Sprintf("%s,sha256=%s,%d\n", f.Name, base64.RawURLEncoding.EncodeToString(sum[:]), len(text))
 	}
-	info := strings.TrimSuffix(w.Name, "-py3-none-any.whl") + ".dist-info/"
+	info := "pytasks-1.2.0.dist-info/"
 	if texts[info+"RECORD"] != record {
 		t.Errorf("RECORD is\n%s\nwant\n%s", texts[info+"RECORD"], record)
 	}
@@ -67,7 +67,7 @@ func TestWheel(t *testing.T) {
 	}
 }
 
-// TestWheelVersions: the same content has the same version everywhere, and other content another one.
+// TestWheelVersions: the same content has the same file name everywhere, and other content another one.
 func TestWheelVersions(t *testing.T) {
 	w := newWheel(t, "v1.2.0", []byte("a"), 3)
 	if again := newWheel(t, "v1.2.0", []byte("a"), 3); again.Name != w.Name || !bytes.Equal(again.Content, w.Content) {
@@ -80,6 +80,7 @@ func TestWheelVersions(t *testing.T) {
 		t.Errorf("without stubs, the wheel is named %s", plain.Name)
 	}
 	for program, want := range map[string]string{
+		"0.3.0.dev0": "0.3.0.dev0", "0.3.0rc1": "0.3.0rc1", PackageVersion() + "-dirty": PackageVersion(),
 		"v0.15.0": "0.15.0", "1.2": "1.2", "v1.2.0-3-gabc123": "1.2.0.post3", "v1.2.0-3-gabc123-dirty": "1.2.0.post3", "v1.2.0-dirty": "1.2.0",
 		"v1.2.0-rc.1": "1.2.0rc1", "v1.2.0-rc1-4-gabc": "1.2.0rc1.post4", "v0.0.0-20260131120000-abcdefabcdef+dirty": "0.0.0", "6610fb5-dirty": "0", "devel": "0", "": "0",
 	} {

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from ._map import TaskMap as TaskMap
     from ._steps import Step as Step, item as item
     from ._typed import task as task
+    from ._version import __version__ as __version__
     from ._workflow import Workflow as Workflow, workflow as workflow
 else:
     from ._task import task
@@ -56,6 +57,7 @@ _LATER = {  # what __getattr__ loads, and from which module
     "Step": "_steps",
     "Workflow": "_workflow",
     "workflow": "_workflow",
+    "__version__": "_version",
 }
 
 
