@@ -173,7 +173,7 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 		return refuse("which cannot be read: %v", err)
 	case !info.Mode().IsRegular():
 		return refuse("which is not a regular file")
-	case c.user != 0 && !ownedBy(info, c.user): // a hard link to another user's file
+	case c.user != 0 && !c.owns(info): // a hard link to another user's file
 		return refuse("which belongs to another user")
 	}
 	if f.Name == "" {
@@ -182,9 +182,11 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	return c.store.Save(file, f.Name, f.Type)
 }
 
-func ownedBy(info os.FileInfo, user sandbox.User) bool {
+// owns reports whether a file belongs to the user who runs the code.
+func (c *callFiles) owns(info os.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && stat.Uid == uint32(user)
+	uid, _ := c.host.cfg.Sandbox.Owner(c.user)
+	return ok && stat.Uid == uint32(uid)
 }
 
 // remove removes the copies.

@@ -97,7 +97,7 @@ func (g *group) isGone() bool {
 	if syscall.Kill(-g.pid, 0) == nil && len(members(g.pid)) > 0 {
 		return false
 	}
-	if left := processesOf(g.user); len(left) > 0 { // they have left the group
+	if left := g.user.Processes(); len(left) > 0 { // they have left the group
 		for _, pid := range left {
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
@@ -112,7 +112,7 @@ func (g *group) members() []int {
 	case g.cgroup != nil:
 		return g.cgroup.procs()
 	case g.user != 0:
-		return processesOf(g.user)
+		return g.user.Processes()
 	}
 	return members(g.pid)
 }

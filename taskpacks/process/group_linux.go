@@ -2,7 +2,6 @@ package process
 
 import (
 	"bytes"
-	"fmt"
 	"os"
 	"regexp"
 	"strconv"
@@ -120,34 +119,6 @@ func members(pgid int) (pids []int) {
 	return pids
 }
 
-// processesOf returns the running processes of a user that the sandbox has given to a group.
-func processesOf(user sandbox.User) (pids []int) {
-	if user == 0 {
-		return nil
-	}
-	if _, err := unix.Getpriority(unix.PRIO_USER, int(user)); err == unix.ESRCH {
-		return nil // there are none; this takes a microsecond, and listing all processes much longer
-	}
-	line := fmt.Appendf(nil, "\nUid:\t%d\t", user)
-	eachProcess(func(pid int) {
-		// Reading the status is slow, so leave out as many as possible. The folder belongs to the
-		// user or, if the process hides its memory, to root. Threads of the kernel have no group.
-		var info unix.Stat_t
-		folder := "/proc/" + strconv.Itoa(pid)
-		if err := unix.Stat(folder, &info); err != nil || info.Uid != uint32(user) && info.Uid != 0 {
-			return
-		}
-		if group, err := syscall.Getpgid(pid); err != nil || group == 0 {
-			return
-		}
-		status, _ := os.ReadFile(folder + "/status")
-		if bytes.Contains(status, line) && !isZombie(pid) {
-			pids = append(pids, pid)
-		}
-	})
-	return pids
-}
-
 func eachProcess(visit func(pid int)) {
 	dir, err := os.Open("/proc")
 	if err != nil {
@@ -182,8 +153,8 @@ func killLeftovers(dir string) {
 		for _, base := range entriesOf(scratch, folderPrefix) {
 			for _, folder := range append(entriesOf(base, folderPrefix), base) {
 				var info unix.Stat_t
-				if err := unix.Lstat(folder, &info); err == nil && sandbox.IsUser(info.Uid) {
-					users[sandbox.User(info.Uid)] = true
+				if err := unix.Lstat(folder, &info); err == nil {
+					users[sandbox.UserOf(info.Uid, info.Gid)] = true // 0 has no processes
 				}
 			}
 		}
@@ -191,7 +162,7 @@ func killLeftovers(dir string) {
 	for range maxKillChecks {
 		found := false
 		for user := range users {
-			for _, pid := range processesOf(user) {
+			for _, pid := range user.Processes() {
 				found = true
 				syscall.Kill(pid, syscall.SIGKILL)
 			}

@@ -5,8 +5,6 @@ package process
 import (
 	"os"
 	"syscall"
-
-	"pytasks/taskpacks/sandbox"
 )
 
 const ioctlUnread = 0x4004667f // FIONREAD, on all BSDs
@@ -46,8 +44,6 @@ func (g *group) setIdle(bool) {}
 
 // members returns only pgid, because this system does not list the other processes of the group.
 func members(pgid int) []int { return []int{pgid} }
-
-func processesOf(sandbox.User) []int { return nil }
 
 func killLeftovers(string) {}
 

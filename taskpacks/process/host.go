@@ -33,6 +33,10 @@ type Config struct {
 	// SIGTERM, and after another Term, SIGKILL. 0 means 2 s each.
 	Soft, Term time.Duration
 
+	// GPUs is how many GPUs the node gives to tasks. If it has some, or the machine has NVIDIA GPUs,
+	// each call sees only its own.
+	GPUs int
+
 	Sandbox *sandbox.Sandbox // restricts the processes; nil does not
 	Logger  *slog.Logger     // nil means slog.Default()
 }
@@ -56,9 +60,9 @@ func (c *Config) validate() error {
 	case c.MaxCalls < 0 || c.MaxRSS < 0 || c.MaxMemory < 0 || c.MaxResult < 0:
 		return errors.New("process: a limit in Config is negative: use 0 for the default")
 	}
-	for _, kv := range c.Env {
+	for i, kv := range c.Env {
 		if key, _, ok := strings.Cut(kv, "="); !ok || key == "" {
-			return fmt.Errorf("process: environment variable %q: use KEY=value", kv)
+			return fmt.Errorf("process: entry %d of Config.Env: use KEY=value", i+1) // its text may be a secret
 		}
 	}
 	return nil

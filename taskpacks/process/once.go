@@ -40,7 +40,7 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 	p.resources = resourcesOf(ctx)
 	h.freeGPUs(p.resources)
 	if p.User == 0 {
-		p.User = h.cfg.Sandbox.NewUser()
+		p.User = h.cfg.Sandbox.NewTaskUser()
 	}
 	dir, err := h.newFolder(h.cfg.Dir, p.User)
 	if err != nil {

@@ -107,3 +107,13 @@ func TestOnceSignal(t *testing.T) {
 		t.Errorf("got %#v, want a crash by signal 9", err)
 	}
 }
+
+// TestStreamsByName checks that a program can open its streams as files, also if it has a user of its own.
+func TestStreamsByName(t *testing.T) {
+	p := program(t, "once", "sh", "cat /dev/stdin >/dev/stdout && echo said >/dev/stderr && echo four >/dev/fd/4")
+	p.Stdout = true
+	out, err := newHost(t, Config{}).RunOnce(t.Context(), p, []byte("in\n"))
+	if got, want := string(out.Stdout)+string(out.Stderr)+string(out.FD4), "in\nsaid\nfour\n"; err != nil || got != want {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}

@@ -44,6 +44,16 @@ func (p *pipeSet) toProcess() (*os.File, *os.File) {
 	return r, w
 }
 
+// giveTo makes a user the owner of the pipes. Only the owner can open a pipe by a name such as
+// /dev/stderr.
+func (p *pipeSet) giveTo(uid, gid int) {
+	for _, f := range p.theirs {
+		if p.err == nil {
+			p.err = f.Chown(uid, gid)
+		}
+	}
+}
+
 // outputReader reads the output of a process. Processes outside its group may keep the other end of
 // the pipe open. So when the group is gone, outputReader returns what is in the pipe, and then
 // io.EOF.

@@ -61,6 +61,9 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 			}
 		}
 	}()
+	if p.User != 0 {
+		pipes.giveTo(h.cfg.Sandbox.Owner(p.User))
+	}
 	if pipes.err != nil {
 		return nil, fmt.Errorf("start a process: %w", pipes.err)
 	}

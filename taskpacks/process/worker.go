@@ -105,7 +105,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer) (*worker, error) {
 
 // startWorker starts the process of a worker.
 func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
-	program.User = h.cfg.Sandbox.NewUser()
+	program.User = h.cfg.Sandbox.NewTaskUser()
 	base, err := h.newBase(program.User)
 	if err != nil {
 		return nil, err
