@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/disk"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/secret"
 )
@@ -98,6 +99,9 @@ type Config struct {
 	Network Network
 	// OpenLog opens raft's log in a directory. nil means bbolt, in raft.db.
 	OpenLog func(dir string) (raftstore.LogFile, error)
+	// MachineLoad measures how busy the machine is, so that a lack of CPU is not taken for a disk that
+	// hangs: see disk.ReadLoad. nil means that the machine is never overloaded.
+	MachineLoad func() disk.Load
 	// Fault is called at points where tests inject faults. nil means no calls.
 	Fault Fault
 	// Timing holds the timeouts and intervals. The zero value suits a local network.

@@ -28,7 +28,7 @@ type snapshotDue struct {
 func (c *Cluster) openStore() (*raftstore.Store, error) {
 	return raftstore.Open(raftstore.Config{
 		Dir: filepath.Join(c.cfg.Dir, raftDir), KeepOld: c.logLevel() <= 1, OpenLog: c.cfg.OpenLog,
-		HangTimeout: c.cfg.Timing.StoreHang, Applied: c.cfg.Applied,
+		HangTimeout: c.cfg.Timing.StoreHang, Load: c.cfg.MachineLoad, Applied: c.cfg.Applied,
 		Fatal: c.fatal, Fault: c.cfg.Fault, Logger: c.log, RaftLogger: telemetry.RaftLogger(c.log),
 		OnAppend: func(entries int, bytes int64, took time.Duration) {
 			c.snapshotDue.bytes.Add(bytes)

@@ -85,8 +85,8 @@ func (s *State) flushLocked() error {
 	s.flushDone = make(chan struct{})
 	db, done := s.db, s.flushDone
 	s.mu.Unlock()
-	written := disk.OnHang(flushHang, func() {
-		s.cfg.Fatal(fmt.Errorf("writing the state takes longer than %s: the disk of %s hangs", flushHang, s.cfg.Dir))
+	written := disk.Watchdog{Timeout: flushHang, Load: s.cfg.MachineLoad}.Watch(func(err error) {
+		s.cfg.Fatal(fmt.Errorf("writing the state to %s %w", s.cfg.Dir, err))
 	})
 	err := s.cfg.Fault.At("fsm.flush.before")
 	if err == nil {

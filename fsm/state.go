@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pytasks/cluster/disk"
 	"pytasks/fsm/store"
 )
 
@@ -43,6 +44,9 @@ type Config struct {
 	// Fatal is called when the store can no longer be written, a write hangs, or the store is
 	// damaged. The node must then stop. Fatal must not wait for the State. The default panics.
 	Fatal func(error)
+	// MachineLoad measures how busy the machine is, so that a lack of CPU is not taken for a write that
+	// hangs: see disk.ReadLoad. nil means that the machine is never overloaded.
+	MachineLoad func() disk.Load
 	// Fault is called at points where tests break the node. nil means that it is not called.
 	Fault Fault
 }

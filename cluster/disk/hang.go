@@ -1,29 +1,86 @@
 package disk
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
-// OnHang calls f after the timeout, unless stop is called first. Only time during which this process
-// could run counts: when a frozen process continues, all its timers are overdue. So OnHang waits in
-// ten steps, and such a pause ends only one of them early.
-func OnHang(timeout time.Duration, f func()) (stop func()) {
-	const steps = 10
+const (
+	// hangSteps is the number of steps in which a Watchdog waits.
+	hangSteps = 10
+	// maxPatience is how many times as long as its timeout a Watchdog waits on an overloaded machine.
+	// A disk may also hang on such a machine, and then the node must stop as well.
+	maxPatience = 12
+	// overloadedQueue is the number of threads for each CPU from which the kernel's own threads, which
+	// finish each write, have to wait long for their turn.
+	overloadedQueue = 16
+)
+
+// Watchdog notices calls to a disk that hang. Only time during which the call could have made progress
+// counts: a process that is frozen, or gets no CPU, has no reason to blame the disk.
+type Watchdog struct {
+	// Timeout is how long a call may take.
+	Timeout time.Duration
+	// Load measures how busy the machine is: see ReadLoad. nil means that it is never overloaded.
+	Load func() Load
+}
+
+// Watch calls hung if a call takes too long, unless stop is called first. The error continues a
+// sentence that starts with the name of the call.
+//
+// It waits in steps. When a frozen process continues, all its timers are overdue, and that ends only one
+// step early. Steps during which the machine was overloaded do not count.
+func (w Watchdog) Watch(hung func(error)) (stop func()) {
 	stopped := make(chan struct{})
-	first := time.AfterFunc(timeout/steps, func() { // most calls end before this starts a goroutine
-		for range steps - 1 {
-			select {
-			case <-stopped:
-				return
-			case <-time.After(timeout / steps):
-			}
-		}
-		select {
-		case <-stopped: // the call ended just now
-		default:
-			f()
+	first := time.AfterFunc(w.Timeout/hangSteps, func() { // most calls end before this starts a goroutine
+		if err := w.wait(stopped); err != nil {
+			hung(err)
 		}
 	})
 	return func() {
 		first.Stop()
 		close(stopped)
 	}
+}
+
+// wait waits for the steps after the first one. It returns nil if stopped is closed before they end.
+func (w Watchdog) wait(stopped <-chan struct{}) error {
+	step := w.Timeout / hangSteps
+	before, counted := w.load(), 1
+	for steps := 1; counted < hangSteps && steps < maxPatience*hangSteps; steps++ {
+		due := time.Now().Add(step)
+		select {
+		case <-stopped:
+			return nil
+		case <-time.After(step):
+		}
+		now := w.load()
+		waited := max(now.Waited-before.Waited, time.Since(due))
+		if waited < step/2 && now.Queue < overloadedQueue {
+			counted++
+		}
+		before = now
+	}
+	select {
+	case <-stopped: // the call ended just now
+		return nil
+	default:
+	}
+	if counted < hangSteps {
+		return fmt.Errorf("has taken longer than %s: the machine is overloaded, or the disk hangs; "+
+			"run fewer tasks or other programs on it", maxPatience*w.Timeout)
+	}
+	return fmt.Errorf("has taken longer than %s: the disk hangs", w.Timeout)
+}
+
+func (w Watchdog) load() Load {
+	if w.Load == nil {
+		return Load{}
+	}
+	return w.Load()
+}
+
+// OnHang calls f after the timeout, unless stop is called first. It is a Watchdog without Load.
+func OnHang(timeout time.Duration, f func()) (stop func()) {
+	return Watchdog{Timeout: timeout}.Watch(func(error) { f() })
 }

@@ -24,9 +24,8 @@ type checkedLog struct {
 
 // guard runs a call to the store and stops the process if the call takes too long.
 func (l *checkedLog) guard(what string, call func() error) error {
-	defer disk.OnHang(l.cfg.HangTimeout, func() {
-		l.cfg.Fatal(fmt.Errorf("%s has taken longer than %s: the disk hangs", what, l.cfg.HangTimeout))
-	})()
+	watchdog := disk.Watchdog{Timeout: l.cfg.HangTimeout, Load: l.cfg.Load}
+	defer watchdog.Watch(func(err error) { l.cfg.Fatal(fmt.Errorf("%s %w", what, err)) })()
 	return call()
 }
 

@@ -11,6 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/disk"
 )
 
 // Advice says what to do about damaged data. It ends every error about them.
@@ -37,6 +39,9 @@ type Config struct {
 	OpenLog func(dir string) (LogFile, error)
 	// HangTimeout is how long a call to the log may take before the disk counts as hung. 0 means 10 s.
 	HangTimeout time.Duration
+	// Load measures how busy the machine is. While it is overloaded, calls may take longer than
+	// HangTimeout. nil means that it never is.
+	Load func() disk.Load
 	// Applied returns the last index that the state machine has applied. nil means 0.
 	Applied func() uint64
 	// Fatal is called when the process must stop: the disk failed or hangs, or an entry is damaged.
