@@ -31,6 +31,9 @@ type Program struct {
 	User sandbox.User
 	// Unlimited programs may use more memory than Config.MaxMemory.
 	Unlimited bool
+	// Threads is how many threads its libraries should start if it runs for no task. 0 leaves that to
+	// them, and most start one for each CPU of the machine.
+	Threads int
 
 	resources resources // of the call that it runs for
 }

@@ -203,11 +203,11 @@ func TestInside(t *testing.T) {
 }
 
 func TestEnvironment(t *testing.T) {
-	h := newHost(t, Config{})
+	h := newHost(t, Config{Env: []string{"EXTRA=of the node", "TZ=UTC"}})
 	ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{ID: "id", Attempt: 2, Node: "n1", Env: []string{"EXTRA=a=b"}})
 	for name, want := range map[string]string{
 		"args_get":    "do.wasm\x00do\x00",
-		"environ_get": "PYTASKS_TASK_ID=id\x00PYTASKS_ATTEMPT=2\x00PYTASKS_NODE=n1\x00TMPDIR=/\x00EXTRA=a=b\x00",
+		"environ_get": "PYTASKS_TASK_ID=id\x00PYTASKS_ATTEMPT=2\x00PYTASKS_NODE=n1\x00TMPDIR=/\x00EXTRA=a=b\x00TZ=UTC\x00",
 	} {
 		module := tiny(1, "", callOf(name, result, data), []byte{opDrop}, write(1, data, len(want)+1))
 		f := openTiny(t, h, `{"output": "text"}`, module)
