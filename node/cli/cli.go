@@ -127,7 +127,7 @@ func (c *cli) root() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Start a node", []*cobra.Command{c.devCommand(), c.startCommand()}},
+		{"Start a node", []*cobra.Command{c.devCommand(), c.startCommand(), c.doctorCommand()}},
 		{"Use a cluster", []*cobra.Command{
 			c.dashboardCommand(), c.runCommand(), c.taskCommand(), c.workflowCommand(), c.scheduleCommand(),
 			c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
@@ -157,9 +157,17 @@ Exit codes:
   1  the task failed, the node did not start, or the cluster refused the request
   2  the command line is wrong
   3  no node could be reached`
-	root.Example = `  pytasks dev                                   start a node to try things out
+	root.Example = `  pytasks dev sim.py                            run a program on a new node
+  pytasks dev                                   start a node to try things out
   pytasks run test.main.add x=1 y=2 --wait      run a task on it
   pytasks pack init hello                       write your own tasks`
+	showVersion, help := root.Flags().Bool("version", false, "print the version"), root.RunE
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if *showVersion && len(args) == 0 {
+			return c.printVersion()
+		}
+		return help(cmd, args)
+	}
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(flagError)
 	root.SetIn(c.in)
@@ -311,10 +319,12 @@ func (c *cli) printEither(v any, format string, args ...any) error {
 func (c *cli) versionCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "version", Short: "Print the version", Args: exactly()}
 	c.jsonFlag(cmd)
-	cmd.RunE = func(*cobra.Command, []string) error {
-		platform := runtime.GOOS + "/" + runtime.GOARCH
-		return c.printEither(map[string]string{"version": c.Version, "go": runtime.Version(), "platform": platform},
-			"pytasks %s %s %s\n", c.Version, runtime.Version(), platform)
-	}
+	cmd.RunE = func(*cobra.Command, []string) error { return c.printVersion() }
 	return cmd
+}
+
+func (c *cli) printVersion() error {
+	platform := runtime.GOOS + "/" + runtime.GOARCH
+	return c.printEither(map[string]string{"version": c.Version, "go": runtime.Version(), "platform": platform},
+		"pytasks %s %s %s\n", c.Version, runtime.Version(), platform)
 }

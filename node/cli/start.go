@@ -21,6 +21,18 @@ import (
 	"pytasks/node/config"
 )
 
+// loadNodeConfig completes and validates cfg, whose fields are bound to flags. file can be empty.
+func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file string) error {
+	if err := config.Load(flags, c.getenv, file); err != nil {
+		return err
+	}
+	if err := cfg.LoadCredentials(c.getenv); err != nil {
+		return err
+	}
+	cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+	return cfg.Validate()
+}
+
 func (c *cli) startCommand() *cobra.Command {
 	cfg := config.Default()
 	var file string
@@ -50,14 +62,7 @@ file take effect after a restart.`,
 	cmd.Flags().SortFlags = false
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		file = cmp.Or(file, c.getenv("PYTASKS_CONFIG"))
-		if err := config.Load(cmd.Flags(), c.getenv, file); err != nil {
-			return err
-		}
-		if err := cfg.LoadCredentials(c.getenv); err != nil {
-			return err
-		}
-		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
-		if err := cfg.Validate(); err != nil {
+		if err := c.loadNodeConfig(cmd.Flags(), &cfg, file); err != nil {
 			return err
 		}
 		if show {

@@ -81,6 +81,16 @@ func OpenOffline(path string) (*Dir, error) {
 	return d, nil
 }
 
+// InUse reports whether a process has locked a data directory. It changes nothing there.
+func InUse(path string) bool {
+	lock, err := os.Open(filepath.Join(path, "lock"))
+	if err != nil {
+		return false
+	}
+	defer lock.Close()
+	return errors.Is(syscall.Flock(int(lock.Fd()), syscall.LOCK_SH|syscall.LOCK_NB), syscall.EWOULDBLOCK)
+}
+
 // lockDir locks a data directory against other processes until the returned file is closed.
 func lockDir(path string) (*os.File, error) {
 	if _, err := os.Stat(filepath.Join(path, RestoringFile)); err == nil {

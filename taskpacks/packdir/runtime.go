@@ -78,6 +78,9 @@ func New(cfg Config) (*Runtime, error) {
 	return &Runtime{cfg: cfg, processes: processes, modules: modules}, nil
 }
 
+// MemoryLimiter returns how the memory of tasks is limited: see process.Host.MemoryLimiter.
+func (r *Runtime) MemoryLimiter() (by string, err error) { return r.processes.MemoryLimiter() }
+
 // Run removes unused Python environments until ctx ends.
 func (r *Runtime) Run(ctx context.Context) error {
 	tick := time.NewTicker(sweepEvery)

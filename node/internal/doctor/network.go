@@ -1,0 +1,200 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"pytasks/cluster"
+	"pytasks/cluster/secret"
+	"pytasks/node/datadir"
+	"pytasks/node/security"
+)
+
+// networkTimeout limits each lookup of a name, and each connection.
+const networkTimeout = 5 * time.Second
+
+// checkPorts checks that the node can listen at its addresses, unless it is running.
+func (d *doctor) checkPorts() {
+	if datadir.InUse(d.Node.DataDir) {
+		d.say("ports", OK, "", "not tried, because the node is running")
+		return
+	}
+	free := true
+	for _, port := range []struct{ flag, network, addr string }{
+		{"--http", "tcp", d.Node.HTTP}, {"--cluster", "tcp", d.Node.Cluster},
+		{"--gossip", "tcp", d.Node.Gossip}, {"--gossip", "udp", d.Node.Gossip},
+	} {
+		err := tryListen(port.network, port.addr)
+		if err == nil || port.network == "udp" && !free {
+			continue
+		}
+		status := Problem
+		if d.Node.DataPool != "" && errors.Is(err, syscall.EADDRINUSE) {
+			status = Warning // probably by the node of this container, whose directory is unknown
+		}
+		d.say("ports", status, "", "%v", cluster.ListenError(port.flag, port.addr, err))
+		free = false
+	}
+	if free {
+		d.say("ports", OK, "", "%s, %s and %s are free", d.Node.HTTP, d.Node.Gossip, d.Node.Cluster)
+	}
+}
+
+func tryListen(network, addr string) error {
+	if network == "udp" {
+		conn, err := net.ListenPacket(network, addr)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	}
+	listener, err := net.Listen(network, addr)
+	if err != nil {
+		return err
+	}
+	return listener.Close()
+}
+
+// peer is the result of trying one address of --join.
+type peer struct {
+	name   string // as the operator wrote it, with the IP address if that differs
+	err    error  // nil if a node of the cluster answered
+	remedy string
+}
+
+// checkJoin checks that the node would find its cluster. One node that answers is enough.
+func (d *doctor) checkJoin(ctx context.Context) {
+	secrets, err := d.secrets()
+	if err != nil {
+		d.say("join", Problem, "", "%v", err)
+		return
+	}
+	tried := make([][]peer, len(d.Node.Join))
+	var wg sync.WaitGroup
+	for i, addr := range d.Node.Join {
+		wg.Go(func() { tried[i] = d.tryJoinAddr(ctx, addr, secrets) })
+	}
+	wg.Wait()
+	peers := slices.Concat(tried...)
+	if len(peers) == 0 {
+		d.say("join", OK, "", "--join names no other node")
+		return
+	}
+	found := slices.ContainsFunc(peers, func(p peer) bool { return p.err == nil })
+	// Somebody has to be the first, when a cluster is created or when all of it was stopped.
+	_, noIdentity := os.Stat(filepath.Join(d.Node.DataDir, datadir.IdentityFile))
+	mayBeFirst := d.Node.BootstrapExpect > 0 || noIdentity == nil
+	for _, p := range peers {
+		switch {
+		case p.err == nil:
+			d.say("join", OK, "", "a node of this cluster answers at %s", p.name)
+		case found, mayBeFirst && errors.Is(p.err, syscall.ECONNREFUSED):
+			d.say("join", Warning, p.remedy, "%s: %v", p.name, p.err)
+		default:
+			d.say("join", Problem, p.remedy, "%s: %v", p.name, p.err)
+		}
+	}
+}
+
+// secrets returns the cluster secrets that the node would accept. After a rotation, the newest one is
+// only in its data directory.
+func (d *doctor) secrets() ([]secret.Secret, error) {
+	if len(d.Node.Join) == 0 {
+		return nil, nil
+	}
+	saved, err := security.OpenSecrets(security.SecretsConfig{Dir: d.Node.DataDir, Given: d.Node.Secrets, Logger: d.log})
+	switch {
+	case errors.Is(err, os.ErrPermission): // checkDataDir has said so
+		return d.Node.Secrets, nil
+	case err != nil:
+		return nil, err
+	case saved.Ring() != nil:
+		return saved.Ring().Secrets(), nil
+	case d.TokenDir != "":
+		if local := security.OpenLocalSecret(d.TokenDir, d.log); local != nil {
+			return local.Ring().Secrets(), nil
+		}
+	}
+	return nil, nil
+}
+
+// tryJoinAddr tries each IP address of a host:port, except for the node's own.
+func (d *doctor) tryJoinAddr(ctx context.Context, addr string, secrets []secret.Secret) []peer {
+	host, portText, _ := net.SplitHostPort(addr) // the configuration is valid
+	port, _ := strconv.Atoi(portText)
+	ips, err := lookup(ctx, host)
+	if err != nil {
+		return []peer{{addr, err, "Correct the name in --join, or use an IP address."}}
+	}
+	ips = slices.DeleteFunc(ips, func(ip netip.Addr) bool { return d.isOwn(ctx, ip, portText) })
+	peers := make([]peer, len(ips))
+	var wg sync.WaitGroup
+	for i, ip := range ips {
+		target := netip.AddrPortFrom(ip, uint16(port))
+		wg.Go(func() {
+			peers[i] = tryPeer(ctx, target, secrets)
+			if peers[i].name = addr; target.String() != addr {
+				peers[i].name += " (" + ip.String() + ")"
+			}
+		})
+	}
+	wg.Wait()
+	return peers
+}
+
+func lookup(ctx context.Context, host string) ([]netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
+	defer cancel()
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	for i := range ips {
+		ips[i] = ips[i].Unmap()
+	}
+	return ips, err
+}
+
+// isOwn reports whether the node itself gossips at this address.
+func (d *doctor) isOwn(ctx context.Context, ip netip.Addr, port string) bool {
+	ownHost, ownPort, _ := net.SplitHostPort(d.Node.Gossip)
+	if port != ownPort {
+		return false
+	}
+	if bound := net.ParseIP(ownHost); (ownHost == "" || bound.IsUnspecified()) &&
+		tryListen("udp", netip.AddrPortFrom(ip, 0).String()) == nil {
+		return true
+	}
+	return slices.ContainsFunc([]string{ownHost, d.Node.Advertise}, func(host string) bool {
+		own, _ := lookup(ctx, host)
+		return slices.Contains(own, ip)
+	})
+}
+
+// tryPeer connects over TCP, and then asks for an answer over UDP. Gossip needs both.
+func tryPeer(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) peer {
+	dialer := net.Dialer{Timeout: networkTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", addr.String())
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return peer{err: cause(err), remedy: "Start the node there, and check that its --gossip has this address."}
+	case os.IsTimeout(err):
+		return peer{err: errors.New("no answer over TCP"), remedy: unreachable}
+	case err != nil:
+		return peer{err: cause(err), remedy: unreachable}
+	}
+	conn.Close()
+	if err := ping(ctx, addr, secrets); err != nil {
+		return peer{err: err, remedy: "Check that both nodes have the same secret, that this is the --gossip port " +
+			"of the other node, and that firewalls allow UDP on it."}
+	}
+	return peer{}
+}
+
+const unreachable = "Check the address, that the machine is on, and that firewalls allow TCP and UDP on this port."

@@ -1,0 +1,2 @@
+// Package doctor tests `pytasks doctor` on machines that the tests break in one way at a time.
+package doctor
