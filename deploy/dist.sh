@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Builds a release into build/dist: archives for Linux and macOS, .deb and .rpm packages, and their
-# checksums. The same commit gives the same bytes on every machine with the same version of Go.
+# Builds a release into build/dist: wheels and archives for Linux and macOS, .deb and .rpm packages, a
+# wheel of the client alone, an sdist, and their checksums. The same commit gives the same bytes on
+# every machine with the same versions of Go and zlib.
 #
 #   deploy/dist.sh                          everything
 #   PLATFORMS=linux/arm64 deploy/dist.sh    only some platforms
@@ -8,10 +9,20 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 # makes the .deb and .rpm packages
-version=${VERSION:-$(git describe --tags --always --dirty)}
-number=${version#v} # packages need a version that starts with a digit
-[[ $number =~ ^[0-9]+\. ]] || number="0.0.0+git.$number"
-export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)} # time stamps of all files
+backend() { python3 -B deploy/python/pytasks_build.py "$@"; }
+version=$(backend version)
+# nfpm turns 1.2.0-dev0 into 1.2.0~dev0, which dpkg and rpm sort before 1.2.0.
+package_version=$(sed -E 's/\.?([a-z])/-\1/' <<<"$version")
+changed=$(date -r go.mod +%s)
+if [ -e .git ]; then
+	changed=$(git log -1 --format=%ct)
+	tags=$(git tag --points-at HEAD --list 'v[0-9]*')
+	if [ "$tags" ] && ! grep -qxF "v$version" <<<"$tags"; then
+		echo "The tag is $tags, but taskpacks/python/client/pytasks/_version.py says $version. Make them agree." >&2
+		exit 1
+	fi
+fi
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$changed} # time stamps in the archives and packages
 
 out=build/dist
 rm -rf "$out"
@@ -20,13 +31,16 @@ GOBIN=$PWD/build/bin go install "$nfpm"
 
 for platform in ${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}; do
 	os=${platform%/*} arch=${platform#*/}
-	name=pytasks_${number}_${os}_$arch
+	name=pytasks_${version}_${os}_$arch
 	mkdir "$out/$name"
 	CGO_ENABLED=0 GOOS=$os GOARCH=$arch go build -trimpath -buildvcs=false \
-		-ldflags "-s -w -buildid= -X pytasks/node.version=$version" -o "$out/$name/pytasks" .
+		-ldflags "-s -w -buildid=" -o "$out/$name/pytasks" .
+	case $platform in
+	linux/amd64 | linux/arm64 | darwin/*) backend wheel "$out" "$platform" "$out/$name/pytasks" ;;
+	esac
 	if [ "$os" = linux ]; then
 		for format in deb rpm; do
-			BINARY=$out/$name/pytasks ARCH=$arch VERSION=$number \
+			BINARY=$out/$name/pytasks ARCH=$arch VERSION=$package_version \
 				build/bin/nfpm package --config deploy/package/nfpm.yaml --packager "$format" --target "$out/$name.$format"
 		done
 	fi
@@ -35,5 +49,7 @@ for platform in ${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64};
 		-C "$out" -c "$name" | gzip -n -9 >"$out/$name.tar.gz"
 	rm -r "${out:?}/$name"
 done
+backend wheel "$out"
+backend sdist "$out"
 
 (cd "$out" && sha256sum -- * >checksums.txt && cat checksums.txt)
