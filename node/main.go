@@ -32,10 +32,13 @@ var version string
 
 // Main runs the command line, and does not return. packs are the packs of this program. The first
 // SIGINT or SIGTERM stops the running command gracefully, the second one at once.
-func Main(packs ...taskpacks.Pack) { MainOn(ThisMachine(), packs...) }
+func Main(packs ...taskpacks.Pack) { runMain(ThisMachine, packs) }
 
 // MainOn is Main with nodes that run on the given host. Tests use it to break nodes.
-func MainOn(host Host, packs ...taskpacks.Pack) {
+func MainOn(host Host, packs ...taskpacks.Pack) { runMain(func() Host { return host }, packs) }
+
+// runMain calls host only when it opens a node, because a command may change the environment first.
+func runMain(host func() Host, packs []taskpacks.Pack) {
 	ctx, stop := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
@@ -58,7 +61,7 @@ func MainOn(host Host, packs ...taskpacks.Pack) {
 		if cfg.Isolation != config.IsolationOff {
 			notHidden = sandbox.Hide()
 		}
-		n, err := New(ctx, host, cfg, packs...)
+		n, err := New(ctx, host(), cfg, packs...)
 		if err != nil {
 			return nil, err
 		}
@@ -68,10 +71,16 @@ func MainOn(host Host, packs ...taskpacks.Pack) {
 		if err := n.ExportLibraryMetrics(); err != nil { // this process has no other node
 			return nil, errors.Join(err, n.Close())
 		}
-		return n, nil
+		return programNode{n}, nil
 	}
 	os.Exit(cli.Program{Version: buildVersion(), Open: open}.Execute(ctx, os.Args[1:]))
 }
+
+// programNode is a node that the command line has opened.
+type programNode struct{ *Node }
+
+// LookUpSecrets makes tasks get the secrets that the cluster lacks from a function.
+func (n programNode) LookUpSecrets(lookup func(name string) (string, bool)) { n.env.Fallback = lookup }
 
 // buildVersion returns the version of the program.
 func buildVersion() string { return cmp.Or(version, pythonclient.PackageVersion()) }

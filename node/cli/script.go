@@ -16,7 +16,6 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/node/client"
-	pythonclient "pytasks/taskpacks/python/client"
 )
 
 // localScript is a Python file to run on the cluster, with the modules that it imports from its folder.
@@ -57,11 +56,8 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 		return nil, fmt.Errorf("read the script: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	for path, text := range pythonclient.Files() {
-		path = filepath.Join(dir, path)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, text, 0o600)); err != nil {
-			return nil, fmt.Errorf("read the script: %w", err)
-		}
+	if err := writeClient(dir); err != nil {
+		return nil, err
 	}
 	const program = "import sys; sys.path.insert(0, sys.argv[1]); from pytasks._script import main; main(*sys.argv[2:])"
 	cmd := exec.CommandContext(ctx, python, "-I", "-B", "-c", program, dir, file, version)

@@ -85,20 +85,40 @@ func (c *cli) devCommand() *cobra.Command {
 	cfg.Name, cfg.LogLevel = "dev", "warn"
 	cfg.Anonymous = "read" // so that the first steps work without a login
 	cmd := &cobra.Command{
-		Use:   "dev",
-		Short: "Start a temporary node to try things out",
+		Use:   "dev [FILE [ARG...]]",
+		Short: "Start a temporary node, or run a Python program on one",
 		Long: `Start a node to try things out. Its data is deleted when you stop it with Ctrl-C.
 
 All programs on this machine can submit tasks and read everything without a token. To change
-that, use --anonymous none.`,
-		Args: exactly(),
+that, use --anonymous none.
+
+With a file, run that Python program on a node of its own, and stop the node when the program ends.
+The exit status is the program's. Put options before the file: what follows it goes to the program.
+The program and its tasks use the Python of your virtual environment. This node has a free port,
+needs a token, and has no sandbox unless you pass --isolation default.`,
+		Example: `  pytasks dev
+  pytasks dev sim.py
+  pytasks dev --cpus 2 sim.py --seeds 100`,
+		Args: cobra.ArbitraryArgs,
 	}
 	config.Bind(cmd.Flags(), &cfg, "http", "cpus", "memory", "gpus", "log-level", "log-format",
-		"task-timeout", "task-max-memory", "isolation", "task-read", "task-write",
+		"task-timeout", "task-max-memory", "isolation", "task-read", "task-write", "task-env", "task-user",
 		"python", "packs", "index", "allow-private", "anonymous")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+	private := cmd.Flags().Bool(privateFlag, false, "run a node for the parent process")
+	cmd.Flags().Lookup(privateFlag).Hidden = true
+	cmd.Flags().SetInterspersed(false)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
 			return err
+		}
+		if len(args) > 0 {
+			return c.devProgram(cmd.Context(), args)
+		}
+		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+		cfg.Gossip, cfg.Cluster = "127.0.0.1:0", "127.0.0.1:0" // random ports, so that no other node joins by accident
+		if *private {
+			c.makePrivate(&cfg, cmd.Flags())
+			return c.runPrivate(cmd.Context(), cfg)
 		}
 		dir, err := os.MkdirTemp("", "pytasks-dev-")
 		if err != nil {
@@ -106,12 +126,10 @@ that, use --anonymous none.`,
 		}
 		defer os.RemoveAll(dir)
 		cfg.DataDir = dir
-		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
 		wantHTTP := cfg.HTTP
 		if !cmd.Flags().Changed("http") {
 			cfg.HTTP = freeAddr(cfg.HTTP)
 		}
-		cfg.Gossip, cfg.Cluster = "127.0.0.1:0", "127.0.0.1:0" // random ports, so that no other node joins by accident
 		if err := cfg.Validate(); err != nil {
 			return err
 		}

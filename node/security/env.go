@@ -16,6 +16,10 @@ type Env struct {
 	queue   *fsm.Queue
 	secrets *Secrets
 
+	// Fallback, if it is not nil, provides the variables that are not set in the cluster. Set it
+	// before tasks run.
+	Fallback func(name string) (value string, ok bool)
+
 	mu sync.Mutex
 	// known has the values of all variables since the node was started. Processes that run tasks
 	// may still know a value that has been replaced. Guarded by mu.
@@ -67,7 +71,12 @@ func (e *Env) Secrets(ctx context.Context, index uint64, taskType string, names 
 			}
 		}
 		value, err := e.value(pack, name)
-		if err != nil {
+		if err != nil && e.Fallback != nil {
+			var ok bool
+			if value, ok = e.Fallback(name); !ok {
+				return nil, taskpacks.Permanent(fmt.Errorf("%w; set it in the environment, and start the program again", err))
+			}
+		} else if err != nil {
 			return nil, taskpacks.Permanent(
 				fmt.Errorf("%w; run `pytasks env set %s --pack %s`, then retry the task", err, name, pack))
 		}

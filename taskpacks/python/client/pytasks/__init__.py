@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ._files import File as File
     from ._future import TaskFuture as TaskFuture
     from ._items import TaskItems as TaskItems
+    from ._local import LocalCluster as LocalCluster, local as local
     from ._map import TaskMap as TaskMap
     from ._steps import Step as Step, item as item
     from ._typed import task as task
@@ -52,6 +53,8 @@ _LATER = {  # what __getattr__ loads, and from which module
     "File": "_files",
     "TaskFuture": "_future",
     "TaskItems": "_items",
+    "local": "_local",  # not in __all__, where it would hide threading.local
+    "LocalCluster": "_local",
     "TaskMap": "_map",
     "item": "_steps",
     "Step": "_steps",

@@ -2,6 +2,7 @@
 
 import datetime
 import os
+import threading
 import time
 from typing import Any, Dict, Iterator, Optional, Sequence, Union
 
@@ -37,6 +38,8 @@ class Cluster(Tasks):
     this machine. With a password, it gets new tokens by itself.
     """
 
+    _locals: list = []  # only of pytasks.cluster: what pytasks.local has started, oldest first; never changed in place
+
     def __init__(
         self, address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None
     ):
@@ -57,10 +60,25 @@ class Cluster(Tasks):
         self._connected = None  # the settings, and the Queue made for them; None before the first use
         self._packs: dict = {}  # descriptions of packs, by name
 
+    def _local(self):
+        """Returns the newest LocalCluster of this thread, or else of the program, or None."""
+        started = self._locals
+        if not started:
+            return None
+        return ([local for local in started if local._thread is threading.current_thread()] or started)[-1]
+
+    def _chosen(self):
+        """Returns the Cluster that gets the calls of this one right now. Maps and workflows stay with it."""
+        local = self._local()
+        return self if local is None else local._stands_for
+
     @property
     def _queue(self):
         """The Queue for the current settings. They can change: a process that runs tasks gets a new token for
         each task."""
+        chosen = self._chosen()
+        if chosen is not self:
+            return chosen._queue
         address = self._address or clean_variable(os.environ.get("PYTASKS_ADDR", "")) or DEFAULT_ADDRESS
         settings = (address, *map(os.environ.get, LOGIN))
         if self._connected is None or self._connected[0] != settings:
@@ -162,6 +180,9 @@ class Cluster(Tasks):
         one, and gets a newer one. max_age replaces KEEP_PACK."""
         from ._installed import read_pack
 
+        chosen = self._chosen()
+        if chosen is not self:
+            return chosen._pack(name, outdated, max_age)
         pack = self._packs.get(name)
         if pack is None or pack is outdated:
             pack = self._packs[name] = read_pack(self, name)
@@ -190,8 +211,14 @@ def connect(
     client gets new tokens by itself. wait is how long a call keeps trying if no node accepts it,
     before it raises a ClusterError. The default is 20 seconds, but if the queue is full, calls wait for
     room without a limit.
+
+    Inside `with pytasks.local():`, the choice lasts until the end of the block.
     """
-    cluster._use(address, token, user, password, wait)
+    local = cluster._local()
+    if local is None:
+        cluster._use(address, token, user, password, wait)
+    else:
+        local._stands_for = Cluster(address, token, user, password, wait)
     cluster._queue  # checks the address
     return cluster
 

@@ -1,0 +1,174 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"pytasks/node/client"
+	"pytasks/node/config"
+)
+
+// A private node belongs to one program, its owner: `pytasks dev FILE` or pytasks.local(). The owner
+// starts `pytasks dev --private` in a session of its own, so that signals for the owner's process group
+// do not reach it. The node prints a privateNode as a line of JSON when it is ready. It stops on SIGTERM,
+// at the end of its standard input, or when its parent has died.
+
+const (
+	privateFlag = "private"
+	// parentPoll is how often a private node checks that its parent is alive. The end of its input does
+	// not always tell, because the owner's children may have inherited the pipe.
+	parentPoll = 200 * time.Millisecond
+	// privateFreeDisk replaces the default of --min-free-disk, because /tmp is often a small file system.
+	privateFreeDisk = 32 << 20
+)
+
+// privateNode tells the owner how to use its node. pytasks/_local.py of every release reads it.
+type privateNode struct {
+	URL    string `json:"url"`
+	Token  string `json:"token"`
+	Python string `json:"python"` // the interpreter of tasks
+	Client string `json:"client"` // a folder with the package pytasks, if Python does not have it
+}
+
+// secretsUser is a Node that can take the secrets of tasks from elsewhere.
+type secretsUser interface {
+	LookUpSecrets(lookup func(name string) (value string, ok bool))
+}
+
+// makePrivate changes the defaults of `pytasks dev` to those of a private node.
+func (c *cli) makePrivate(cfg *config.Config, flags *pflag.FlagSet) {
+	// The variables for these two are meant for nodes that others use.
+	if !flags.Changed("http") {
+		cfg.HTTP = "127.0.0.1:0"
+	}
+	if !flags.Changed("anonymous") {
+		cfg.Anonymous = "none"
+	}
+	isSet := func(flag, variable string) bool { return flags.Changed(flag) || c.getenv(variable) != "" }
+	// The owner has imported the same code without a sandbox, and expects tasks to see its files.
+	if !isSet("isolation", "PYTASKS_ISOLATION") {
+		cfg.Isolation = config.IsolationOff
+	}
+	if !isSet("log-level", "PYTASKS_LOG_LEVEL") {
+		cfg.LogLevel = "error"
+	}
+	if !isSet("python", "PYTASKS_PYTHON") {
+		cfg.Python = userPython(os.Args[0], c.getenv)
+	}
+	cfg.DrainTimeout, cfg.MinFreeDisk = 0, privateFreeDisk
+}
+
+// runPrivate runs a private node in this process.
+func (c *cli) runPrivate(ctx context.Context, cfg config.Config) error {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // the owner's pipes close when it dies
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() { // runs until the process exits
+		_, _ = io.Copy(io.Discard, c.in)
+		cancel()
+	}()
+	go func(parent int) {
+		for os.Getppid() == parent && client.Pause(ctx, parentPoll) == nil {
+		}
+		cancel()
+	}(os.Getppid())
+
+	dir, remove, err := temporaryFolder()
+	if err != nil {
+		return err
+	}
+	defer remove()
+	// Keep the token and the secret apart from those of the user's other nodes.
+	if err := os.Setenv("XDG_RUNTIME_DIR", dir); err != nil {
+		return err
+	}
+	cfg.DataDir = filepath.Join(dir, "node")
+	ready := privateNode{}
+	if ready.Python, ready.Client, err = preparePython(ctx, &cfg, dir); err != nil {
+		return err
+	}
+	n, err := c.Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	// Nobody can run `pytasks env set` before the owner starts. As in `pytasks pack test`, its environment counts.
+	if n, ok := n.(secretsUser); ok {
+		n.LookUpSecrets(os.LookupEnv)
+	}
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	stopped := make(chan error, 1)
+	go func() { stopped <- n.Run(running) }()
+	if err = client.AwaitReady(ctx, n.URL(), stopped); err == nil {
+		ready.URL, ready.Token = n.URL(), client.ReadLocalToken(client.LocalTokenDir(os.Getenv), n.URL())
+		err = json.NewEncoder(c.out).Encode(ready)
+	}
+	if err == nil {
+		select {
+		case err := <-stopped:
+			return err
+		case <-ctx.Done():
+			c.reportUnfinished(running, ready)
+		}
+	}
+	stop()
+	return errors.Join(err, <-stopped)
+}
+
+// reportUnfinished warns about tasks that are lost with a private node. On a cluster they would go on.
+func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	api, err := client.New(client.Options{Addrs: []string{node.URL}, Token: node.Token})
+	if err != nil {
+		return
+	}
+	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED,PENDING,STARTED,RETRY"}})
+	if err == nil && counts.Total > 0 {
+		c.warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
+			plural(counts.Total, "task")))
+	}
+}
+
+// removeScript deletes the folder $1 at the end of its input. It tries again, because processes of tasks
+// may still be writing there, or may have left folders without permissions.
+const removeScript = `read -r _
+for try in 1 2 3 4 5; do
+	rm -rf -- "$1" && exit
+	chmod -R u+rwx "$1"
+	[ $try = 1 ] || sleep 1
+done`
+
+// temporaryFolder creates a folder, and a shell that deletes it even if this process is killed. remove
+// deletes it and waits for that.
+func temporaryFolder() (dir string, remove func(), err error) {
+	if dir, err = os.MkdirTemp("", "pytasks-dev-"); err != nil {
+		return "", nil, fmt.Errorf("create a temporary data directory: %w", err)
+	}
+	if dir, err = filepath.Abs(dir); err != nil {
+		return "", nil, err
+	}
+	shell := exec.Command("/bin/sh", "-c", removeScript, "sh", dir)
+	shell.Dir, shell.SysProcAttr = "/", &syscall.SysProcAttr{Setsid: true}
+	shell.Env = []string{"PATH=/usr/bin:/bin:" + os.Getenv("PATH")}
+	pipe, err := shell.StdinPipe()
+	if err != nil || shell.Start() != nil { // a container may have no shell
+		return dir, func() { os.RemoveAll(dir) }, nil
+	}
+	return dir, func() {
+		pipe.Close()
+		_ = shell.Wait()
+	}, nil
+}
