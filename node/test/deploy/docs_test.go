@@ -19,6 +19,7 @@ var pages = map[string][]string{
 	"README.md":                            {"python3 -c 'import ensurepip'"},
 	"SECURITY.md":                          nil,
 	"deploy/backups.md":                    nil,
+	"docs/install.md":                      {"python3 -c 'import ensurepip'"},
 	"httpapi/README.md":                    {"python3 --version"},
 	"httpapi/EVENTS.md":                    {"python3 --version", "curl --version"},
 	"httpapi/SCHEDULES.md":                 {"python3 --version", "curl --version"},
@@ -57,6 +58,8 @@ func TestPages(t *testing.T) {
 			if commands == 0 {
 				t.Error("found no commands: does ScriptOf still understand the page?")
 			}
+			// The client alone is quick to build, and finds the program on the PATH. node/test/install builds both.
+			script = strings.ReplaceAll(script, "pip install .", "PYTASKS_CLIENT_ONLY=1 pip install --no-index '"+harness.Repository(t)+"'")
 			harness.RunScript(t, harness.Program(t), addrs.Replace(script), "PYTASKS_ADDR="+node.URL)
 		})
 	}

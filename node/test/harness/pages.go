@@ -75,6 +75,9 @@ func RunScript(t *testing.T, program, script string, env ...string) {
 // fileName matches a line that names a file. The fenced block after it has the file's content.
 var fileName = regexp.MustCompile("^`([a-zA-Z0-9_./-]+)`.*:$")
 
+// runsProgram matches commands that start a node for one program, and end with it.
+var runsProgram = regexp.MustCompile(`^    pytasks dev .*\.py\b`)
+
 // startsNode matches commands that would start a node or contact other servers. For them, the script
 // only checks that their flags exist.
 var startsNode = regexp.MustCompile(`^    pytasks (dev|start|manager)\b`)
@@ -100,7 +103,7 @@ func ScriptOf(text string) (script string, commands int) {
 		case fenced:
 		case name != nil:
 			file = name[1]
-		case startsNode.MatchString(line):
+		case startsNode.MatchString(line) && !runsProgram.MatchString(line):
 			script += body + " --help >/dev/null\n"
 			commands++
 		case indented && strings.TrimSpace(body) != "" && body[0] != '{':
