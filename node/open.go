@@ -7,7 +7,6 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"pytasks/cluster"
 	"pytasks/cluster/blob"
@@ -28,7 +27,6 @@ import (
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/packdir"
 	"pytasks/taskpacks/process"
-	"pytasks/taskpacks/sandbox"
 )
 
 // This file has the steps of New, in order. Those for the API and the metrics are in http.go and
@@ -165,31 +163,9 @@ func (n *Node) openPacks() (err error) {
 	}
 	n.onClose(n.runtime.Close)
 	n.packs = packs.NewLoader(packs.LoaderConfig{
-		Compiled: n.compiled, State: n.state, Blobs: n.blobs, Open: n.runtime.Open,
+		Compiled: n.compiled, State: n.state, Blobs: n.blobs, Open: n.openPack,
 		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, Logger: n.log,
 	})
-	return nil
-}
-
-// openSandbox opens the sandbox for the code of tasks, unless it is off. work is a folder for
-// temporary files.
-func (n *Node) openSandbox(work string) (err error) {
-	cfg := &n.cfg
-	if cfg.Isolation == config.IsolationOff {
-		n.log.Warn("tasks can read the node's files and secrets, because --isolation is off")
-		return nil
-	}
-	box := cfg.Sandbox(work, n.host.TokenDir)
-	if n.host.TuneSandbox != nil {
-		n.host.TuneSandbox(&box)
-	}
-	if n.sandbox, err = sandbox.Open(box); err != nil {
-		return err
-	}
-	n.log.Info("tasks run in a sandbox", "layers", strings.Join(n.sandbox.Layers(), ", "))
-	for _, gap := range n.sandbox.Gaps() {
-		n.log.Warn(gap)
-	}
 	return nil
 }
 

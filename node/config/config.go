@@ -121,6 +121,9 @@ type Config struct {
 	// TaskRead and TaskWrite are files and folders that all tasks may read, or read and write, in
 	// addition to their own and those of the system. Default: none.
 	TaskRead, TaskWrite []string
+	// TaskUser is the account that tasks run as on a node that runs as root: NAME or UID, with an
+	// optional :GID. Default: each process gets a user of its own.
+	TaskUser string
 	// TaskEnv are more environment variables for the processes of tasks and of installers. Default:
 	// none.
 	TaskEnv Variables

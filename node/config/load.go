@@ -82,6 +82,8 @@ func Options(c *Config) []Option {
 			"sandbox for task code: default; require, to run no packs without it; or off", &c.Isolation},
 		{"task-read", "", "more files and folders that tasks may read", &c.TaskRead},
 		{"task-write", "", "more files and folders that tasks may read and write", &c.TaskWrite},
+		{"task-user", "", "account that tasks run as if the node is root: NAME or UID[:GID] (default: a new user for each)",
+			&c.TaskUser},
 		{"task-env", "", "environment variable for tasks: NAME=VALUE, or NAME to pass on the node's value; repeatable",
 			&c.TaskEnv},
 		{"worker-idle", "", "how long to keep the process of a pack that has no tasks to run", &c.WorkerIdle},

@@ -188,6 +188,9 @@ func (c *Config) checkStrings() error {
 			return fmt.Errorf("--task-read or --task-write %q: use an absolute path", path)
 		}
 	}
+	if c.TaskUser != "" && c.Isolation == IsolationOff {
+		return errors.New("--task-user needs the sandbox; omit --isolation off, or start the node as that account instead")
+	}
 	if err := c.TaskEnv.check(); err != nil {
 		return err
 	}

@@ -3,4 +3,4 @@
 package sandbox
 
 // There are no seccomp filters for this architecture.
-const nativeArch, x32Calls = 0, 0
+const nativeArch, x32Calls, sysOpen = 0, 0, 0

@@ -22,13 +22,15 @@ func pathsIn(env []string) (paths []string) {
 		if !slices.Contains(pathVariables, name) {
 			continue
 		}
-		// The whole value is tried, too: a variable for one file may have a colon in it.
-		candidates := append(filepath.SplitList(value), value)
-		if name == "LD_PRELOAD" {
+		candidates := filepath.SplitList(value)
+		if _, err := os.Stat(value); err == nil {
+			candidates = []string{value} // the name of a file may have a colon
+		} else if name == "LD_PRELOAD" {
 			candidates = strings.FieldsFunc(value, func(r rune) bool { return r == ':' || r == ' ' })
 		}
 		for _, path := range candidates {
-			if _, err := os.Stat(path); filepath.IsAbs(path) && !os.IsNotExist(err) && !slices.Contains(paths, path) {
+			_, err := os.Stat(path)
+			if filepath.IsAbs(path) && (err == nil || os.IsPermission(err)) && !slices.Contains(paths, path) {
 				paths = append(paths, path)
 			}
 		}

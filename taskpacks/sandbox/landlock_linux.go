@@ -81,6 +81,12 @@ func findLandlock(limit int) (l landlock) {
 	return l
 }
 
+// blocksRenames reports whether no rule can allow renaming or linking a file to another folder.
+func (l landlock) blocksRenames() bool { return l.version > 0 && l.version < landlockRefer }
+
+// ignoresTruncate reports whether Landlock lets a process truncate files that it cannot open for writing.
+func (l landlock) ignoresTruncate() bool { return l.version > 0 && l.version < landlockTruncate }
+
 // missing explains why there is no Landlock, and what to do.
 func (l landlock) missing() string {
 	if l.err == unix.EPERM || l.err == unix.EACCES {

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -19,15 +21,25 @@ import (
 type namespace struct {
 	file *os.File
 
+	// isOpen reports whether the processes can enter a folder.
+	isOpen func(folder string) bool
+
 	mu      sync.Mutex
-	shown   []string // in closed folders, with everything inside; guarded by mu
-	covered []string // the closed folders; guarded by mu
-	needTmp bool     // processes need something inside of /tmp; guarded by mu
+	shown   map[string]shown  // what was mounted in covered folders, by path; guarded by mu
+	links   map[string]string // the symbolic links in covered folders, and their targets; guarded by mu
+	covered map[string]bool   // the closed folders; guarded by mu
+	needTmp bool              // processes need something inside of /tmp; guarded by mu
+}
+
+// shown is a file or folder that was mounted in a covered folder.
+type shown struct {
+	info  fs.FileInfo
+	final bool // the node itself decides who may enter the folders inside of it
 }
 
 // open creates the namespace, or replaces it with a new one.
 func (n *namespace) open() error {
-	n.shown, n.covered, n.needTmp = nil, nil, false
+	n.shown, n.links, n.covered, n.needTmp = map[string]shown{}, map[string]string{}, map[string]bool{}, false
 	return runOnNewThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return fmt.Errorf("create a mount namespace: %w", err)
@@ -75,36 +87,6 @@ func (n *namespace) enter(mounts ...mount) error {
 	return nil
 }
 
-// reach makes sure that all users can reach a file or folder in the namespace, if it exists.
-func (n *namespace) reach(path string) error {
-	real, err := filepath.EvalSymlinks(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("let tasks reach %s: %w", path, err)
-	}
-	needed := []string{real}
-	if real != path {
-		needed = append(needed, filepath.Dir(path)) // where the link is
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, path := range needed {
-		n.needTmp = n.needTmp || contains("/tmp", path)
-		if slices.ContainsFunc(n.shown, func(done string) bool { return contains(done, path) }) {
-			continue
-		}
-		if closed := closedFolder(path); closed != "" {
-			if err := n.show(path, closed); err != nil {
-				return fmt.Errorf("let tasks reach %s: %w", path, err)
-			}
-			n.shown = append(n.shown, path)
-		}
-	}
-	return nil
-}
-
 // usesTmp reports whether processes need something inside of /tmp.
 func (n *namespace) usesTmp() bool {
 	n.mu.Lock()
@@ -112,45 +94,160 @@ func (n *namespace) usesTmp() bool {
 	return n.needTmp
 }
 
-// closedFolder returns the first folder around path that other users cannot enter, or "".
-func closedFolder(path string) string {
+// noteTmp records that processes need these paths.
+func (n *namespace) noteTmp(paths ...string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.needTmp = n.needTmp || slices.ContainsFunc(paths, func(path string) bool { return contains("/tmp", path) })
+}
+
+// reach makes sure that processes can reach a file or folder in the namespace, if it exists. With
+// final, later calls leave everything inside of it alone.
+func (n *namespace) reach(path string, final bool) error {
+	real, links, err := follow(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err == nil {
+		n.noteTmp(append(slices.Collect(maps.Keys(links)), real)...)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		err = n.show(real, final)
+	}
+	for link, target := range links {
+		if err == nil {
+			err = n.showLink(link, target)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("let tasks reach %s: %w", path, err)
+	}
+	return nil
+}
+
+// maxLinks is how many symbolic links Linux follows in one path.
+const maxLinks = 40
+
+// follow resolves an absolute path. It also returns the symbolic links on the way, with their
+// targets. If a part is missing, real is where the path would lead.
+func follow(path string) (real string, links map[string]string, err error) {
+	real, links = "/", map[string]string{}
+	for rest, followed := strings.Split(path, "/"), 0; len(rest) > 0; {
+		next := filepath.Join(real, rest[0])
+		rest = rest[1:]
+		target, err := os.Readlink(next)
+		switch {
+		case errors.Is(err, unix.EINVAL): // not a link
+			real = next
+			continue
+		case err != nil:
+			return filepath.Join(next, filepath.Join(rest...)), nil, err
+		case followed == maxLinks:
+			return next, nil, unix.ELOOP
+		case filepath.IsAbs(target):
+			real = "/"
+		}
+		followed++
+		links[next] = filepath.Join(real, target) // the namespace may lack the folders before a ".."
+		rest = append(strings.Split(target, "/"), rest...)
+	}
+	return real, links, nil
+}
+
+// obstacle returns the folder around path that hides it from processes, or "". That is a covered
+// folder, or one that they cannot enter. mu is held.
+func (n *namespace) obstacle(path string) (folder string) {
 	for i := range path {
 		if i == 0 || path[i] != '/' {
 			continue
 		}
-		if info, err := os.Stat(path[:i]); err == nil && info.Mode().Perm()&0o001 == 0 {
-			return path[:i]
+		around := path[:i]
+		if s, ok := n.shown[around]; ok && s.final {
+			return ""
+		} else if ok {
+			folder = "" // the real folders begin again
+		}
+		if folder == "" && (n.covered[around] || !n.isOpen(around)) {
+			folder = around
 		}
 	}
-	return ""
+	return folder
 }
 
-// show puts a copy of the mount of path into the namespace, and covers the closed folder first. mu
-// is held.
-func (n *namespace) show(path, closed string) error {
+// change covers a closed folder, and then calls f in the namespace. mu is held.
+func (n *namespace) change(closed string, f func() error) error {
+	return runOnNewThread(func() error {
+		if err := n.enter(); err != nil {
+			return err
+		}
+		if !n.covered[closed] {
+			if err := unix.Mount("pytasks", closed, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=1m"); err != nil {
+				return err
+			}
+			n.covered[closed] = true
+		}
+		return f()
+	})
+}
+
+// showLink repeats a symbolic link in the namespace, if it is hidden. mu is held.
+func (n *namespace) showLink(path, target string) error {
+	closed := n.obstacle(path)
+	if closed == "" || n.links[path] == target {
+		return nil
+	}
+	return n.change(closed, func() error {
+		if err := makeMountPoint(filepath.Dir(path), true); err != nil {
+			return err
+		}
+		if err := os.Remove(path); err != nil && !os.IsNotExist(err) {
+			return err
+		}
+		n.links[path] = target
+		return os.Symlink(target, path)
+	})
+}
+
+// show puts a copy of the mount of path into the namespace, if it is hidden or has been replaced.
+// mu is held.
+func (n *namespace) show(path string, final bool) error {
+	closed := n.obstacle(path)
+	if closed == "" {
+		return nil
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	old, wasShown := n.shown[path]
+	if wasShown && os.SameFile(old.info, info) && (old.final || !final) {
+		return nil
+	}
 	mount, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(mount)
-	info, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
-	return runOnNewThread(func() error {
-		if err := n.enter(); err != nil {
-			return err
-		}
-		if !slices.Contains(n.covered, closed) {
-			if err := unix.Mount("pytasks", closed, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=1m"); err != nil {
-				return err
-			}
-			n.covered = append(n.covered, closed)
+	return n.change(closed, func() error {
+		if wasShown {
+			_ = unix.Unmount(path, unix.MNT_DETACH) // the kernel may have done it when the file was removed
 		}
 		if err := makeMountPoint(path, info.IsDir()); err != nil {
 			return err
 		}
-		return unix.MoveMount(mount, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		if err := unix.MoveMount(mount, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+			return err
+		}
+		// Otherwise, covering a folder inside of the copy would cover it for the whole machine.
+		if err := unix.Mount("", path, "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+			return errors.Join(err, unix.Unmount(path, unix.MNT_DETACH))
+		}
+		// The new mount hides what was inside of it.
+		maps.DeleteFunc(n.shown, func(inner string, _ shown) bool { return contains(path, inner) })
+		maps.DeleteFunc(n.links, func(inner, _ string) bool { return contains(path, inner) })
+		maps.DeleteFunc(n.covered, func(inner string, _ bool) bool { return contains(path, inner) })
+		n.shown[path] = shown{info, final}
+		return nil
 	})
 }
 

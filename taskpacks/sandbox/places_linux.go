@@ -19,7 +19,7 @@ var otherDevices = []string{
 
 // systemPlaces returns what every program expects to find. Missing here are folders that may
 // contain secrets or sockets: /home, /root, /run, /tmp, /var.
-func systemPlaces(ownUsers bool) []place {
+func systemPlaces(etc string, ownUsers bool) []place {
 	places := []place{{"/dev/shm", sharedAccess}}
 	if ownUsers { // otherwise, tasks could read what the node's user types in other terminals
 		places = append(places,
@@ -34,10 +34,13 @@ func systemPlaces(ownUsers bool) []place {
 	for _, path := range programFolders() {
 		places = append(places, place{path, readAccess})
 	}
-	// The file may be a link to a folder in /run. A rule for the file itself would be void as soon
-	// as the file is replaced.
-	if real, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && strings.HasPrefix(real, "/run/") {
-		places = append(places, place{filepath.Dir(real), readAccess})
+	for _, target := range linkedSettings(etc) {
+		// A rule for a file is void as soon as the file is replaced, and only new processes get another.
+		// But only the folders in /run can be expected to hold nothing else.
+		if folder := filepath.Dir(target); strings.HasPrefix(folder, "/run/") {
+			target = folder
+		}
+		places = append(places, place{target, readAccess})
 	}
 	for _, name := range []string{"null", "zero", "full", "random", "urandom"} {
 		places = append(places, place{"/dev/" + name, deviceAccess})
@@ -46,6 +49,33 @@ func systemPlaces(ownUsers bool) []place {
 		places = append(places, devices(pattern)...)
 	}
 	return places
+}
+
+// linkedSettings returns where the settings for names and times really are, if they are links from
+// the folder etc. For example, WSL keeps resolv.conf in /mnt/wsl. The files may not exist yet.
+func linkedSettings(etc string) (targets []string) {
+	for _, name := range []string{"resolv.conf", "hosts", "nsswitch.conf", "localtime"} {
+		link := filepath.Join(etc, name)
+		if _, err := os.Readlink(link); err != nil {
+			continue
+		}
+		target, _, _ := follow(link)
+		if !isInside([]string{etc, "/usr", "/nix"}, target) { // these are allowed anyway
+			targets = append(targets, target)
+		}
+	}
+	return targets
+}
+
+// changingFolders returns the folders in which files that all processes need appear or are replaced.
+func changingFolders(etc string) []string {
+	folders := []string{"/dev"} // drivers add their files there when they are first used
+	for _, target := range linkedSettings(etc) {
+		if folder := filepath.Dir(target); !strings.HasPrefix(folder, "/run/") {
+			folders = append(folders, folder)
+		}
+	}
+	return folders
 }
 
 func devices(pattern string) (places []place) {
@@ -90,15 +120,15 @@ const configFolder = "/etc/pytasks"
 func (s *Sandbox) findPrivate() (private []string) {
 	paths, _ := filepath.Glob(configFolder + "/*")
 	for _, path := range append(paths, s.cfg.Private...) {
-		real, err := filepath.EvalSymlinks(path)
+		real, err := realPath(path)
 		if err != nil {
-			private = append(private, path) // it may appear later
+			private = append(private, real) // it may appear later
 			continue
 		}
 		info, err := os.Stat(real)
 		if err == nil && !info.IsDir() {
 			public := info.Mode().Perm()&0o004 != 0
-			if public || s.users.enabled() || unix.Access(real, unix.R_OK) != nil {
+			if public || !s.tasksShareUser() || unix.Access(real, unix.R_OK) != nil {
 				continue
 			}
 		}

@@ -3,8 +3,8 @@
 //
 // There are three layers. Landlock lets a process use only the files that it needs, and send
 // signals only to processes in its own sandbox. A seccomp filter closes the gaps that Landlock
-// leaves. And if the node is root, each process gets a user of its own. A system may lack any of
-// them: Sandbox.Gaps says what tasks can do then.
+// leaves. And if the node is root, each process gets a user of its own, or runs as
+// the account of Config.User. A system may lack any of them: Sandbox.Gaps says what tasks can do then.
 //
 // Start reading at Open. A process is started with Prepare and Start. Hide protects the node's own
 // memory and environment.
@@ -26,6 +26,15 @@ type Config struct {
 	Dir string
 	// SameUser makes all processes run as the user of this one, even if that is root.
 	SameUser bool
+	// User is the account that the code of packs runs as: NAME or UID, with an optional :GROUP or :GID.
+	// It needs a node that can give processes users of their own. "" means such users. Installers
+	// always get one, because the node takes over what they have written.
+	User string
+	// GPUs says that processes will use NVIDIA GPUs, so Open checks that they can.
+	GPUs bool
+	// Strict keeps version 1 of Landlock for processes with users of their own. Otherwise, they run
+	// without it, because it forbids renaming files from one folder to another.
+	Strict bool
 	// MaxLandlock is for tests. The sandbox behaves as on a kernel with at most this version of
 	// Landlock. 0 means no limit, and NoLandlock a kernel without it.
 	MaxLandlock int
@@ -38,6 +47,6 @@ const NoLandlock = -1
 type Access struct {
 	Read, Write []string // absolute paths
 	User        User
-	GPUs        bool   // the device files of NVIDIA GPUs
+	GPUs        bool   // the device files of NVIDIA GPUs, and writing to /proc
 	Home        string // the process's own folder; if it has a user of its own, this is also its /tmp
 }

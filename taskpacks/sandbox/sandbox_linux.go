@@ -19,10 +19,16 @@ type Sandbox struct {
 	account  *account // nil without Config.User
 	system   tree     // what all processes may use
 	gaps     []string
+
+	exceptions []string // paths of Config.Read and Config.Write that are inside of private folders
 }
 
 // Open returns a Sandbox that uses all layers that this system has.
-func Open(cfg Config) (*Sandbox, error) {
+func Open(cfg Config) (*Sandbox, error) { return open(cfg, "/etc", "/dev") }
+
+// open implements Open. Tests replace etc and dev, where it looks for linked settings and for the
+// driver of GPUs.
+func open(cfg Config, etc, dev string) (*Sandbox, error) {
 	s := &Sandbox{landlock: findLandlock(cfg.MaxLandlock), seccomp: hasSeccomp()}
 	cfg.Read = slices.Concat(cfg.Read, pathsIn(cfg.Env))
 	for _, paths := range []*[]string{&cfg.Read, &cfg.Write, &cfg.Private} {
@@ -35,38 +41,69 @@ func Open(cfg Config) (*Sandbox, error) {
 			(*paths)[i] = absolute
 		}
 	}
+	noUVM := cfg.GPUs && !loadUVM(dev) // before the users get the groups of the device files
 	noUsers := errNotRoot
 	if !cfg.SameUser {
 		noUsers = s.openUsers(cfg.Dir)
 	}
 	s.cfg = cfg
-	s.system.from = func() ([]place, []string) { return systemPlaces(s.users.enabled()), s.findPrivate() }
-	s.system.watch = []string{"/dev"} // drivers add their files there when they are first used
-	private := s.findPrivate()
-	for _, path := range cfg.Write {
-		for _, secret := range private {
-			if contains(path, secret) {
-				return nil, fmt.Errorf("tasks cannot write to %s, because it contains %s, which is private; "+
-					"use a folder inside of it", path, secret)
-			}
-		}
-		if err := s.users.give(path, true); err != nil {
-			return nil, err
+	if cfg.User != "" {
+		if err := s.openAccount(cfg.User, noUsers); err != nil {
+			return nil, fmt.Errorf("--task-user %.80q: %w", cfg.User, err)
 		}
 	}
-	for _, path := range cfg.Read {
-		if err := s.users.give(path, false); err != nil {
-			return nil, err
-		}
+	s.system.from = func() ([]place, []string) { return systemPlaces(etc, !s.tasksShareUser()), s.findPrivate() }
+	s.system.watch = func() []string { return changingFolders(etc) }
+	if err := s.openFolders(); err != nil {
+		return nil, err
 	}
 	if s.users.enabled() {
-		for _, path := range programFolders() {
-			_ = s.users.files.reach(path) // if that fails, tasks cannot use these programs
+		for _, path := range slices.Concat(programFolders(), linkedSettings(etc)) {
+			_ = s.reachForAll(path, false) // if that fails, tasks cannot use these files
 		}
 		s.users.files.needTmp = false // tasks can do without programs in /tmp
+		if s.account != nil {
+			s.account.files.needTmp = false
+		}
+		// Now, and from the outside in, because showing a folder hides what was shown inside of it.
+		for _, path := range slices.Sorted(slices.Values(slices.Concat(cfg.Read, cfg.Write))) {
+			if err := s.reachForAll(path, false); err != nil {
+				return nil, err
+			}
+		}
 	}
-	s.findGaps(noUsers)
+	s.findGaps(noUsers, noUVM)
 	return s, nil
+}
+
+// tasksShareUser reports whether tasks run as the node's user or as an account.
+func (s *Sandbox) tasksShareUser() bool { return !s.users.enabled() || s.account != nil }
+
+// usesLandlock reports whether Landlock restricts a process. ownUser says that it has a user of its
+// own, which keeps it from the node and from other tasks in any case.
+func (s *Sandbox) usesLandlock(ownUser bool) bool {
+	return s.landlock.version > 0 && !(ownUser && s.landlock.blocksRenames() && !s.cfg.Strict)
+}
+
+// reachForAll lets processes with users of their own and those of the account reach a path.
+func (s *Sandbox) reachForAll(path string, final bool) error {
+	err := s.reach(0, path, final)
+	if err == nil && s.account != nil {
+		err = s.reach(marked, path, final)
+	}
+	return err
+}
+
+// reach lets processes with the same kind of user reach a path.
+func (s *Sandbox) reach(user User, path string, final bool) error {
+	if user&marked != 0 {
+		return s.account.reach(path, final)
+	}
+	err := s.users.files.reach(path, final)
+	if s.account != nil && errors.Is(err, fs.ErrPermission) {
+		return nil // only the account can get there, so installers do without it
+	}
+	return err
 }
 
 // openUsers prepares users for processes, and tries them out in dir. The error says why the node
@@ -92,13 +129,15 @@ func (s *Sandbox) Layers() (names []string) {
 	if s == nil {
 		return nil
 	}
-	if s.landlock.version > 0 {
+	if s.usesLandlock(!s.tasksShareUser()) {
 		names = append(names, "landlock")
 	}
-	if s.seccomp && !s.users.enabled() {
+	if s.seccomp && s.tasksShareUser() {
 		names = append(names, "seccomp")
 	}
-	if s.users.enabled() {
+	if s.account != nil {
+		names = append(names, "task user")
+	} else if s.users.enabled() {
 		names = append(names, "own users")
 	}
 	return names
@@ -106,13 +145,13 @@ func (s *Sandbox) Layers() (names []string) {
 
 // Holds reports whether tasks cannot read the node's secrets.
 func (s *Sandbox) Holds() bool {
-	return s != nil && (s.users.enabled() || s.landlock.version > 0 && s.seccomp)
+	return s != nil && (!s.tasksShareUser() || s.landlock.version > 0 && s.seccomp)
 }
 
 // CanRename reports whether processes with a user from NewUser can rename and link files from one
 // folder to another. If not, that fails with EXDEV, and Gaps says why.
 func (s *Sandbox) CanRename() bool {
-	return s == nil || s.landlock.version == 0 || s.landlock.version >= landlockRefer
+	return s == nil || !s.landlock.blocksRenames() || !s.usesLandlock(s.users.enabled())
 }
 
 // NewUser returns a user for a process: one that no other process has, or 0 if the node cannot give
@@ -142,7 +181,7 @@ func (s *Sandbox) Admit(dir string) error {
 	if err := os.Chmod(dir, 0o711); err != nil {
 		return err
 	}
-	return s.users.files.reach(dir)
+	return s.reachForAll(dir, true)
 }
 
 // Share lets processes with users of their own read a file or folder of the node and run the

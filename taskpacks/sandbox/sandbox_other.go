@@ -3,6 +3,7 @@
 package sandbox
 
 import (
+	"errors"
 	"runtime"
 	"syscall"
 )
@@ -17,7 +18,15 @@ type User uint32
 type Plan struct{}
 
 // Open returns a Sandbox that restricts nothing.
-func Open(Config) (*Sandbox, error) { return &Sandbox{}, nil }
+func Open(cfg Config) (*Sandbox, error) {
+	if cfg.User != "" {
+		return nil, errors.New("--task-user needs Linux; start the node as that account instead")
+	}
+	return &Sandbox{}, nil
+}
+
+// Hint returns "".
+func (s *Sandbox) Hint(string) string { return "" }
 
 // Layers returns nothing.
 func (s *Sandbox) Layers() []string { return nil }

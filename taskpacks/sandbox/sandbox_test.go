@@ -33,41 +33,6 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// try does what its arguments say, such as "read:/etc/passwd", and returns the errors.
-func try(what []string) (errs []string) {
-	for _, one := range what {
-		verb, arg, _ := strings.Cut(one, ":")
-		pid, _ := strconv.Atoi(arg)
-		var err error
-		switch verb {
-		case "read":
-			_, err = os.ReadFile(arg)
-		case "list":
-			_, err = os.ReadDir(arg)
-		case "write":
-			err = os.WriteFile(arg, []byte("x"), 0o600)
-		case "signal":
-			err = syscall.Kill(pid, syscall.SIGWINCH) // Go ignores it
-		case "thread": // a thread of another process
-			err = unix.Tgkill(os.Getppid(), pid, syscall.SIGWINCH)
-		case "limit":
-			err = unix.Prlimit(pid, unix.RLIMIT_CORE, &unix.Rlimit{}, nil)
-		case "shm":
-			_, err = unix.SysvShmGet(unix.IPC_PRIVATE, 4096, 0o600)
-		case "own signal":
-			err = syscall.Kill(os.Getpid(), syscall.SIGWINCH)
-		}
-		text := "ok"
-		if errno := syscall.Errno(0); errors.As(err, &errno) {
-			text = errno.Error()
-		} else if err != nil {
-			text = err.Error()
-		}
-		errs = append(errs, text)
-	}
-	return errs
-}
-
 // run runs the test binary in the sandbox and returns what try returned.
 func run(t *testing.T, s *Sandbox, a Access, what ...string) []string {
 	t.Helper()

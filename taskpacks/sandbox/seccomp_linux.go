@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"unsafe"
@@ -21,11 +22,12 @@ type condition struct {
 	arg    int
 	values []uint32
 	not    bool
+	mask   uint32 // the bits to compare; 0 means all
 }
 
 const fiosetown = 0x8901 // F_SETOWN for sockets; package unix lacks it
 
-// denials returns what Landlock does not cover, for processes of the node's own user. node and
+// denials returns what Landlock does not cover, for processes that share their user. node and
 // thread are the ids of the node and of the thread that starts the process. Signals to a thread
 // reach the whole process, and Landlock allows them, because this thread is in the same sandbox.
 func denials(node, thread uint32) []denial {
@@ -59,6 +61,33 @@ func denials(node, thread uint32) []denial {
 	}
 }
 
+// truncations returns the ways to truncate a file without opening it for writing. Before version 3,
+// Landlock allows them for every file that the process's user may write to. Opening a file for
+// writing, and ftruncate, remain.
+func truncations() []denial {
+	// The access mode O_ACCMODE asks for neither reading nor writing, so Landlock checks nothing at all.
+	withoutWriting := func(arg int) []condition {
+		return []condition{{
+			arg: arg, mask: unix.O_ACCMODE | unix.O_TRUNC,
+			values: []uint32{unix.O_RDONLY | unix.O_TRUNC, unix.O_ACCMODE | unix.O_TRUNC},
+		}}
+	}
+	all := []denial{
+		{unix.SYS_TRUNCATE, unix.ENOSYS, nil},
+		{unix.SYS_OPENAT, unix.EACCES, withoutWriting(2)},
+		{unix.SYS_OPEN_BY_HANDLE_AT, unix.EACCES, withoutWriting(2)},
+		// These take their flags from memory, which a filter cannot read. Programs that get ENOSYS use
+		// older calls.
+		{unix.SYS_OPENAT2, unix.ENOSYS, nil},
+		{unix.SYS_IO_URING_SETUP, unix.ENOSYS, nil},
+		{unix.SYS_IO_URING_ENTER, unix.ENOSYS, nil},
+	}
+	if sysOpen != 0 {
+		all = append(all, denial{sysOpen, unix.EACCES, withoutWriting(1)})
+	}
+	return all
+}
+
 // Offsets in the kernel's struct seccomp_data.
 const (
 	offsetCall = 0
@@ -90,12 +119,13 @@ func compile(all []denial) []unix.SockFilter {
 	for _, d := range all {
 		left := 1 // instructions until the end of this denial
 		for _, c := range d.when {
-			left += 1 + len(c.values)
+			left += 2 + len(c.values)
 		}
 		filter = append(filter, load(offsetCall), skipUnless(d.call, left))
 		for _, c := range d.when {
-			filter = append(filter, load(offsetArgs+8*c.arg))
-			left--
+			filter = append(filter, load(offsetArgs+8*c.arg),
+				unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: cmp.Or(c.mask, math.MaxUint32)})
+			left -= 2
 			for i, value := range c.values {
 				left--
 				switch {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,28 +28,35 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 		return nil, nil
 	}
 	p := &Plan{s: s, user: a.User, ruleset: -1}
-	a.Read, a.Write = slices.Concat(s.cfg.Read, a.Read), slices.Concat(s.cfg.Write, a.Write)
+	system, _ := s.system.current()
+	a.Read = slices.Concat(s.withoutDetours(s.cfg.Read), a.Read)
+	a.Write = slices.Concat(s.withoutDetours(s.cfg.Write), a.Write)
 	if a.User != 0 {
 		if err := p.prepareFiles(&a); err != nil {
 			p.Close()
 			return nil, err
 		}
 	}
-	if s.landlock.version == 0 {
+	if !s.usesLandlock(p.hasOwnUser()) {
 		return p, nil
 	}
-	system, _ := s.system.current()
-	var own []rule
+	var places []place
 	for _, path := range a.Read {
-		own = append(own, s.system.inside(place{path, readAccess})...)
+		places = append(places, place{path, readAccess})
 	}
 	for _, path := range a.Write {
-		own = append(own, s.system.inside(place{path, writeAccess})...)
+		places = append(places, place{path, writeAccess})
 	}
 	if a.GPUs {
-		for _, device := range devices(nvidiaDevices) {
-			own = append(own, s.system.inside(device)...)
+		places = append(places, s.gpuPlaces()...)
+	}
+	var own []rule
+	for _, one := range places {
+		rules := s.system.inside(one)
+		if rules == nil && a.User&marked != 0 { // NFS may show it only to the account
+			_ = s.account.do(func() error { rules = s.system.inside(one); return nil })
 		}
+		own = append(own, rules...)
 	}
 	var err error
 	p.ruleset, err = s.landlock.ruleset(slices.Concat(system, own))
@@ -62,20 +70,43 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 	return p, nil
 }
 
-// prepareFiles prepares the view of the file system for a process with a user of its own.
+// hasOwnUser reports whether no other process has the user id of this one.
+func (p *Plan) hasOwnUser() bool { return p.user != 0 && p.user&marked == 0 }
+
+// files returns the namespace of a process that does not run as the node's user.
+func (p *Plan) files() *namespace {
+	if p.hasOwnUser() {
+		return &p.s.users.files
+	}
+	return &p.s.account.files
+}
+
+// credential returns the user and the groups of such a process, and its umask.
+func (p *Plan) credential() (c *syscall.Credential, umask int) {
+	id := p.user.id()
+	if p.hasOwnUser() {
+		return &syscall.Credential{Uid: id, Gid: id, Groups: p.s.users.groups}, 0o002 // see share
+	}
+	a := p.s.account
+	return &syscall.Credential{Uid: a.uid, Gid: a.gid, Groups: append(slices.Clip(a.groups), id)}, 0o022
+}
+
+// prepareFiles prepares the view of the file system for such a process.
 func (p *Plan) prepareFiles(a *Access) error {
-	files := &p.s.users.files
 	for _, path := range slices.Concat(a.Read, a.Write) {
-		if err := files.reach(path); err != nil {
+		if err := p.s.reach(p.user, path, false); err != nil {
 			return err
 		}
 	}
 	if a.Home == "" {
 		return nil
 	}
-	if !files.usesTmp() {
+	if !p.files().usesTmp() {
 		p.mounts = append(p.mounts, mount{a.Home, "/tmp"})
 		a.Write = append(a.Write, a.Home)
+	}
+	if !p.hasOwnUser() && p.s.account.named {
+		return nil
 	}
 	// Programs such as ssh need a name for their user.
 	users, err := os.ReadFile("/etc/passwd")
@@ -83,7 +114,12 @@ func (p *Plan) prepareFiles(a *Access) error {
 		return nil // they would not find it on this system anyway
 	}
 	p.passwd = a.Home + ".passwd" // next to it, because the process may not change it
-	users = fmt.Appendf(users, "task:x:%d:%[1]d:a pytasks task:%s:/bin/sh\n", p.user, a.Home)
+	home := a.Home
+	if strings.ContainsAny(home, ":\n") { // the format cannot express these
+		home = "/tmp"
+	}
+	ids, _ := p.credential()
+	users = fmt.Appendf(users, "task:x:%d:%d:a pytasks task:%s:/bin/sh\n", ids.Uid, ids.Gid, home)
 	if err := errors.Join(os.WriteFile(p.passwd, users, 0o644), os.Chmod(p.passwd, 0o644)); err != nil {
 		return fmt.Errorf("name the user of a process: %w", err)
 	}
@@ -121,11 +157,12 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 		return fmt.Errorf("restrict a process: %w", err)
 	}
 	if p.user != 0 {
-		attr.Sys.Credential = &syscall.Credential{Uid: uint32(p.user), Gid: uint32(p.user), Groups: p.s.users.groups}
-		if err := p.s.users.files.enter(p.mounts...); err != nil {
+		var umask int
+		attr.Sys.Credential, umask = p.credential()
+		if err := p.files().enter(p.mounts...); err != nil {
 			return err
 		}
-		unix.Umask(0o002)                 // only for this thread; see users.share
+		unix.Umask(umask)                 // only for this thread
 		unix.KeyctlJoinSessionKeyring("") // the node's keyring may contain passwords; fails if there are no keyrings
 	} else if os.Geteuid() == 0 {
 		if err := dropCaps(); err != nil {
@@ -137,10 +174,14 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 			return fmt.Errorf("restrict a process: %w", errno)
 		}
 	}
-	if p.user != 0 || !p.s.seccomp {
+	if p.hasOwnUser() || !p.s.seccomp {
 		return nil
 	}
-	return install(compile(denials(uint32(os.Getpid()), uint32(unix.Gettid()))))
+	denied := denials(uint32(os.Getpid()), uint32(unix.Gettid()))
+	if p.s.landlock.ignoresTruncate() {
+		denied = append(denied, truncations()...)
+	}
+	return install(compile(denied))
 }
 
 // dropCaps removes all privileges of the current thread. Its processes cannot get them back.

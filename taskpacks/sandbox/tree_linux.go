@@ -21,7 +21,7 @@ type place struct {
 // by one, and the list must be made again when the folder changes.
 type tree struct {
 	from  func() (places []place, private []string)
-	watch []string // the list is also made again when these folders change
+	watch func() []string // the list is also made again when these folders change; may be nil
 
 	mu      sync.Mutex
 	private []string             // guarded by mu
@@ -41,9 +41,11 @@ func (t *tree) current() ([]rule, uint64) {
 	var places []place
 	places, t.private = t.from()
 	t.list, t.changes = nil, map[string]time.Time{}
-	for _, path := range t.watch {
-		if info, err := os.Stat(path); err == nil {
-			t.remember(path, info.ModTime())
+	if t.watch != nil {
+		for _, path := range t.watch() {
+			if info, err := os.Stat(path); err == nil {
+				t.remember(path, info.ModTime())
+			}
 		}
 	}
 	for _, p := range places {
@@ -78,7 +80,7 @@ func (t *tree) changed() bool {
 // out. mu is held.
 func (t *tree) add(p place) {
 	real, err := filepath.EvalSymlinks(p.path)
-	if err != nil || slices.ContainsFunc(t.private, func(p string) bool { return contains(p, real) }) {
+	if err != nil || isInside(t.private, real) {
 		return
 	}
 	if !slices.ContainsFunc(t.private, func(p string) bool { return contains(real, p) }) {
@@ -103,6 +105,11 @@ func (t *tree) add(p place) {
 // inside returns rules for a place that only some processes may use. It may itself be inside of a
 // private folder.
 func (t *tree) inside(p place) []rule {
+	real, err := filepath.EvalSymlinks(p.path) // the private paths have no links either
+	if err != nil {
+		return nil
+	}
+	p.path = real
 	t.mu.Lock()
 	var private []string
 	for _, path := range t.private {
@@ -120,6 +127,18 @@ func (t *tree) inside(p place) []rule {
 	parts := &tree{from: func() ([]place, []string) { return []place{p}, private }}
 	rules, _ := parts.current()
 	return rules
+}
+
+// isPrivate reports whether a path without links is private, or inside of a private folder.
+func (t *tree) isPrivate(real string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return isInside(t.private, real)
+}
+
+// isInside reports whether path is one of the folders or inside of one.
+func isInside(folders []string, path string) bool {
+	return slices.ContainsFunc(folders, func(folder string) bool { return contains(folder, path) })
 }
 
 // contains reports whether path is a folder or inside of it.

@@ -10,7 +10,7 @@ import (
 // TestTreeNoticesEveryChange changes a folder many times within one tick of the clock.
 func TestTreeNoticesEveryChange(t *testing.T) {
 	dir := t.TempDir()
-	watched := &tree{from: func() ([]place, []string) { return nil, nil }, watch: []string{dir}}
+	watched := &tree{from: func() ([]place, []string) { return nil, nil }, watch: func() []string { return []string{dir} }}
 	_, last := watched.current()
 	for i := range 200 {
 		if err := os.Mkdir(filepath.Join(dir, strconv.Itoa(i)), 0o755); err != nil {

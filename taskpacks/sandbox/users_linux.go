@@ -3,7 +3,6 @@ package sandbox
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -16,6 +15,7 @@ import (
 )
 
 // User runs a single process and its children, and owns their files. 0 is the node's own user.
+// A User from NewUser is a user id; one from NewTaskUser may not be.
 type User uint32
 
 // The ids of our users. Nothing else uses this range, according to systemd's list of ids. It is so
@@ -56,6 +56,7 @@ func (u *users) open() error {
 	if !mapped("/proc/self/uid_map", lastUser) || !mapped("/proc/self/gid_map", lastUser) {
 		return errors.New("its container has too few users")
 	}
+	u.files.isOpen = u.canEnter
 	if err := u.files.open(); err != nil {
 		return err
 	}
@@ -76,49 +77,13 @@ func (u *users) new() User {
 // IsUser reports whether a user id is one that a Sandbox gives to processes.
 func IsUser(id uint32) bool { return id >= firstUser && id <= lastUser }
 
-// give makes sure that tasks can read a file or folder of the operator, or also write to it.
-func (u *users) give(path string, write bool) error {
-	info, err := os.Stat(path)
-	if err != nil {
-		return fmt.Errorf("files for tasks: %w", err)
+// canEnter reports whether a folder is open to these users, or belongs to one of them.
+func (u *users) canEnter(folder string) bool {
+	var info unix.Stat_t
+	if err := unix.Stat(folder, &info); err != nil {
+		return true // there is nothing to cover
 	}
-	needed, add := fs.FileMode(0o4), "o+r"
-	if write {
-		needed, add = 0o6, "o+rw"
-	}
-	if info.IsDir() {
-		needed, add = needed|1, add+"x"
-	}
-	mode, stat := info.Mode().Perm(), info.Sys().(*syscall.Stat_t)
-	isPublic := info.Mode()&fs.ModeSticky != 0 // such as /tmp, where nobody may change files of others
-	switch {
-	case os.Geteuid() != 0:
-		return nil
-	case u.enabled() && write && !isPublic && u.share(path, info) == nil:
-		return nil
-	case mode&needed == needed:
-		return nil
-	case !u.enabled() && stat.Uid == 0 && mode>>6&needed == needed: // they are root, without its privileges
-		return nil
-	case u.enabled() && stat.Gid != 0 && mode>>3&needed == needed:
-		u.groups = append(u.groups, stat.Gid)
-		return nil
-	}
-	return fmt.Errorf("tasks cannot use %s, because they run as other users; run: chmod %s %[1]s", path, add)
-}
-
-// share gives a file or folder to the group of all tasks. New files in such a folder belong to the
-// group, too. So a task can change what another one has written, although each has a user of its
-// own.
-func (u *users) share(path string, info fs.FileInfo) error {
-	mode := info.Mode().Perm() | 0o060
-	if info.IsDir() {
-		mode |= 0o070 | fs.ModeSetgid
-	}
-	if err := os.Chown(path, -1, sharedGroup); err != nil {
-		return err
-	}
-	return os.Chmod(path, mode)
+	return info.Mode&0o001 != 0 || info.Mode&0o010 != 0 && slices.Contains(u.groups, info.Gid) || IsUser(info.Uid)
 }
 
 // missingCaps lists the privileges from neededCaps that this process lacks.
