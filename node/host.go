@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"pytasks/cluster"
+	"pytasks/cluster/disk"
 	"pytasks/cluster/raftstore"
 	"pytasks/fsm"
 	"pytasks/node/client"
@@ -39,6 +40,9 @@ type Host struct {
 	// FreeMemory returns how many bytes of the machine's memory programs can still use. nil or 0
 	// means unknown.
 	FreeMemory func() int64
+	// Load measures how hard it is to get a CPU, so that an overloaded machine is not taken for a disk
+	// that hangs. nil means that the machine is never overloaded.
+	Load func() disk.Load
 	// BootID returns a value that changes each time the machine starts. nil means the kernel's.
 	BootID func() []byte
 	// Watch measures the machine's load, 0 to 255, and passes it to setLoad. It also calls trim
@@ -70,6 +74,7 @@ func ThisMachine() Host {
 		Listen:      func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		Watch:       watchMachine,
 		FreeMemory:  func() int64 { free, _ := readMemory(); return int64(free) },
+		Load:        disk.ReadLoad,
 		Logs:        os.Stderr,
 		Credentials: security.RealCredentials(),
 		TokenDir:    client.LocalTokenDir(os.Getenv),

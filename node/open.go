@@ -68,7 +68,7 @@ func (n *Node) openState() error {
 	}
 	n.catalog = packs.NewCatalog(n.compiled, n.log)
 	n.state, err = fsm.Open(fsm.Config{
-		Dir: dir, Observe: n.observe, Fatal: n.Fail,
+		Dir: dir, Observe: n.observe, Fatal: n.Fail, MachineLoad: n.host.Load,
 		BootID: n.host.BootID, Fault: n.host.Fault, Logger: n.log.With("component", "fsm"),
 	})
 	if err != nil {
@@ -155,7 +155,7 @@ func (n *Node) openPacks() (err error) {
 	n.runtime, err = packdir.New(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
-		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, Env: env,
+		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, Env: env, GPUs: n.cfg.GPUs,
 		Sandbox: n.sandbox, Require: n.cfg.Isolation == config.IsolationRequire, Logger: n.log,
 	})
 	if err != nil {
@@ -282,7 +282,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 	}
 	maps.Copy(handlers, n.upkeep.Handlers())
 	clusterCfg := cluster.Config{
-		Dir: dir, ID: n.dir.ID, Boot: n.dir.Boot, Name: cfg.Name,
+		Dir: dir, ID: n.dir.ID, Boot: n.dir.Boot, Name: cfg.Name, MachineLoad: host.Load,
 		GossipAddr: cfg.Gossip, Addr: cfg.Cluster, Advertise: cfg.Advertise,
 		Join: cfg.Join, BootstrapExpect: cfg.BootstrapExpect, MaxVoters: cfg.MaxVoters,
 		Secrets: n.secrets.Ring(), OnMismatch: n.secrets.Mismatch,

@@ -34,7 +34,8 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
-	Env []string // "KEY=value", added to the environment of all processes
+	Env  []string // "KEY=value", added to the environment of all tasks
+	GPUs int      // how many GPUs the node gives to tasks
 
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
@@ -56,7 +57,7 @@ func New(cfg Config) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
 		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: cfg.Env,
-		Sandbox: cfg.Sandbox, Logger: cfg.Logger,
+		GPUs: cfg.GPUs, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -69,7 +70,7 @@ func New(cfg Config) (*Runtime, error) {
 		log.Info("memory of tasks is bounded", "by", by, "err", why)
 	}
 	modules, err := wasm.New(wasm.Config{
-		Dir: filepath.Join(cfg.WorkDir, "wasm"), Cache: cfg.WASMDir,
+		Dir: filepath.Join(cfg.WorkDir, "wasm"), Cache: cfg.WASMDir, Env: cfg.Env,
 		MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Logger: cfg.Logger,
 	})
 	if err != nil {
