@@ -102,10 +102,10 @@ func preparePython(ctx context.Context, cfg *config.Config, dir string) (python,
 			cfg.TaskEnv = append(cfg.TaskEnv, name+"="+value)
 		}
 	}
-	passOn("PYTHONUSERBASE", setup.UserBase)
-	for _, name := range []string{"PYTHONPATH", "LD_LIBRARY_PATH"} {
-		passOn(name, absolutePaths(os.Getenv(name)))
-	}
+	passOn("LD_LIBRARY_PATH", absolutePaths(os.Getenv("LD_LIBRARY_PATH")))
+	// For pytasks/_local_paths.py.
+	passOn("_PYTASKS_PYTHONPATH", absolutePaths(os.Getenv("PYTHONPATH")))
+	passOn("_PYTASKS_PYTHONUSERBASE", setup.UserBase)
 	if !setup.HasClient {
 		client = filepath.Join(dir, "client")
 		err = writeClient(client)

@@ -1,5 +1,5 @@
 """Lets tasks import from PYTHONPATH and from `pip install --user`. Their Python runs with -I, which ignores both.
-They have these variables only if the node passes them on, as that of pytasks.local() does."""
+Only the node of `pytasks dev FILE` or pytasks.local() passes these variables on, with a prefix."""
 
 import os
 import site
@@ -8,6 +8,9 @@ import sys
 
 def add_paths() -> None:
     """Adds the folders to sys.path, where Python would have put them."""
+    for name in ("PYTHONPATH", "PYTHONUSERBASE"):  # also for the programs that tasks start
+        if "_PYTASKS_" + name in os.environ:
+            os.environ[name] = os.environ.pop("_PYTASKS_" + name)
     if os.environ.get("PYTHONUSERBASE"):
         known = len(sys.path)
         site.addsitedir(site.getusersitepackages())
