@@ -55,6 +55,7 @@ JSON_TYPES = (
     "int, float, str, bool, list, dict, Optional, Union, Literal, datetime, an Enum, a dataclass"
     " or a TypedDict"
 )
+MAX_NESTING = 8  # of one generic type in itself, each time with other arguments
 
 
 # ---- Errors ----
@@ -345,9 +346,9 @@ class Pack:
     def specs(self):
         """Describes the tasks and their parameters for the node."""
         specs = []
-        for name, task in self.tasks.items():
+        for name, task in list(self.tasks.items()):  # reading a type may import a file with more tasks
             try:
-                spec = {"name": name, "params": [param for param, _ in read_params(task)]}
+                spec = {"name": name, "params": [param for param, _ in read_params(task, self.warnings)]}
             except (TypeError, ValueError) as err:
                 if task.strict:
                     raise PackError("task %s: %s" % (name, err)) from None
@@ -379,9 +380,9 @@ class Pack:
     def warn_about_types(self, name, fn):
         """Warns if parameters have no annotation, because callers then learn about wrong arguments
         only when the task fails."""
-        import inspect
+        from pytasks._signature import signature
 
-        untyped = [p.name for p in inspect.signature(fn).parameters.values() if p.annotation is p.empty]
+        untyped = [p.name for p in signature(fn).parameters.values() if p.annotation is p.empty]
         if untyped:
             self.warnings.append(
                 "task %s accepts any value for %s: add types, such as %s: int" % (name, ", ".join(untyped), untyped[0])
@@ -427,10 +428,10 @@ class Script(Pack):
 def is_celery_init(init):
     """Reports whether the function init of a pack is the one that gets celery_app. A pack that uses
     @task may have another function with this name."""
-    import inspect
+    from pytasks._signature import signature
 
     try:
-        inspect.signature(init).bind(None, authorized_task=None)
+        signature(init).bind(None, authorized_task=None)
     except TypeError:
         return False
     return True
@@ -450,20 +451,18 @@ def first_paragraph(doc):
 # ---- Parameters and their types ----
 
 
-def read_params(task):
+def read_params(task, warnings=None):
     """Yields a pair for each parameter: its description for the node, and a function that converts
     an argument from JSON to the annotated type. The function is None if there is nothing to
-    convert."""
-    import inspect
+    convert. It adds a line to warnings for each type that it cannot read."""
+    from pytasks import _signature
 
     fn = task.fn
-    signature = list(inspect.signature(fn).parameters.values())
+    signature = list(_signature.signature(fn).parameters.values())
     if task.bound:
         signature = signature[1:]
     if task.strict and signature and signature[0].name == "self":
         raise TypeError("remove the parameter self, and call current() for the task's id and attempt")
-    hints = type_hints_of(fn, {p.name: p.annotation for p in signature if p.annotation is not p.empty})
-    reader = TypeReader(task.strict)
     for p in signature:
         if p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD):
             if task.strict:
@@ -471,10 +470,16 @@ def read_params(task):
             continue
         if p.kind == p.POSITIONAL_ONLY:
             raise TypeError("param %s is positional-only, but tasks get their arguments by name: remove the /" % p.name)
+        reader = TypeReader(task.strict)
         try:
-            kind, convert = reader.read(hints.get(p.name, object))
+            hint = object if p.annotation is p.empty else hint_in(fn, p.annotation)
+            kind, convert = reader.read(hint)
+            if p.default is None and not fits(kind, None, False):  # x: int = None means Optional[int]
+                kind, convert = or_none(kind, convert)
         except TypeError as err:
             raise TypeError("param %s: %s" % (p.name, err)) from None
+        if reader.unread and warnings is not None and isinstance(task, Task):
+            warnings.append("task %s: param %s: %s, %s" % (task.name, p.name, reader.unread[0], _signature.NOT_CONVERTED))
         text = None if p.annotation is p.empty else p.annotation
         yield describe_param(p.name, with_annotation_text(kind, text), p.default, p.empty), convert
 
@@ -503,53 +508,57 @@ def describe_param(name, kind, default, no_default):
 
 def with_annotation_text(kind, annotation):
     """Adds the text of an annotation to its type if the node would write the type differently."""
-    text = annotation if isinstance(annotation, str) else str(annotation)
+    text = str(annotation)
+    if "ForwardRef(" in text:
+        from pytasks._hints import text_of
+
+        text = text_of(annotation)
     if annotation is None or text == "<class '%s'>" % kind["kind"]:
         text = "None" if kind["kind"] == "null" else ""
+    if isinstance(kind, Recursion):
+        return kind
     return dict(kind, text=text) if text else kind
 
 
-def type_hints_of(obj, annotations, **options):
-    """Returns the annotations of obj as types instead of text. If one cannot be evaluated, it
-    becomes object: any value fits."""
-    if not annotations:
-        return {}
-    if all(type(a) is type for a in annotations.values()):
-        return annotations
-    import typing
+def hint_in(fn, annotation):
+    """Returns the hint for an annotation of a function: see pytasks._hints."""
+    if annotation is None or type(annotation) is type:
+        return annotation
+    from pytasks._hints import Scope
 
-    try:
-        return typing.get_type_hints(obj, **options)
-    except Exception:
-        hints = {}
-    while hasattr(obj, "__wrapped__"):
-        obj = obj.__wrapped__
-    names = getattr(obj, "__globals__", None) or vars(sys.modules.get(obj.__module__, typing))
-    for name, annotation in annotations.items():
-        if isinstance(annotation, str):
-            try:
-                annotation = eval(annotation, names)
-            except Exception:
-                annotation = object
-        hints[name] = annotation
-    return hints
+    return Scope(fn).hint(annotation)
+
+
+class Recursion(dict):
+    """The type of an alias inside itself. The node accepts any value there, and fits looks at the real type."""
+
+    def __init__(self, real=None):
+        super().__init__(kind="any")
+        self.real = real
+
+
+def is_any(kind):
+    return kind["kind"] == "any" and not isinstance(kind, Recursion)
 
 
 SIMPLE_TYPES = {int: "int", str: "str", bool: "bool", list: "list", dict: "dict", type(None): "null", None: "null"}
-WRAPPERS = ("Annotated", "Required", "NotRequired", "ReadOnly", "Final")
+WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")
 
 
 class TypeReader:
-    """Reads annotations. The result is always a pair: the type for the node, and a function that
+    """Reads hints. The result is always a pair: the type for the node, and a function that
     converts a JSON value to the annotated type, or None if there is nothing to convert.
 
     If no JSON value can ever fit an annotation, strict decides: either raise a TypeError that
     explains why, or accept any value.
     """
 
+    imports = True  # whether to import what a module imports only for type checkers
+
     def __init__(self, strict):
         self.strict = strict
-        self.unfinished = {}  # the dataclasses and TypedDicts that are being read, because they may contain themselves
+        self.unfinished = []  # the classes and aliases that are being read, because they may contain themselves
+        self.unread = []  # why parts of the hint became "any"
 
     def read(self, hint):
         if hint is None or type(hint) is type and hint in SIMPLE_TYPES:
@@ -559,11 +568,70 @@ class TypeReader:
         if hint is object:
             return {"kind": "any"}, None
         try:
-            return self.read_generic(hint) or self.read_class(hint)
-        except TypeError:
+            return self.read_indirect(hint) or self.read_generic(hint) or self.read_class(hint)
+        except TypeError as err:
             if self.strict:
                 raise
+            self.unread.append(str(err))
             return {"kind": "any"}, None
+
+    def read_indirect(self, hint):
+        """Reads hints that stand for others: text, aliases and NewType. Returns None for all others."""
+        from pytasks import _hints
+
+        origin, args = _hints.split(hint)
+        if isinstance(hint, _hints.Unknown):
+            self.unread.append("its type cannot be evaluated (%s)" % hint.why)
+            return {"kind": "any"}, None
+        if isinstance(hint, _hints.Lenient):
+            strict, self.strict = self.strict, False
+            try:
+                return self.read(hint.hint)
+            finally:
+                self.strict = strict
+        if isinstance(hint, _hints.Text):
+            return self.read_alias(hint, lambda: hint.scope.evaluate(hint.text, self.imports), checks=False)
+        if _hints.is_alias(origin):
+            return self.read_alias(hint, lambda: _hints.value_of(origin, args, self.imports), checks=True)
+        if hasattr(hint, "__supertype__") and not isinstance(hint, type):  # NewType("Id", int)
+            return self.read(_hints.Scope(hint).hint(hint.__supertype__))
+        return None
+
+    def read_alias(self, hint, expand, checks):
+        """Reads the hint that expand returns. Where it contains itself, the node does not check the value. If that
+        does not fit, checks decides: either the conversion fails, or the value stays as it is."""
+
+        def inner(whole):
+            def convert(value):
+                kind, to = whole
+                if fits(kind, value, None):
+                    return to(value) if to else value
+                if checks:
+                    raise ValueError("%.100r does not fit the type %s" % (value, getattr(hint, "origin", hint)))
+                return value
+
+            return Recursion(lambda: whole[0]), convert
+
+        return self.read_once(hint, lambda: self.read(expand()), inner)
+
+    def read_once(self, hint, read, inner):
+        """Returns read(), or inner(whole) if the hint is inside itself. whole is a list, which gets the pair for the
+        outer hint when that has been read."""
+        for other, whole in self.unfinished:
+            if other == hint:
+                return inner(whole)
+        origin = getattr(hint, "origin", None)
+        if origin and sum(getattr(other, "origin", None) is origin for other, _ in self.unfinished) >= MAX_NESTING:
+            raise TypeError("the type %s contains itself more than %d times with other arguments" % (
+                origin.__name__, MAX_NESTING
+            ))
+        whole = []
+        self.unfinished.append((hint, whole))
+        try:
+            whole += read()
+        finally:
+            self.unfinished.pop()
+        return tuple(whole)
 
     def read_generic(self, hint):
         """Reads types with brackets, and types from the module typing. Returns None for all
@@ -571,23 +639,18 @@ class TypeReader:
         import collections.abc as abc
         import typing
 
-        origin, args = typing.get_origin(hint), typing.get_args(hint)
-        name = getattr(origin, "__name__", None) or getattr(origin, "_name", None)
-        if hint is typing.Any or isinstance(hint, typing.ForwardRef):
+        from pytasks._hints import name_of, split
+
+        origin, args = split(hint)
+        if hint is typing.Any:
             return {"kind": "any"}, None
-        if isinstance(hint, typing.TypeVar):
-            return self.read(hint.__bound__ if hint.__bound__ is not None else object)
-        for alias in ("__supertype__", "__value__"):  # NewType("Id", int); type Id = int
-            if hasattr(hint, alias) and not isinstance(hint, type):
-                return self.read(getattr(hint, alias))
-        if name in WRAPPERS:
+        if name_of(origin) in WRAPPERS and args:
             return self.read(args[0])
-        if origin is typing.Union or name == "UnionType":
+        if origin is typing.Union and args:
             return self.read_union(args)
-        if origin is typing.Literal:
+        if origin is typing.Literal and args:
             return self.read_literal([(getattr(v, "value", v), v) for v in args])
 
-        origin = origin or hint
         if origin is tuple and args and args[-1] is not Ellipsis:
             return self.read_tuple(args)
         if origin in (abc.Mapping, abc.MutableMapping, dict):
@@ -598,17 +661,22 @@ class TypeReader:
         return read_array(origin, args)
 
     def read_class(self, hint):
-        """Reads enums, TypedDicts, dataclasses, dates, UUIDs and paths."""
+        """Reads enums, TypedDicts, dataclasses, named tuples, dates, UUIDs and paths."""
         import datetime
         import enum
 
+        from pytasks._hints import split
+
+        whole, hint = hint, split(hint)[0]
         if isinstance(hint, type):
             if issubclass(hint, enum.Enum):
                 return self.read_literal([(member.value, member) for member in hint])
             if issubclass(hint, dict) and hasattr(hint, "__total__"):
-                return self.read_record(hint, self.read_typed_dict)
+                return self.read_record(whole, self.read_typed_dict)
             if hasattr(hint, "__dataclass_fields__"):
-                return self.read_record(hint, self.read_dataclass)
+                return self.read_record(whole, self.read_dataclass)
+            if issubclass(hint, tuple) and hasattr(hint, "_fields"):
+                return self.read_once(whole, lambda: self.read_named_tuple(whole), inside_itself("list"))
             if hint is datetime.datetime:
                 return {"kind": "datetime"}, to_datetime
             if hint is datetime.date:
@@ -622,7 +690,7 @@ class TypeReader:
 
     def read_sequence(self, hint, make):
         of, convert = self.read(hint)
-        kind = {"kind": "list"} if of["kind"] == "any" else {"kind": "list", "of": of}
+        kind = {"kind": "list"} if is_any(of) else {"kind": "list", "of": of}
         if convert is None:
             return kind, make
         if make is None:
@@ -642,29 +710,51 @@ class TypeReader:
 
         return kind, convert
 
+    def read_named_tuple(self, hint):
+        from pytasks._hints import fields_of, split
+
+        cls, args = split(hint)
+        hints = {name: field for name, (_, field) in fields_of(cls, args).items()}
+        members = [self.read_field(cls, name, hints.get(name, object)) for name in cls._fields]
+        same = members and all(of == members[0][0] for of, _ in members) and members[0][0]["kind"] != "any"
+        least = len(members) - len(getattr(cls, "_field_defaults", ()))
+
+        def convert(values):
+            if not isinstance(values, list) or not least <= len(values) <= len(members):
+                raise ValueError("%s needs a list with %s" % (cls.__name__, ", ".join(cls._fields)))
+            for name, value, (of, _) in zip(cls._fields, values, members):
+                if not fits(of, value, None):
+                    raise ValueError("%.100r does not fit %s.%s" % (value, cls.__name__, name))
+            return cls(*(to(value) if to else value for value, (_, to) in zip(values, members)))
+
+        return {"kind": "list", "of": members[0][0]} if same else {"kind": "list"}, convert
+
     def read_mapping(self, args):
         if not args:
             return {"kind": "dict"}, None
         if self.read(args[0])[0]["kind"] not in ("str", "any") or self.read(args[0])[1] is not None:
             raise TypeError("the keys of JSON objects are strings: use dict[str, ...]")
         of, convert = self.read(args[1])
-        kind = {"kind": "dict"} if of["kind"] == "any" else {"kind": "dict", "of": of}
+        kind = {"kind": "dict"} if is_any(of) else {"kind": "dict", "of": of}
         return kind, convert and (lambda values: {key: convert(value) for key, value in values.items()})
 
     def read_union(self, hints):
-        if any(str(getattr(hint, "__module__", "")).startswith(("numpy._typing", "numpy.typing")) for hint in hints):
+        modules = [str(getattr(getattr(hint, "origin", hint), "__module__", "")) for hint in hints]
+        if any(module.startswith(("numpy._typing", "numpy.typing")) for module in modules):
             return {"kind": "any"}, None  # ArrayLike contains classes that only numpy has
         members = [self.read(hint) for hint in hints if hint is not type(None)]
-        if any(of["kind"] == "any" for of, _ in members):
+        if not members:
+            return self.read(None)
+        if any(is_any(of) for of, _ in members):
             return {"kind": "any"}, None
         kind, convert = members[0]
         if len(members) > 1:
             kind = {"kind": "union", "any_of": [of for of, _ in members]}
             convert = union_converter(members) if any(to for _, to in members) else None
         if len(members) < len(hints):
-            to = convert
-            kind = {"kind": "optional", "of": kind}
-            convert = to and (lambda value: None if value is None else to(value))
+            kind, convert = or_none(kind, convert)
+        if any(isinstance(of, Recursion) for of, _ in members):
+            return Recursion(lambda: kind), convert
         return kind, convert
 
     def read_literal(self, pairs):
@@ -687,49 +777,48 @@ class TypeReader:
 
         return kind, convert
 
-    def read_record(self, cls, read):
+    def read_record(self, hint, read):
         """Reads a class with fields. If the class contains itself, the node accepts any object for
         the inner one, which is only checked when it is converted."""
-        if cls in self.unfinished:
-            later = self.unfinished[cls]
-            return {"kind": "dict"}, lambda value: later[0](value)
-        later = self.unfinished[cls] = []
-        try:
-            fields, make = read(cls)
-        finally:
-            del self.unfinished[cls]
-        converters = {field["name"]: convert for field, convert in fields if convert}
-        later.append(lambda value: make({k: converters[k](v) if k in converters else v for k, v in value.items()}))
-        kind = {"kind": "object", "fields": [field for field, _ in fields]}
-        return kind, later[0] if converters or make is not dict else None
+        from pytasks._hints import fields_of, split
 
-    def read_dataclass(self, cls):
+        def read_fields():
+            cls, args = split(hint)
+            fields, make = read(cls, fields_of(cls, args))
+            converters = {field["name"]: convert for field, convert in fields if convert}
+
+            def convert(value):
+                return make({k: converters[k](v) if k in converters else v for k, v in value.items()})
+
+            kind = {"kind": "object", "fields": [field for field, _ in fields]}
+            return kind, convert if converters or make is not dict else None
+
+        return self.read_once(hint, read_fields, inside_itself("dict"))
+
+    def read_dataclass(self, cls, hints):
         import dataclasses
 
         declared = [field for field in dataclasses.fields(cls) if field.init]
-        hints = type_hints_of(cls, {field.name: field.type for field in declared})
         fields = []
         for field in declared:
-            kind, convert = self.read_field(cls, field.name, hints.get(field.name, object))
+            kind, convert = self.read_field(cls, field.name, hints[field.name][1])
             missing = dataclasses.MISSING
             default = field.default if field.default_factory is missing else HIDDEN_DEFAULT
             kind = with_annotation_text(kind, field.type)
             fields.append((describe_param(field.name, kind, default, missing), convert))
         return fields, lambda values: cls(**values)
 
-    def read_typed_dict(self, cls):
-        annotations = dict(cls.__annotations__)
-        extras = {"include_extras": True} if sys.version_info >= (3, 9) else {}
-        hints = type_hints_of(cls, annotations, **extras)
+    def read_typed_dict(self, cls, hints):
+        from pytasks._hints import wrappers_of
+
         required = getattr(cls, "__required_keys__", hints if cls.__total__ else ())
         fields = []
-        for name, hint in hints.items():
+        for name, (annotation, hint) in hints.items():
             kind, convert = self.read_field(cls, name, hint)
-            origin = getattr(hint, "__origin__", None)
-            wrapper = getattr(origin, "__name__", None) or getattr(origin, "_name", None)
-            must = wrapper == "Required" or wrapper != "NotRequired" and name in required
+            wrappers = wrappers_of(hint, WRAPPERS, self.imports)
+            must = "Required" in wrappers or "NotRequired" not in wrappers and name in required
             default = None if must else HIDDEN_DEFAULT
-            kind = with_annotation_text(kind, hint)
+            kind = with_annotation_text(kind, annotation)
             fields.append((describe_param(name, kind, default, None), convert))
         return fields, dict
 
@@ -738,6 +827,15 @@ class TypeReader:
             return self.read(hint)
         except TypeError as err:
             raise TypeError("%s.%s: %s" % (cls.__name__, name, err)) from None
+
+
+def or_none(kind, convert):
+    return {"kind": "optional", "of": kind}, convert and (lambda value: None if value is None else convert(value))
+
+
+def inside_itself(kind):
+    """Returns the function inner of read_once for a class whose values are of this kind."""
+    return lambda whole: ({"kind": kind}, lambda value: whole[1](value))
 
 
 def read_array(cls, args):
@@ -753,7 +851,8 @@ def read_array(cls, args):
     if name != "ndarray":
         return None
     dtype = None  # NDArray[float64] is ndarray[..., dtype[float64]]
-    for inner in getattr(args[1], "__args__", ()) if len(args) > 1 else ():
+    for inner in getattr(args[1], "args", ()) if len(args) > 1 and isinstance(args[1], tuple) else ():
+        inner = getattr(inner, "hint", inner)  # it is Lenient if NDArray comes from a type statement
         dtype = inner if read_array(inner, ()) else None
     return {"kind": "list"}, lambda values: to_array(values, dtype)
 
@@ -789,15 +888,18 @@ class ResultReader(TypeReader):
     """Reads the annotation of a return value, and describes the JSON that callers get for it: see
     simplify. If it does not know the type, any value fits."""
 
+    imports = False  # nothing is converted, so a slow import would not be worth it
+
     def __init__(self):
         super().__init__(strict=False)
 
     def read_generic(self, hint):
         import collections.abc as abc
-        import typing
 
-        if typing.get_origin(hint) in (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator):
-            args = typing.get_args(hint)
+        from pytasks._hints import split
+
+        origin, args = split(hint)
+        if origin in (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator):
             return self.read_sequence(args[0] if args else object, None)
         return super().read_generic(hint)
 
@@ -811,25 +913,24 @@ class ResultReader(TypeReader):
     def read_mapping(self, args):
         return super().read_mapping((str,) + tuple(args[1:]) if args else ())  # JSON has the keys as strings
 
-    def read_dataclass(self, cls):
+    def read_dataclass(self, cls, hints):
         import dataclasses
 
-        declared = {field.name: field.type for field in dataclasses.fields(cls)}
-        hints = type_hints_of(cls, declared)
-        kinds = [(name, self.read_field(cls, name, hints.get(name, object))[0]) for name in declared]
+        declared = [field.name for field in dataclasses.fields(cls)]
+        kinds = [(name, self.read_field(cls, name, hints[name][1])[0]) for name in declared]
         return [({"name": name, "type": kind, "required": True}, None) for name, kind in kinds], dict
 
 
 def read_result(task):
     """Describes the result of a task for the node, as far as its function has a return
     annotation."""
-    import inspect
+    from pytasks._signature import signature
 
-    annotation = inspect.signature(task.fn).return_annotation
-    if annotation is inspect.Signature.empty or task.ignore_result:
+    found = signature(task.fn)
+    annotation = found.return_annotation
+    if annotation is found.empty or task.ignore_result:
         return {"kind": "any"}
-    hint = type_hints_of(task.fn, {"return": annotation}).get("return", object)
-    return with_annotation_text(ResultReader().read(hint)[0], annotation)
+    return with_annotation_text(ResultReader().read(hint_in(task.fn, annotation))[0], annotation)
 
 
 def union_converter(members):
@@ -837,10 +938,11 @@ def union_converter(members):
     stays an int if possible."""
 
     def convert(value):
-        failed = None
-        for exact in (True, False):
-            for kind, to in members:
-                if fits(kind, value, exact):
+        failed, tried = None, set()
+        for exact in (True, False, None):
+            for index, (kind, to) in enumerate(members):
+                if index not in tried and fits(kind, value, exact):
+                    tried.add(index)
                     try:
                         return to(value) if to else value
                     except (TypeError, ValueError) as err:
@@ -855,7 +957,9 @@ def union_converter(members):
 def fits(kind, value, exact):
     """Reports whether a JSON value fits a type. The node has already checked the arguments by the
     same rules; this function only finds the matching type in a union. If exact, an integer does not
-    fit a float."""
+    fit a float. If exact is None, anything fits an alias inside itself, as it does for the node."""
+    if isinstance(kind, Recursion):
+        return exact is None or fits(kind.real(), value, exact)
     name = kind["kind"]
     if name == "any":
         return True
@@ -973,6 +1077,10 @@ def describe_error(err, whose):
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
             message += SECRETS_HINT % variable
+        if isinstance(err, (NameError, TypeError)) and not pack.is_loaded:
+            from pytasks._signature import version_note
+
+            message += version_note(err)
     try:
         text = traceback_of(err)
     except Exception:
@@ -1065,7 +1173,12 @@ def traceback_of(err):
     chained = err.__cause__ or not err.__suppress_context__ and err.__context__
     if frames is None and not chained and not isinstance(err, SyntaxError):
         return ""
-    text = "".join(traceback.format_exception(type(err), err, frames))
+    try:
+        text = "".join(traceback.format_exception(type(err), err, frames))
+    except Exception:  # Python 3.15 searches the pack's package for a missing module, and fails to list it
+        text = "Traceback (most recent call last):\n%s%s: %s\n" % (
+            "".join(traceback.format_tb(frames)), type(err).__name__, message_of(err)
+        )
     return shorten_paths(text)
 
 
@@ -1544,6 +1657,7 @@ class ProcessState:
         """Records the state of the process after the pack was imported."""
         self.environ = os.environ
         self.env = dict(os.environ._data)  # the raw bytes, which take only a microsecond to compare
+        self.initial = dict(os.environ)
         self.call_variables = {}  # the environment variables of the last call
         self.streams = sys.stdin, sys.stdout, sys.stderr
         self.settings = [(read, write, read()) for read, write in SETTINGS]
@@ -1570,8 +1684,11 @@ class ProcessState:
             **request.get("env", {}),
         }
         for name in self.call_variables.keys() - variables.keys():
-            os.environ.pop(name, None)
-            self.env.pop(os.fsencode(name), None)
+            if name in self.initial:  # the last call has replaced a variable of the node or the pack
+                variables[name] = self.initial[name]
+            else:
+                os.environ.pop(name, None)
+                self.env.pop(os.fsencode(name), None)
         for name, value in variables.items():
             if self.call_variables.get(name) != value:
                 os.environ[name] = value
@@ -1754,12 +1871,38 @@ def exit_process(status):
     os._exit(status)
 
 
+def keep_truncate_working():
+    """Before Linux 6.2, the sandbox has to refuse truncate(2). It allows the same for a file that is open."""
+    import errno
+
+    try:
+        os.truncate("", 0)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            return
+
+    def truncate(path, length):
+        """Truncates a file, given by its path or its descriptor, to a length."""
+        if isinstance(path, int):
+            return os.ftruncate(path, length)
+        fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+        try:
+            os.ftruncate(fd, length)
+        finally:
+            os.close(fd)
+
+    truncate.__module__, truncate.__qualname__ = "os", "truncate"  # for pickle
+    os.truncate = truncate
+    os.supports_fd.add(truncate)
+
+
 def main():
     if hasattr(sys, "set_int_max_str_digits"):
         sys.set_int_max_str_digits(0)  # allows integers of any size; the node limits the size of arguments and results
     import faulthandler
 
     faulthandler.enable()  # if C code crashes, the log shows where
+    keep_truncate_working()
     pack.install()
     mode = sys.argv[1]
     if mode == "serve":
@@ -1780,4 +1923,5 @@ if __name__ == "__main__":
     exit_process(status)
 elif __name__ == "__mp_main__":  # a process that the pack's code started with multiprocessing
     _logs.show_info()
+    keep_truncate_working()
     pack.install()

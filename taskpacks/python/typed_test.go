@@ -2,7 +2,8 @@ package python
 
 import (
 	"encoding/json"
-	"errors"
+	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -55,7 +56,7 @@ func TestArguments(t *testing.T) {
 		{"lists", `{"a":[],"b":[],"c":[],"d":[1],"e":[],"f":[],"g":[]}`, "ArgumentError", "the value of d cannot be used: expected 2 values, got 1"},
 		{"records", `{"a":{"x":-1},"b":{},"c":{"value":1},"d":{}}`, "ArgumentError", "the value of a cannot be used: x is negative"},
 		{"records", `{"a":{"x":1},"b":{},"c":{"value":1,"left":{"value":1,"left":{"worth":1}}},"d":{}}`, "ArgumentError", "the value of c cannot be used: "},
-		{"lists", `{"a":[],"b":[],"c":[],"d":[1,"red"],"e":[],"f":` + strings.Repeat("[", 20000) + strings.Repeat("]", 20000) + `,"g":[]}`,
+		{"lists", `{"a":[],"b":[],"c":[],"d":[1,"red"],"e":[],"f":` + strings.Repeat("[", 1e6) + strings.Repeat("]", 1e6) + `,"g":[]}`,
 			"ArgumentError", "the arguments have too many levels"},
 	}
 	for _, tt := range faults {
@@ -124,13 +125,29 @@ func TestSignatures(t *testing.T) {
 		{"quoted.c", "no such thing", `{"kind":"any"},"required":true}`},
 		{"quoted.d", "Optional[Missing]", `{"kind":"any"},"default":null}`},
 	}
+	unions := unionTexts(minorVersion(t))
 	for _, tt := range tests {
+		tt.text, tt.want = unions(tt.text), unions(tt.want)
 		if got[tt.param] != tt.want {
 			t.Errorf("%s\n got %s\nwant %s", tt.param, got[tt.param], tt.want)
 		}
 		if tt.text != "" && texts[tt.param] != tt.text { // some texts depend on the version of Python
 			t.Errorf("%s is shown as %q, want %q", tt.param, texts[tt.param], tt.text)
 		}
+	}
+}
+
+// unionTexts returns a function that rewrites the unions in a text as a version of Python shows them.
+func unionTexts(minor int) func(string) string {
+	optional, union := regexp.MustCompile(`typing\.Optional\[(.*?)]`), regexp.MustCompile(`typing\.Union\[(\w+), (\w+)]`)
+	return func(text string) string {
+		switch {
+		case minor == 8:
+			return optional.ReplaceAllString(text, "typing.Union[$1, NoneType]")
+		case minor >= 14:
+			return union.ReplaceAllString(optional.ReplaceAllString(text, "$1 | None"), "$1 | $2")
+		}
+		return text
 	}
 }
 
@@ -160,8 +177,11 @@ def f(a: int, b: Inner, c: list[float], d: float | None, e: Row, g: Loose) -> Mi
     return repr((a, b, c, d, e, g))
 `
 	p, err := Open(t.Context(), options(t, folder(t, "texts", map[string]string{"main.py": main})))
-	if old := (*ImportError)(nil); errors.As(err, &old) && old.Type == "ImportError" {
-		t.Skip("this Python is too old for NotRequired")
+	if minorVersion(t) < 11 {
+		if !strings.Contains(fmt.Sprint(err), "cannot import name") {
+			t.Errorf("got %v, but this Python is too old for NotRequired", err)
+		}
+		return
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -39,8 +39,8 @@ func TestDamage(t *testing.T) {
 		{"files", false},
 		{"daemon", false},
 		{"late print", false},
-		{"woken pool", false},
-		{"log of a daemon", false}, // last, because it keeps the CPU busy until the worker is replaced
+		{"woken pool", minorVersion(t) >= 14}, // there, a ThreadPool leaves the resource tracker behind, a process
+		{"log of a daemon", false},            // last, because it keeps the CPU busy until the worker is replaced
 		{"closed stream", true},
 		{"wrapped stream", true},
 		{"thread", true},

@@ -11,6 +11,7 @@ from ._cluster import cluster
 from ._json import encode
 from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
 from ._script import locate
+from ._signature import signature as signature_of
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
@@ -181,6 +182,6 @@ def of_task(task, known=None):
     type, release = locate(task)
     if known is not None and (known.type, known.release) == (type, release):
         return known
-    remote = RemoteTask(cluster, type, inspect.signature(task.fn), options={"release": release} if release else None)
+    remote = RemoteTask(cluster, type, signature_of(task.fn), options={"release": release} if release else None)
     remote.release = release
     return remote

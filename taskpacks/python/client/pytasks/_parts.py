@@ -141,6 +141,8 @@ def dump(node: object, with_docs: bool, out: list[str]) -> None:
                 value = value[1:]
             if isinstance(node, ast.JoinedStr):  # some versions of Python 3.12 add empty strings
                 value = [piece for piece in value if getattr(piece, "value", None) != ""]
+            if field == "is_lazy" and not value:  # imports have it since Python 3.15
+                continue
             if value is not None and value != [] and field not in ("ctx", "kind", "type_comment"):
                 out.append(field.replace("dims", "elts") + "=")
                 dump(value, with_docs, out)

@@ -19,6 +19,7 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from ._parts import is_main_check
 from ._runtime import original
+from ._signature import signature as signature_of
 from ._task import Attributes
 
 Function = Callable[..., Any]
@@ -163,7 +164,7 @@ def sends_task(layer: object, chain: List[object]) -> bool:
 def needs_positions(wrapper: Function, fn: Function) -> bool:
     """Reports whether a decorator of fn would miss or refuse arguments that it gets by name. A memoizer with the
     key args would take all calls as equal."""
-    names = list(inspect.signature(fn).parameters)
+    names = list(signature_of(fn).parameters)
     layer: Any = wrapper
     while hasattr(layer, "__wrapped__"):
         own = not inspect.isfunction(layer) and inspect.isfunction(getattr(type(layer), "__call__"))
@@ -188,14 +189,14 @@ def caller(wrapper: Function, fn: Function) -> Callable[[Dict[str, Any]], Any]:
     """Returns a function that calls a wrapper with the arguments of a task. Tasks get them by name, but a wrapper may
     have other names, or only *args. So it passes required arguments by position, as most calls do, and all that it can
     if a decorator looks only there."""
-    parameters = inspect.signature(fn).parameters.values()
+    parameters = signature_of(fn).parameters.values()
     names = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
     required = sum(p.default is p.empty for p in parameters if p.name in names)
     if needs_positions(wrapper, fn):
         required = len(names)
     try:
         own = not inspect.isfunction(wrapper) and inspect.isfunction(getattr(type(wrapper), "__call__"))
-        signature = inspect.signature(getattr(wrapper, "__call__") if own else wrapper, follow_wrapped=False)
+        signature = signature_of(getattr(wrapper, "__call__") if own else wrapper, follow_wrapped=False)
     except (TypeError, ValueError):
         signature = None  # it is written in C
 

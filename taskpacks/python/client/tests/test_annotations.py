@@ -1,0 +1,39 @@
+"""The client calls tasks whose annotations name what does not exist when the program runs."""
+
+import sys
+import unittest
+
+from with_node import TestWithNode
+
+# Python 3.14 needs no import for that.
+FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
+
+PROGRAM = FUTURE + """
+import functools, sys, pytasks
+
+def logged(fn):
+    @functools.wraps(fn)
+    def wrapper(*args, **kwargs):
+        return fn(*args, **kwargs)
+    return wrapper
+
+@pytasks.task(name="x.main.add")
+@logged
+def add(x: Missing, y: float = 1) -> Missing[int].inner: pass
+
+print(add.remote(1), list(add.map([2], ordered=True)), file=sys.stderr)
+try:
+    add.remote(1, float("nan"))
+except ValueError as err:
+    print(err, file=sys.stderr)
+"""
+
+
+class Annotations(TestWithNode):
+    def test_missing_names(self):
+        output = self.run_program("exec(%r)" % PROGRAM)
+        self.assertRegex(output, r"^2 \[3\]\ny is nan")
+
+
+if __name__ == "__main__":
+    unittest.main()
