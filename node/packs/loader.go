@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
+	"pytasks/taskpacks/python"
 )
 
 const (
@@ -271,6 +273,12 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	opened, err := l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, text := range opened.Warnings {
+		// The author may have seen none: a pin of the client stops fitting when the node is upgraded.
+		if strings.HasPrefix(text, python.RequirementsWarning) {
+			l.log.Warn("pack runs with other requirements than it lists", "pack", r.key, "problem", text)
+		}
 	}
 	opened.Warnings = append(opened.Warnings, warnings...)
 	funcs := make(map[string]*taskpacks.Func, len(opened.Pack.Funcs))

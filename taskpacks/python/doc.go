@@ -16,7 +16,8 @@
 // main.py or __init__.py, which creates tasks with @celery_app.task. They do not need Celery.
 //
 // If a pack has a requirements.txt, its packages are installed into a virtual environment. Packs
-// with the same requirements share one.
+// with the same requirements share one. environment.go finds it, and build.go builds it with the
+// steps in installer.py and the operator's settings for pip and uv from settings.go.
 //
 // runner.py is the part that runs inside the interpreter, Python 3.8 or later. This package checks
 // the arguments with Spec.Check. runner.py converts them to the annotated types, and results to

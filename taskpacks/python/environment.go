@@ -1,6 +1,7 @@
 package python
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -9,7 +10,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +19,6 @@ import (
 
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/process"
-	"pytasks/taskpacks/textfile"
 )
 
 const (
@@ -38,12 +37,19 @@ type environment struct {
 	path     string
 	packages []string // with their versions, such as "numpy==2.1.0"
 	lock     *os.File // the lock file; every process that uses the environment holds a shared lock
+
+	client  []clientRequirement // of the pack and of its packages
+	outside outsideFolder       // has a link to the programs of the environment, if its path has a colon
 }
+
+// programs returns the folder to put on the PATH.
+func (e environment) programs() string { return filepath.Join(cmp.Or(e.outside.path, e.path), "bin") }
 
 func (e environment) release() {
 	if e.lock != nil {
 		e.lock.Close()
 	}
+	e.outside.remove()
 }
 
 // recipe holds everything that an environment is built from.
@@ -55,16 +61,18 @@ type recipe struct {
 	dir      string   // the pack's folder
 	packages []string // the versions to install; nil means the newest that the requirements allow
 	local    bool     // the requirements name files of the pack, such as ./lib
+
+	requirements packRequirements // set by key
 }
 
 // openEnvironment returns the virtual environment for the pack in dir, and builds it if necessary.
-// Packs with the same requirements share one. An environment cannot be moved after it is built,
-// because its scripts contain its path.
+// Packs with the same requirements share one.
 //
 // packages are the versions that were chosen when the pack was installed. nil means that the pack
 // is just being installed, or was installed by an old release that did not record versions.
 func openEnvironment(ctx context.Context, base interpreter, o *Options) (environment, error) {
-	r := recipe{pack: o.Manifest.Name, host: o.Host, base: base, dir: o.Dir, packages: o.Packages}
+	r := recipe{pack: o.Manifest.Name, host: o.Host, base: base, dir: o.Dir}
+	r.packages = slices.DeleteFunc(slices.Clone(o.Packages), isClient) // old releases took it from an index
 	r.required = requirementsFile
 	if o.Manifest.Script != "" {
 		r.required = "the dependencies of " + o.Manifest.Script
@@ -73,16 +81,39 @@ func openEnvironment(ctx context.Context, base interpreter, o *Options) (environ
 	if err != nil || key == "" {
 		return environment{}, err
 	}
-	path := filepath.Join(o.Envs, key)
-	if r.packages != nil {
-		// On the node that chose the versions, the environment with the plain key has them. On
-		// other nodes, that environment may have other versions.
-		if env, err := r.openBuilt(ctx, path); err == nil {
-			if slices.Equal(env.packages, r.packages) {
-				return env, nil
-			}
-			env.release()
+	env, err := r.open(ctx, filepath.Join(o.Envs, key))
+	if err != nil {
+		return environment{}, err
+	}
+	for _, required := range r.requirements.client {
+		required.source = cmp.Or(o.Manifest.Script, required.source)
+		env.client = append(env.client, required)
+	}
+	if hasColon(env.path) {
+		if env.outside, err = newOutsideFolder(); err == nil {
+			err = os.Symlink(filepath.Join(env.path, "bin"), env.programs())
 		}
+		if err != nil {
+			env.release()
+			return environment{}, err
+		}
+	}
+	return env, nil
+}
+
+// open opens the environment at path, or next to it if that one has other versions.
+func (r *recipe) open(ctx context.Context, path string) (environment, error) {
+	if env, err := r.openBuilt(ctx, path); err == nil {
+		if slices.ContainsFunc(env.packages, isClient) { // an old release took it from an index
+			path += "-own"
+		} else if r.packages == nil || slices.Equal(env.packages, r.packages) {
+			// On the node that chose the versions, the environment with the plain key has them. On
+			// other nodes, that environment may have other versions.
+			return env, nil
+		}
+		env.release()
+	}
+	if r.packages != nil {
 		sum := sha256.Sum256([]byte(strings.Join(r.packages, "\n")))
 		path += "-" + hex.EncodeToString(sum[:8])
 	}
@@ -112,100 +143,35 @@ func (r *recipe) openBuilt(ctx context.Context, path string) (env environment, e
 	if env.lock, err = tryLock(path+lockSuffix, unix.LOCK_SH); err != nil {
 		return env, err
 	}
-	if env.packages, err = r.readBuilt(ctx, path); err != nil {
+	if err = r.readBuilt(ctx, &env); err != nil {
 		env.release()
 		return env, fmt.Errorf("open the Python environment: %w", err)
 	}
 	return env, nil
 }
 
-// readBuilt returns the packages of an environment, and marks it as used.
-func (r *recipe) readBuilt(ctx context.Context, path string) ([]string, error) {
-	root, err := os.OpenRoot(path) // the code of a package may have put a link there, to a file outside
+// readBuilt reads what an environment contains, and marks it as used.
+func (r *recipe) readBuilt(ctx context.Context, env *environment) error {
+	root, err := os.OpenRoot(env.path) // the code of a package may have put a link there, to a file outside
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer root.Close()
 	text, err := root.ReadFile(builtFile)
 	if err != nil {
-		return nil, err
-	}
-	if err := r.host.Share(path); err != nil {
-		return nil, err
-	}
-	if len(text) == 0 { // an old release built it and did not list the packages
-		if text, err = r.finish(ctx, path); err != nil {
-			return nil, err
-		}
-	}
-	now := time.Now()
-	return strings.Fields(string(text)), root.Chtimes(builtFile, now, now)
-}
-
-// build builds an environment unless it exists. It returns unix.EWOULDBLOCK while another process
-// holds the lock.
-func (r *recipe) build(ctx context.Context, path string) error {
-	lock, err := tryLock(path+lockSuffix, unix.LOCK_EX)
-	if err != nil {
 		return err
 	}
-	defer lock.Close()
-	if _, err := os.Stat(filepath.Join(path, builtFile)); err == nil {
-		return nil
+	if err := errors.Join(relocate(root, env.path), r.host.Share(env.path)); err != nil {
+		return err
 	}
-	input, user := path+inputSuffix, r.host.NewUser()
-	defer os.RemoveAll(input)
-	for _, dir := range []string{path, input} {
-		if err := os.RemoveAll(dir); err != nil {
-			return fmt.Errorf("remove an incomplete Python environment: %w", err)
-		}
-		if err := process.MakeFolder(dir, user); err != nil {
+	if len(text) == 0 { // an old release built it and did not list the packages
+		if text, err = r.finish(ctx, env.path); err != nil {
 			return err
 		}
 	}
-	settings, err := r.writeInput(input)
-	if err != nil {
-		return fmt.Errorf("write the settings of the installer: %w", err)
-	}
-	writable := []string{path, input}
-	cache, release, err := openCache(filepath.Dir(path), r.pack, user)
-	if err != nil {
-		return fmt.Errorf("open the cache of the installer: %w", err)
-	}
-	defer release()
-	if cache != "" {
-		settings, writable = append(cacheEnv(cache), settings...), append(writable, cache)
-	}
-	run := func(dir string, argv ...string) error {
-		out, err := r.host.RunOnce(ctx, process.Program{
-			Argv: argv, Env: settings, Dir: dir, User: user, Unlimited: true,
-			Read: slices.Concat([]string{r.dir}, pathsIn(settings), r.base.Folders), Write: writable,
-		}, nil)
-		if err == nil && out.Exit != 0 {
-			err = fmt.Errorf("exit status %d", out.Exit)
-		}
-		if err != nil {
-			return r.installError(path+logSuffix, argv, err, out.Stderr)
-		}
-		return nil
-	}
-	dir := r.dir // paths in the requirements are relative to it
-	if r.local { // setuptools writes into the folder of the library, and the pack must not change
-		dir = filepath.Join(input, "pack")
-		if err := run(input, r.base.Executable, "-I", "-c", copyFolder, r.dir, dir); err != nil {
-			return err
-		}
-	}
-	create, install := r.installers(path)
-	install = append(install, "-r", filepath.Join(dir, requirementsFile), "-c", filepath.Join(input, constraintsFile))
-	for _, argv := range [][]string{create, install} {
-		if err := run(dir, argv...); err != nil {
-			return err
-		}
-	}
-	_ = os.Remove(path + logSuffix) // of an earlier try
-	_, err = r.finish(ctx, path)
-	return err
+	env.packages, env.client = strings.Fields(string(text)), readClientFile(root)
+	now := time.Now()
+	return root.Chtimes(builtFile, now, now)
 }
 
 // finish marks an environment as complete, and returns the list of its packages.
@@ -231,13 +197,14 @@ func (r *recipe) finish(ctx context.Context, path string) ([]byte, error) {
 }
 
 // listPackages prints the packages of an environment in the format of a constraints file. It omits
-// the installers, and packages from a URL or a folder, because these have only one version.
+// the installers and the client, and packages from a URL or a folder, because these have only one
+// version.
 const listPackages = `
 from importlib.metadata import distributions
-found = set()
+found, omitted = set(), ("pip", "setuptools", "wheel", "pytasks", "pytasks-cluster")
 for d in distributions():
     name = d.metadata["Name"]
-    if name and name.lower() not in ("pip", "setuptools", "wheel") and d.read_text("direct_url.json") is None:
+    if name and name.lower() not in omitted and d.read_text("direct_url.json") is None:
         found.add(name + "==" + d.version)
 print("\n".join(sorted(found)))
 `
@@ -245,12 +212,16 @@ print("\n".join(sorted(found)))
 // Sweep removes the environments in envs that no pack has open, and none has opened for as long as
 // unused. It also removes caches that were not used for as long.
 func Sweep(envs string, unused time.Duration) error {
-	locks, err := filepath.Glob(filepath.Join(envs, "*"+lockSuffix))
-	if err != nil {
+	entries, err := os.ReadDir(envs)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("list the Python environments: %w", err)
 	}
 	var errs []error
-	for _, path := range locks {
+	for _, entry := range entries {
+		path := filepath.Join(envs, entry.Name())
+		if !strings.HasSuffix(path, lockSuffix) {
+			continue
+		}
 		lock, err := tryLock(path, unix.LOCK_EX)
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			continue
@@ -278,29 +249,16 @@ func Sweep(envs string, unused time.Duration) error {
 	return nil
 }
 
-// installers returns the command that creates an environment, and the start of the one that
-// installs packages in it.
-func (r *recipe) installers(env string) (create, install []string) {
-	python := pythonOf(env)
-	create = []string{r.base.Executable, "-I", "-m", "venv", env}
-	install = []string{python, "-I", "-m", "pip", "install", "--disable-pip-version-check", "--no-input"}
-	if uv, err := exec.LookPath("uv"); err == nil {
-		create = []string{uv, "venv", "--python", r.base.Executable, env}
-		install = []string{uv, "pip", "install", "--python", python, "--compile-bytecode"}
-	}
-	if wheels := filepath.Join(r.dir, wheelsDir); isDir(wheels) {
-		install = append(install, "--no-index", "--find-links", wheels)
-	}
-	return create, install
-}
-
-const copyFolder = "import shutil, sys; shutil.copytree(sys.argv[1], sys.argv[2], symlinks=True)"
-
 func pythonOf(env string) string { return filepath.Join(env, "bin", "python") }
 
 func isDir(path string) bool {
 	info, err := os.Stat(path)
 	return err == nil && info.IsDir()
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 // key identifies an environment by everything that affects its contents, except for the chosen
@@ -310,65 +268,31 @@ func (r *recipe) key() (string, error) {
 	if err != nil || len(required) == 0 {
 		return "", err
 	}
+	if r.requirements, err = readRequirements(r.dir); err != nil {
+		return "", err
+	}
 	sum := sha256.New()
 	fmt.Fprintf(sum, "%s %s %s\n%s\n", r.base.Executable, r.base.Version, r.base.Platform, strings.Join(required, "\n"))
-	if r.local = slices.ContainsFunc(required, namesFile); r.local {
+	if r.local = slices.ContainsFunc(r.requirements.others, namesFile); r.local {
 		if err := archive.Pack(sum, r.dir); err != nil {
 			return "", err
 		}
 		return hex.EncodeToString(sum.Sum(nil)[:16]), nil
 	}
-	wheels, err := filepath.Glob(filepath.Join(r.dir, wheelsDir, "*"))
-	if err != nil {
+	dir := filepath.Join(r.dir, wheelsDir)
+	wheels, err := os.ReadDir(dir)
+	if err != nil && isDir(dir) {
 		return "", fmt.Errorf("list the wheels: %w", err)
 	}
 	for _, file := range wheels {
-		if err := hashFile(sum, file); err != nil {
+		if file.IsDir() { // installers do not look inside
+			continue
+		}
+		if err := hashFile(sum, filepath.Join(dir, file.Name())); err != nil {
 			return "", fmt.Errorf("hash the wheels: %w", err)
 		}
 	}
 	return hex.EncodeToString(sum.Sum(nil)[:16]), nil
-}
-
-// namesFile reports whether a line of a requirements file may name a file or folder in the pack,
-// such as "./lib" or "-r more.txt". If it wrongly returns true, the pack only shares its
-// environment less often.
-func namesFile(line string) bool {
-	switch {
-	case strings.Contains(line, "file:"):
-		return true
-	case strings.Contains(line, "://"), strings.HasPrefix(line, "--hash="):
-		return false
-	case line[0] == '-', strings.Contains(line, "/"):
-		return true
-	}
-	switch filepath.Ext(strings.TrimRight(line, " \\")) {
-	case ".whl", ".zip", ".gz", ".tgz", ".bz2", ".xz", ".tar":
-		return true
-	}
-	return line[0] == '.'
-}
-
-// requirements returns the lines of a requirements file, without comments and empty lines.
-func requirements(path string) ([]string, error) {
-	text, err := textfile.ReadASCII(path) // "pip freeze >" in PowerShell writes UTF-16
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the requirements: %w", err)
-	}
-	var lines []string
-	for line := range strings.Lines(string(text)) {
-		line = strings.TrimSpace(line)
-		if i := strings.Index(line, " #"); i >= 0 {
-			line = strings.TrimSpace(line[:i])
-		}
-		if line != "" && line[0] != '#' {
-			lines = append(lines, line)
-		}
-	}
-	return lines, nil
 }
 
 func hashFile(to io.Writer, path string) error {

@@ -197,6 +197,7 @@ echo "$@" >> "$(dirname "$4")/../installs"
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	t.Setenv("UV_OFFLINE", "1") // otherwise, this machine's settings for pip would make the node use pip
 }
 
 func TestEnvironmentIsBuiltOnce(t *testing.T) {
@@ -294,11 +295,6 @@ func TestCache(t *testing.T) {
 	if left, _ := filepath.Glob(filepath.Join(o.Envs, cachePrefix+"*")); len(left) != 2 { // the lock files
 		t.Errorf("Sweep left %v", left)
 	}
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }
 
 func TestEnvironmentFails(t *testing.T) {

@@ -28,19 +28,44 @@ func TestInstallError(t *testing.T) {
 		},
 		"uv login": {
 			"error: Failed to fetch: `https://index/simple/x/`\n  Caused by: HTTP status client error (401 Unauthorized) for url\n",
-			"Failed to fetch: `https://index/simple/x/`.\nThe package index wants a login.", "PIP_INDEX_URL",
+			"Failed to fetch: `https://index/simple/x/`.\nThe package index wants a login.", "UV_DEFAULT_INDEX",
 		},
-		"build": {"  gcc: not found\nmore\n\n", "more.\n", ""},
+		"pip without a word about the login": {
+			"ERROR: Could not find a version that satisfies the requirement x (from versions: none)\n" +
+				"ERROR: No matching distribution found for x\n",
+			"No matching distribution found for x.\n", "whether the package index wants a login",
+		},
+		"pip certificate": {"ERROR: SSLError: [SSL: CERTIFICATE_VERIFY_FAILED]\n", "SSLError", "PIP_CERT"},
+		"pip file":        {"ERROR: [Errno 13] Permission denied: '/srv/wheels'\n", "[Errno 13]", "--task-read"},
+		"pip rename":      {"error: [Errno 18] Invalid cross-device link\n", "[Errno 18]", "Linux 5.19"},
+		"pip noexec":      {"ImportError: a.so: failed to map segment from shared object\n", "ImportError", "noexec"},
+		"build":           {"  gcc: not found\nmore\n\n", "more.\n", ""},
 	} {
 		file := filepath.Join(t.TempDir(), "env.log")
-		r := recipe{required: requirementsFile}
-		err := r.installError(file, []string{"pip", "install"}, errors.New("exit status 1"), []byte(tt.output))
+		b := builder{recipe: &recipe{required: requirementsFile}, path: strings.TrimSuffix(file, logSuffix)}
+		if strings.HasPrefix(name, "uv ") {
+			b.uv = "uv"
+		}
+		err := b.installError([]string{"pip", "install"}, errors.New("exit status 1"), []byte(tt.output))
 		if got := err.Error(); !strings.HasPrefix(got, "install requirements.txt: "+tt.cause) || !strings.Contains(got, tt.hint) ||
 			!strings.HasSuffix(got, "\nThe whole output is in "+file+": exit status 1") || strings.Count(got, "\n") > 2 {
 			t.Errorf("%s: %s", name, got)
 		}
 		if text, err := os.ReadFile(file); err != nil || !strings.Contains(string(text), tt.output) {
 			t.Errorf("%s: the file has %q, %v", name, text, err)
+		}
+	}
+}
+
+func TestImportErrorHints(t *testing.T) {
+	for _, tt := range []struct{ class, message, hint string }{
+		{"ImportError", "/data/envs/x/a.so: failed to map segment from shared object", `"noexec"`},
+		{"ImportError", "libcuda.so.1: cannot open shared object file: No such file or directory", "--task-env LD_LIBRARY_PATH"},
+		{"RuntimeError", "No CUDA GPUs are available", "only inside a task with gpu=1"},
+		{"PermissionError", "[Errno 13] Permission denied: '/dev/nvidia0'", "only inside a task with gpu=1"},
+	} {
+		if got := (&ImportError{Type: tt.class, Message: tt.message}).Error(); !strings.Contains(got, tt.hint) {
+			t.Errorf("got %q, want %q in it", got, tt.hint)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,10 +48,11 @@ const probe = `
 import json, sys
 if sys.version_info < (3, 8):
     sys.exit("Python %d.%d is too old" % sys.version_info[:2])
-import glob, importlib.util, os, sysconfig
+import importlib.util, os, sysconfig
 folder = sys.argv[1]
 runner = os.path.join(folder, "runner.%s.pyc" % sys.implementation.cache_tag)
-files = {path: importlib.util.cache_from_source(path) for path in glob.glob(os.path.join(folder, "pytasks", "*.py"))}
+paths = [entry.path for entry in os.scandir(os.path.join(folder, "pytasks")) if entry.name.endswith(".py")]
+files = {path: importlib.util.cache_from_source(path) for path in paths}
 files[os.path.join(folder, "runner.py")] = runner  # the last one
 for source, compiled in files.items():
     if os.path.exists(compiled):
@@ -79,7 +81,7 @@ print(json.dumps({
 // longer than opening a small pack. The zero value is ready to use. It is safe for concurrent use.
 type Interpreters struct {
 	mu    sync.Mutex
-	found map[[2]string]knownInterpreter // by path and folder of the runner; guarded by mu
+	found map[[3]string]knownInterpreter // by path, folder of the runner and environment; guarded by mu
 }
 
 type knownInterpreter struct {
@@ -88,8 +90,9 @@ type knownInterpreter struct {
 }
 
 // find finds the interpreter with this name or path ("" means python3) and writes the runner for it
-// into dir. If there is no suitable interpreter, the error wraps taskpacks.ErrNotEligible.
-func (i *Interpreters) find(ctx context.Context, name, dir string) (interpreter, error) {
+// into dir. env has the variables that all processes of tasks get. If there is no suitable
+// interpreter, the error wraps taskpacks.ErrNotEligible.
+func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string) (interpreter, error) {
 	name = cmp.Or(name, "python3")
 	path, err := exec.LookPath(name)
 	if err != nil {
@@ -102,16 +105,17 @@ func (i *Interpreters) find(ctx context.Context, name, dir string) (interpreter,
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	known, ok := i.found[[2]string{path, folder}]
+	key := [3]string{path, folder, strings.Join(env, "\x00")}
+	known, ok := i.found[key]
 	if ok && known.changed == changeTimes(path, known.Executable) && known.hasRunner() {
 		return known.interpreter, nil
 	}
-	found, err := probeInterpreter(ctx, path, folder)
+	found, err := probeInterpreter(ctx, path, folder, env)
 	if err == nil {
 		if i.found == nil {
-			i.found = map[[2]string]knownInterpreter{}
+			i.found = map[[3]string]knownInterpreter{}
 		}
-		i.found[[2]string{path, folder}] = knownInterpreter{found, changeTimes(path, found.Executable)}
+		i.found[key] = knownInterpreter{found, changeTimes(path, found.Executable)}
 	}
 	return found, err
 }
@@ -134,9 +138,9 @@ func changeTimes(a, b string) (times [2]time.Time) {
 
 // probeInterpreter starts the interpreter at a path to find out what it is. It compiles the runner in
 // folder.
-func probeInterpreter(ctx context.Context, path, folder string) (interpreter, error) {
+func probeInterpreter(ctx context.Context, path, folder string, env []string) (interpreter, error) {
 	cmd := exec.CommandContext(ctx, path, "-I", "-B", "-c", probe, folder)
-	cmd.Env = append(installerEnv(os.Environ()), "HOME="+os.Getenv("HOME"))
+	cmd.Env = slices.Concat(installerEnv(os.Environ()), []string{"HOME=" + os.Getenv("HOME")}, env)
 	cmd.WaitDelay = killGrace // for the output of a child, if the interpreter is a script
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
@@ -144,8 +148,9 @@ func probeInterpreter(ctx context.Context, path, folder string) (interpreter, er
 		if ctx.Err() != nil {
 			return interpreter{}, fmt.Errorf("start %s: %w", path, ctx.Err())
 		}
-		return interpreter{}, fmt.Errorf("%w: %s: %w: %s; Python 3.8 or later is required",
-			taskpacks.ErrNotEligible, path, err, end(stderr.Bytes()))
+		hint := cmp.Or(libraryHint(stderr.String()), "Python 3.8 or later is required")
+		return interpreter{}, fmt.Errorf("%w: %s: %w: %s; %s",
+			taskpacks.ErrNotEligible, path, err, end(stderr.Bytes()), hint)
 	}
 	var found interpreter
 	if err := json.Unmarshal(stdout.Bytes(), &found); err != nil || !filepath.IsAbs(found.Executable) {

@@ -3,14 +3,17 @@ package python
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/BurntSushi/toml"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/python/internal/pep440"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -23,6 +26,7 @@ import (
 type metadata struct {
 	Dependencies   []string `toml:"dependencies"`
 	RequiresPython string   `toml:"requires-python"`
+	Tool           any      `toml:"tool"`
 }
 
 const (
@@ -44,7 +48,7 @@ func readMetadata(file string) (m metadata, err error) {
 }
 
 func parseMetadata(source string) (m metadata, err error) {
-	source = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.ToValidUTF8(source, "?"))
+	source = lineEnds.Replace(strings.ToValidUTF8(source, "?"))
 	lines, found := strings.Split(source, "\n"), false
 	for start := 0; start < len(lines); start++ {
 		if strings.TrimRight(lines[start], " \t") != headerStart {
@@ -98,75 +102,31 @@ func headerError(err error, first int) error {
 }
 
 // applyMetadata does what the metadata of a script says: it checks the version of Python, and writes the
-// dependencies into a requirements file.
-func applyMetadata(o *Options, base interpreter) error {
-	m, err := readMetadata(filepath.Join(o.Dir, filepath.FromSlash(o.Manifest.Script)))
+// dependencies into a requirements file. It returns a warning about what it ignores, or "".
+func applyMetadata(o *Options, base interpreter) (warning string, err error) {
+	script := o.Manifest.Script
+	m, err := readMetadata(filepath.Join(o.Dir, filepath.FromSlash(script)))
 	if err != nil {
-		return err
+		return "", err
 	}
-	if ok, err := matches(base.Version, m.RequiresPython); err != nil {
-		return fmt.Errorf("%s: %w", o.Manifest.Script, err)
+	if ok, err := pep440.Matches(base.Version, m.RequiresPython); err != nil {
+		return "", fmt.Errorf("%s: requires-python %q: use versions such as \">=3.11\"", script, m.RequiresPython)
 	} else if !ok {
-		return fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
-			taskpacks.ErrNotEligible, o.Manifest.Script, m.RequiresPython, base.Version)
+		return "", fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
+			taskpacks.ErrNotEligible, script, m.RequiresPython, base.Version)
 	}
 	if len(m.Dependencies) == 0 {
-		return nil
+		return "", nil
 	}
 	text := strings.Join(m.Dependencies, "\n") + "\n"
 	if err := writePublic(filepath.Join(o.Dir, requirementsFile), []byte(text)); err != nil {
-		return fmt.Errorf("write the dependencies of the script: %w", err)
+		return "", fmt.Errorf("write the dependencies of the script: %w", err)
 	}
-	return nil
-}
-
-var versionClause = regexp.MustCompile(`^\s*(~=|===?|!=|<=|>=|<|>)\s*(\d+(?:\.\d+)*)(\.\*)?\s*$`)
-
-// matches reports whether a version of Python such as "3.11.7" is one that a list of clauses such as
-// ">=3.8,<3.13" allows. It supports what PEP 440 defines, except for versions that are no releases.
-func matches(version, clauses string) (bool, error) {
-	if strings.TrimSpace(clauses) == "" {
-		return true, nil
+	tools, _ := m.Tool.(map[string]any)
+	if uv, _ := tools["uv"].(map[string]any); len(uv) > 0 {
+		warning = fmt.Sprintf("nodes ignore tool.uv.%s in %s, and install its dependencies from their own index; "+
+			`to get a package from elsewhere, write "name @ URL", or configure the index on the nodes`,
+			strings.Join(slices.Sorted(maps.Keys(uv)), ", tool.uv."), script)
 	}
-	for text := range strings.SplitSeq(clauses, ",") {
-		clause := versionClause.FindStringSubmatch(text)
-		if clause == nil {
-			return false, fmt.Errorf("requires-python %q: use versions such as \">=3.11\"", clauses)
-		}
-		operator, want, wildcard := clause[1], clause[2], clause[3] != ""
-		n := strings.Count(want, ".") + 1
-		sameStart := compareVersions(version, want, n) == 0
-		order := compareVersions(version, want, 0)
-		ok := map[string]bool{
-			"==": order == 0 || wildcard && sameStart, "===": order == 0, "!=": order != 0 && !(wildcard && sameStart),
-			"<": order < 0, "<=": order <= 0, ">": order > 0, ">=": order >= 0,
-			"~=": order >= 0 && compareVersions(version, want, n-1) == 0,
-		}[operator]
-		if !ok {
-			return false, nil
-		}
-	}
-	return true, nil
-}
-
-// compareVersions compares the first n numbers of two versions, or all of them if n is 0.
-func compareVersions(a, b string, n int) int {
-	x, y := strings.Split(a, "."), strings.Split(b, ".")
-	for i := range max(len(x), len(y)) {
-		if n > 0 && i == n {
-			break
-		}
-		if d := number(x, i) - number(y, i); d != 0 {
-			return d
-		}
-	}
-	return 0
-}
-
-func number(version []string, i int) int {
-	if i >= len(version) {
-		return 0
-	}
-	n, _ := strconv.Atoi(version[i])
-	return n
+	return warning, nil
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/taskpacks"
 )
 
 func TestReadMetadata(t *testing.T) {
@@ -34,17 +36,22 @@ func TestReadMetadata(t *testing.T) {
 	}
 }
 
-func TestRequiresPython(t *testing.T) {
-	for clauses, want := range map[string]bool{
-		"": true, ">=3.8": true, ">=3.11, <3.12": true, ">=3.11.7": true, ">3.11.7": false, "<3.11": false, "<=3.11": false,
-		"==3.11.*": true, "==3.10.*": false, "==3.11": false, "==3.11.7": true, "!=3.11.*": false, "!=3.12.*": true,
-		"~=3.8": true, "~=3.11.2": true, "~=3.10.2": false, "~=2.7": false, ">=3,<4": true,
+func TestApplyMetadata(t *testing.T) {
+	const needsA = "# dependencies = ['a']\n"
+	for _, tt := range []struct{ header, warning, err string }{
+		{header: "# requires-python = '>=3.9.0rc1,'\n"},
+		{header: "# requires-python = '>=3.12'\n", err: "sim.py requires Python >=3.12, and this node has 3.11.7"},
+		{header: "# requires-python = '3.11'\n", err: `sim.py: requires-python "3.11": use versions such as`},
+		{header: needsA + "# [tool.other]\n# x = 1\n"},
+		{header: needsA + "# [[tool.uv.index]]\n# url = 'http://127.0.0.1/'\n", warning: "nodes ignore tool.uv.index in sim.py"},
+		{header: needsA + "# [tool.uv.sources]\n# a = {path = 'a'}\n", warning: "nodes ignore tool.uv.sources in sim.py"},
 	} {
-		if got, err := matches("3.11.7", clauses); err != nil || got != want {
-			t.Errorf("%q allows Python 3.11.7: got %v, %v; want %v", clauses, got, err, want)
+		dir := folder(t, "sim", map[string]string{"sim.py": "# /// script\n" + tt.header + "# ///\n"})
+		warning, err := applyMetadata(&Options{Dir: dir, Manifest: &taskpacks.Manifest{Script: "sim.py"}},
+			interpreter{Version: "3.11.7"})
+		if (warning == "") != (tt.warning == "") || !strings.Contains(warning, tt.warning) ||
+			(err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
+			t.Errorf("%q: got %q, %v; want %q, %q", tt.header, warning, err, tt.warning, tt.err)
 		}
-	}
-	if _, err := matches("3.11.7", "3.11"); err == nil {
-		t.Error("a version without an operator is accepted")
 	}
 }

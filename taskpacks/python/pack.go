@@ -68,6 +68,9 @@ func (e *ImportError) Error() string {
 	if e.where != "" && dependsOnMachine(e.Type) {
 		text = e.where + ", " + text
 	}
+	if hint := cmp.Or(libraryHint(e.Message), gpuHint(e.Message)); hint != "" {
+		return text + "; " + hint
+	}
 	switch {
 	case e.script != "" && e.Type == "ModuleNotFoundError":
 		return text + `; if it is a package, add it to the script's dependencies: see "Use other packages" in ` +
@@ -86,6 +89,10 @@ func (e *ImportError) Error() string {
 func dependsOnMachine(class string) bool {
 	return class == "ImportError" || class == "ModuleNotFoundError" || class == "SyntaxError"
 }
+
+// RequirementsWarning begins the warnings about requirements that a node does not follow. Clients
+// also show these for scripts.
+const RequirementsWarning = "requirements: "
 
 // Pack is a pack in Python.
 type Pack struct {
@@ -123,19 +130,23 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	if err := os.MkdirAll(o.Envs, 0o700); err != nil {
 		return nil, fmt.Errorf("make the folder of Python environments: %w", err)
 	}
-	base, err := o.Interpreters.find(ctx, o.Python, o.Envs)
+	base, err := o.Interpreters.find(ctx, o.Python, o.Envs, o.Host.Env()...)
 	if err != nil {
 		return nil, err
 	}
 	if err := o.Host.Share(filepath.Dir(base.Runner)); err != nil {
 		return nil, err
 	}
+	var ignored string
 	if o.Manifest.Script != "" {
-		if err := applyMetadata(o, base); err != nil {
+		if ignored, err = applyMetadata(o, base); err != nil {
 			return nil, err
 		}
 	}
 	env, err := openEnvironment(ctx, base, o)
+	if err != nil && ignored != "" {
+		return nil, fmt.Errorf("%w\nNote: %s", err, ignored)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -147,6 +158,11 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	if err != nil {
 		env.release()
 		return nil, err
+	}
+	for _, text := range append(clientWarnings(env.client), ignored) {
+		if text != "" {
+			p.Warnings = append(p.Warnings, RequirementsWarning+text)
+		}
 	}
 	p.pool = o.Host.NewPool(p.program("serve"))
 	for _, spec := range specs {
@@ -205,18 +221,22 @@ func (p *Pack) program(mode string) process.Program {
 	python, vars := p.base.Executable, []string(nil)
 	if p.env.path != "" {
 		python = pythonOf(p.env.path)
-		vars = []string{"VIRTUAL_ENV=" + p.env.path, "PATH=" + filepath.Dir(python) + ":" + os.Getenv("PATH")}
+		path := cmp.Or(lookup(p.host.Env(), "PATH"), os.Getenv("PATH"))
+		vars = []string{"VIRTUAL_ENV=" + p.env.path, "PATH=" + p.env.programs() + ":" + path}
 	}
 	return process.Program{
 		Argv: []string{python, "-I", "-u", "-B", p.base.Runner, mode, p.dir, p.Name, p.script}, Env: vars,
-		Read: slices.DeleteFunc(append([]string{filepath.Dir(p.base.Runner), p.dir, p.env.path}, p.base.Folders...),
+		Read: slices.DeleteFunc(
+			append([]string{filepath.Dir(p.base.Runner), p.dir, p.env.path, p.env.outside.path}, p.base.Folders...),
 			func(path string) bool { return path == "" }),
 	}
 }
 
 // describe imports the pack in a new process, returns its tasks, and sets p.Warnings.
 func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
-	output, err := p.host.RunOnce(ctx, p.program("describe"), nil)
+	program := p.program("describe")
+	program.Threads = 1 // libraries such as OpenBLAS would start a thread for each CPU of the machine
+	output, err := p.host.RunOnce(ctx, program, nil)
 	if err != nil {
 		return nil, fmt.Errorf("import the pack: %w", err)
 	}
@@ -260,6 +280,9 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		})
 		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {
 			failed.Message += " (" + p.where(call.Node) + ")"
+			if hint := libraryHint(failed.Message); hint != "" {
+				failed.Message += "; " + hint
+			}
 		}
 		return result, err
 	}

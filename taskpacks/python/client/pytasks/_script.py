@@ -70,6 +70,9 @@ class Script:
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
         pack = nodes.request("POST", "/packs", self.archive, {"Content-Type": "application/zip"}, wait=INSTALL_TIMEOUT)
+        for warning in pack.get("warnings", ()):
+            if warning.startswith("requirements: "):  # the others are advice for packs that are installed
+                print("pytasks: " + warning, file=sys.stderr)
         for task in pack.get("tasks", ()):
             if task.get("schedule"):
                 print(

@@ -1,0 +1,254 @@
+package python
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/python/client"
+	"pytasks/taskpacks/sandbox"
+)
+
+//go:embed installer.py
+var installerSource []byte
+
+// Files in the input folder of a build.
+const (
+	installerFile   = "installer.py"
+	constraintsFile = "constraints.txt" // the versions to install
+)
+
+// builder builds one environment.
+type builder struct {
+	*recipe
+	path     string // of the environment
+	input    string // a folder for the files that only the build needs
+	user     sandbox.User
+	settings *settings
+	uv       string // the path of uv; "" to use pip
+
+	env         []string // for the installers
+	read, write []string // what they may use
+}
+
+// build builds an environment unless it exists. It returns unix.EWOULDBLOCK while another process
+// holds the lock.
+func (r *recipe) build(ctx context.Context, path string) error {
+	lock, err := tryLock(path+lockSuffix, unix.LOCK_EX)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if _, err := os.Stat(filepath.Join(path, builtFile)); err == nil {
+		return nil
+	}
+	b := builder{recipe: r, path: path, input: path + inputSuffix, user: r.host.NewUser()}
+	b.settings = readSettings(append(os.Environ(), r.host.Env()...), "/etc")
+	if uv, err := exec.LookPath("uv"); err == nil && b.settings.prefersUV(r.host.Sandbox().CanRename()) {
+		b.uv = uv
+	} else if b.settings.pipErr != nil {
+		return fmt.Errorf("install %s: %w", r.required, b.settings.pipErr)
+	}
+	if hasColon(path) { // installers put folders in their cache and their TMPDIR on the PATH
+		outside, err := newOutsideFolder()
+		if err != nil {
+			return err
+		}
+		defer outside.remove()
+		b.input = filepath.Join(outside.path, "build")
+		b.env = append(cacheEnv(b.input), "TMPDIR="+b.input)
+	} else {
+		cache, release, err := openCache(filepath.Dir(path), r.pack, b.user)
+		if err != nil {
+			return fmt.Errorf("open the cache of the installer: %w", err)
+		}
+		defer release()
+		if cache != "" {
+			b.env, b.write = cacheEnv(cache), []string{cache}
+		}
+	}
+	defer os.RemoveAll(b.input)
+	if err := b.prepare(); err != nil {
+		return err
+	}
+	if err := b.install(ctx); err != nil {
+		return err
+	}
+	_ = os.Remove(path + logSuffix) // of an earlier try
+	_, err = r.finish(ctx, path)
+	return err
+}
+
+// prepare creates the folders, and writes the input of the installers.
+func (b *builder) prepare() error {
+	for _, dir := range []string{b.path, b.input} {
+		if err := os.RemoveAll(dir); err != nil {
+			return fmt.Errorf("remove an incomplete Python environment: %w", err)
+		}
+		if err := process.MakeFolder(dir, b.user); err != nil {
+			return err
+		}
+	}
+	copies, err := b.settings.write(b.input)
+	err = errors.Join(err,
+		writePublic(filepath.Join(b.input, installerFile), installerSource),
+		writePublic(filepath.Join(b.input, constraintsFile), []byte(strings.Join(b.packages, "\n"))))
+	if err != nil {
+		return fmt.Errorf("write the settings of the installer: %w", err)
+	}
+	b.env = slices.Concat(b.env, b.settings.env, copies)
+	b.read = slices.Concat([]string{b.dir, filepath.Dir(b.base.Runner)}, b.settings.paths(), b.base.Folders)
+	b.write = append(b.write, b.path, b.input)
+	return nil
+}
+
+// install creates the environment, and installs the requirements and the client in it.
+func (b *builder) install(ctx context.Context) error {
+	var err error
+	if len(b.requirements.others) == 0 {
+		err = b.run(ctx, b.input, b.step(b.base.Executable, "venv", b.path, "without-pip"))
+	} else {
+		err = b.installRequirements(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	source := filepath.Join(filepath.Dir(b.base.Runner), "pytasks")
+	return b.run(ctx, b.input, b.step(pythonOf(b.path), "client", source, client.PackageVersion()))
+}
+
+func (b *builder) installRequirements(ctx context.Context) error {
+	dir := b.dir // paths in the requirements are relative to it
+	// The pack must not change, and setuptools writes into the folder of a library.
+	if b.local || len(b.requirements.cleaned) > 0 {
+		dir = filepath.Join(b.input, "pack")
+		if err := b.copyPack(ctx, dir); err != nil {
+			return err
+		}
+	}
+	overrides, constraints, err := writeClientRules(b.input)
+	if err != nil {
+		return fmt.Errorf("write the settings of the installer: %w", err)
+	}
+	var create, install []string
+	if b.uv != "" {
+		create, install = b.uvCommands(overrides, constraints)
+	} else {
+		create, install = b.pipCommands(constraints)
+	}
+	install = append(install,
+		"-r", filepath.Join(dir, requirementsFile), "-c", fileURL(filepath.Join(b.input, constraintsFile)))
+	if b.hasWheels() {
+		install = append(install, "--no-index", "--find-links", fileURL(filepath.Join(b.dir, wheelsDir)))
+	}
+	if err := b.run(ctx, dir, create); err != nil {
+		return err
+	}
+	return b.run(ctx, dir, install)
+}
+
+// copyPack copies the pack to dir, with the cleaned requirements.
+func (b *builder) copyPack(ctx context.Context, dir string) error {
+	if err := b.run(ctx, b.input, b.step(b.base.Executable, "copy", b.dir, dir)); err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(dir) // a link in the pack must not lead outside
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for file, text := range b.requirements.cleaned {
+		if err := errors.Join(root.Remove(file), root.WriteFile(file, []byte(text), 0o644), root.Chmod(file, 0o644)); err != nil {
+			return fmt.Errorf("copy %s: %w", file, err)
+		}
+	}
+	return nil
+}
+
+// uvCommands returns the command that creates the environment, and the start of the one that installs
+// packages in it. The arguments are the results of writeClientRules.
+func (b *builder) uvCommands(overrides, constraints string) (create, install []string) {
+	install = []string{b.uv, "pip", "install", "--python", pythonOf(b.path), "--override", overrides}
+	for _, option := range []string{"override", "constraint"} { // our options would replace these variables
+		if files := lookup(b.env, variableOf("UV_", option)); files != "" {
+			install = append(install, "--"+option, files)
+		}
+	}
+	b.env = append(b.env, "UV_BUILD_CONSTRAINT="+joinWords(lookup(b.env, "UV_BUILD_CONSTRAINT"), constraints))
+	return []string{b.uv, "venv", "--python", b.base.Executable, b.path}, append(install, "--compile-bytecode")
+}
+
+// pipCommands is like uvCommands.
+func (b *builder) pipCommands(constraints string) (create, install []string) {
+	if b.settings.pipOption("no-build-isolation") == "" { // pip refuses the two together
+		b.env = append(b.env, "PIP_BUILD_CONSTRAINT="+joinWords(b.settings.pipOption("build-constraint"), constraints))
+	}
+	return b.step(b.base.Executable, "venv", b.path, "with-pip"),
+		b.step(pythonOf(b.path), "pip", b.base.Executable, joinWords(b.settings.pipOption("constraint"), constraints),
+			"install", "--disable-pip-version-check", "--no-input")
+}
+
+func joinWords(a, b string) string { return strings.TrimSpace(a + " " + b) }
+
+func (b *builder) hasWheels() bool { return isDir(filepath.Join(b.dir, wheelsDir)) }
+
+// step returns the command for a step of installer.py.
+func (b *builder) step(python string, args ...string) []string {
+	return append([]string{python, "-I", filepath.Join(b.input, installerFile)}, args...)
+}
+
+// run runs a command in the sandbox.
+func (b *builder) run(ctx context.Context, dir string, argv []string) error {
+	out, err := b.host.RunOnce(ctx, process.Program{
+		Argv: argv, Env: b.env, Dir: dir, User: b.user, Unlimited: true, Read: b.read, Write: b.write,
+	}, nil)
+	if err == nil && out.Exit != 0 {
+		err = fmt.Errorf("exit status %d", out.Exit)
+	}
+	if err != nil {
+		return b.installError(argv, err, out.Stderr)
+	}
+	return nil
+}
+
+// hasColon reports whether a path cannot be part of the PATH.
+func hasColon(path string) bool { return strings.ContainsRune(path, os.PathListSeparator) }
+
+// outsideFolder is a temporary folder whose path can be part of the PATH. All users can enter it.
+type outsideFolder struct {
+	path string
+	lock *os.File // keeps systemd-tmpfiles from removing the folder when it is old
+}
+
+func newOutsideFolder() (f outsideFolder, err error) {
+	parent := os.TempDir()
+	if hasColon(parent) || !filepath.IsAbs(parent) {
+		parent = "/tmp"
+	}
+	if f.path, err = os.MkdirTemp(parent, "pytasks-env-"); err == nil {
+		f.lock, err = os.Open(f.path)
+	}
+	if err == nil {
+		err = errors.Join(os.Chmod(f.path, 0o755), unix.Flock(int(f.lock.Fd()), unix.LOCK_SH))
+	}
+	if err != nil {
+		f.remove()
+		return f, fmt.Errorf("make a temporary folder, because the path of the Python environments has a colon: %w", err)
+	}
+	return f, nil
+}
+
+// remove does nothing for the zero value.
+func (f outsideFolder) remove() {
+	os.RemoveAll(f.path)
+	f.lock.Close()
+}

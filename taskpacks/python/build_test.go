@@ -1,0 +1,235 @@
+package python
+
+import (
+	"bytes"
+	"debug/elf"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/sandbox"
+)
+
+// greetingPack has a task for the module of a wheel, and one for its program.
+func greetingPack(t *testing.T) map[string]string {
+	return map[string]string{
+		"main.py":          usesWheel + "import subprocess\n@task\ndef script(): return subprocess.getoutput('greet')\n",
+		"requirements.txt": "greeting\n", "wheels/greeting-1.0-py3-none-any.whl": wheel(t, "1.0", "hello"),
+	}
+}
+
+func checkGreeting(t *testing.T, p *Pack) {
+	t.Helper()
+	for _, name := range []string{"hello", "script"} {
+		if got := run(t.Context(), t, p, name, `{}`, nil); got.result != `"hello"` {
+			t.Errorf("%s() = %s, %v; want hello", name, got.result, got.err)
+		}
+	}
+}
+
+// hostWith returns a Host in dir whose processes get the variables in c.Env.
+func hostWith(t *testing.T, dir string, c sandbox.Config) *process.Host {
+	t.Helper()
+	needPython(t)
+	box, err := sandbox.Open(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h, err := process.New(process.Config{Dir: dir, Env: c.Env, Sandbox: box, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { h.Close() })
+	return h
+}
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The pack has a wheel, and a library that needs another wheel to be built.
+func TestEnvironmentInUnusualFolder(t *testing.T) {
+	for _, name := range []string{"a b[1]#c%20d,é${HOME}", "a:b"} {
+		t.Run("", func(t *testing.T) {
+			withoutSettings(t)
+			files := greetingPack(t)
+			files["requirements.txt"] += "./lib\n"
+			files["lib/pyproject.toml"] = "[build-system]\nrequires = ['greeting']\nbuild-backend = 'backend'\nbackend-path = ['.']\n"
+			files["lib/backend.py"] = "import greeting, shutil\ndef build_wheel(to, *a, **k):\n" +
+				"    shutil.copy('lib-1.0-py3-none-any.whl', to)\n    return 'lib-1.0-py3-none-any.whl'\n"
+			files["lib/lib-1.0-py3-none-any.whl"] = emptyWheel(t, "lib")
+			data := filepath.Dir(folder(t, name+"/edge", files))
+			o := Options{Dir: data + "/edge", Envs: data + "/envs", Python: python3()}
+			o.Host = hostWith(t, data+"/work", sandbox.Config{})
+			p := openPack(t, o)
+			checkGreeting(t, p)
+			if !exists(filepath.Join(filepath.Dir(p.base.Runner), "pytasks", "__pycache__")) {
+				t.Error("the client was not compiled")
+			}
+			must(t, p.Close(), Sweep(o.Envs, 0))
+			if exists(p.env.path) || exists(p.env.outside.path) {
+				t.Errorf("%s or %q is left", p.env.path, p.env.outside.path)
+			}
+		})
+	}
+}
+
+func TestKeyInUnusualFolder(t *testing.T) {
+	key := func(wheel string) string {
+		r := recipe{dir: folder(t, "a[1]", map[string]string{requirementsFile: "a", "wheels/a.whl": wheel})}
+		key, err := r.key()
+		must(t, err)
+		return key
+	}
+	if key("1") == key("2") {
+		t.Error("another wheel does not change the environment")
+	}
+}
+
+// The programs of an environment contain its path.
+func TestEnvironmentIsMoved(t *testing.T) {
+	withoutSettings(t)
+	o := options(t, folder(t, "edge", greetingPack(t)))
+	must(t, openPack(t, o).Close())
+	for _, name := range []string{"with space", "plain"} {
+		moved := filepath.Join(t.TempDir(), name)
+		must(t, os.Rename(o.Envs, moved))
+		o.Envs, o.Host = moved, newHost(t)
+		checkGreeting(t, openPack(t, o))
+	}
+}
+
+// copyPython returns a copy of the interpreter with links to its standard library, but without
+// packages. It also returns the folder of the links, and the real one.
+func copyPython(t *testing.T) (python, library, original string) {
+	t.Helper()
+	needPython(t)
+	out, err := exec.Command(python3(), "-I", "-c", "import os; print(os.path.dirname(os.__file__), end='')").Output()
+	must(t, err)
+	program, err := os.ReadFile(python3())
+	must(t, err)
+	prefix, original := t.TempDir(), string(out)
+	python, library = prefix+"/bin/python3", prefix+"/lib/"+filepath.Base(original)
+	entries, err := os.ReadDir(original)
+	must(t, err, os.MkdirAll(library, 0o755), os.Mkdir(prefix+"/bin", 0o755), os.WriteFile(python, program, 0o755))
+	for _, e := range entries {
+		if e.Name() != "site-packages" {
+			must(t, os.Symlink(filepath.Join(original, e.Name()), filepath.Join(library, e.Name())))
+		}
+	}
+	return python, library, original
+}
+
+// Debian's python3 has no ensurepip, and may or may not have pip.
+func TestPythonWithoutEnsurepip(t *testing.T) {
+	withoutSettings(t)
+	t.Setenv("PIP_NO_INDEX", "1")
+	python, library, _ := copyPython(t)
+	withPip := t.TempDir()
+	if out, err := exec.Command(python, "-m", "venv", withPip).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	must(t, os.Remove(library+"/ensurepip"))
+	o := Options{Dir: folder(t, "edge", greetingPack(t)), Host: newHostIn(t, nil), Envs: t.TempDir(), Python: python}
+	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "apt install python3-venv") {
+		t.Errorf("without pip: got %v, want the package to install", err)
+	}
+	o.Python = pythonOf(withPip)
+	checkGreeting(t, openPack(t, o))
+}
+
+// The copy of the interpreter needs a library under a name that only one folder has.
+func TestPythonNeedsLibraryPath(t *testing.T) {
+	withoutSettings(t)
+	t.Setenv("PIP_NO_INDEX", "1")
+	python, _, original := copyPython(t)
+	program, err := os.ReadFile(python)
+	must(t, err)
+	file, err := elf.NewFile(bytes.NewReader(program))
+	must(t, err)
+	needed, err := file.ImportedLibraries()
+	must(t, err)
+	name := slices.DeleteFunc(needed, func(name string) bool { return strings.HasPrefix(name, "libc.") })[0]
+	out, err := exec.Command("ldd", python).Output()
+	must(t, err)
+	path := regexp.MustCompile(regexp.QuoteMeta(name) + ` => (\S+)`).FindSubmatch(out)[1]
+	libraries, renamed := t.TempDir(), "own"+name[3:]
+	must(t, os.Symlink(string(path), filepath.Join(libraries, renamed)),
+		os.WriteFile(python, bytes.ReplaceAll(program, []byte(name), []byte(renamed)), 0o755))
+
+	o := options(t, folder(t, "edge", greetingPack(t)))
+	o.Python = python
+	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "--task-env LD_LIBRARY_PATH") {
+		t.Errorf("without the variable: got %v, want the option", err)
+	}
+	o.Host = hostWith(t, t.TempDir(), sandbox.Config{
+		Env: []string{"LD_LIBRARY_PATH=" + libraries}, Read: []string{filepath.Dir(original)},
+	})
+	checkGreeting(t, openPack(t, o))
+}
+
+// The node has uv, but only pip has settings. They name a certificate and a folder in the user's home.
+func TestPathsInPipConf(t *testing.T) {
+	app := emptyWheel(t, "app", "greeting")
+	index := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if w.Header().Set("Content-Type", "text/html"); strings.HasSuffix(r.URL.Path, ".whl") {
+			fmt.Fprint(w, app)
+		} else {
+			fmt.Fprint(w, "<!DOCTYPE html><a href='/app-1.0-py3-none-any.whl'>app</a>")
+		}
+	}))
+	defer index.Close()
+	o := options(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}))
+	fakeUV(t, "exit 1\n")
+	withoutSettings(t)
+	os.Unsetenv("PIP_CONFIG_FILE")
+	t.Setenv("XDG_CONFIG_HOME", "")
+	t.Setenv("HOME", folder(t, "home", map[string]string{
+		".config/pip/pip.conf": "[install]\nindex-url = " + index.URL + "\nextra-index-url = " + index.URL +
+			"\ncert = ~/ca.pem\nfind-links = ~/wheels\n",
+		"ca.pem":                               string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: index.Certificate().Raw})),
+		"wheels/greeting-1.0-py3-none-any.whl": wheel(t, "1.0", "hello"),
+	}))
+	if got, want := openPack(t, o).Packages, []string{"app==1.0", "greeting==1.0"}; !slices.Equal(got, want) {
+		t.Errorf("got the packages %q, want %q", got, want)
+	}
+}
+
+// The index is only reached through a proxy from --task-env, and wants a login.
+func TestIndexBehindProxyWantsLogin(t *testing.T) {
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+	}))
+	defer proxy.Close()
+	closed := httptest.NewServer(nil)
+	closed.Close()
+	withoutSettings(t)
+	o := options(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}))
+	o.Host = hostWith(t, t.TempDir(), sandbox.Config{Env: []string{"http_proxy=" + proxy.URL, "PIP_INDEX_URL=" + closed.URL}})
+	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "wants a login") {
+		t.Errorf("got %v, want a hint about the login", err)
+	}
+}
+
+// uv moves files between folders, which the first version of Landlock never allows.
+func TestPipIsUsedWithoutRenames(t *testing.T) {
+	fakeUV(t, "exit 1\n")
+	withoutSettings(t)
+	o := options(t, folder(t, "edge", greetingPack(t)))
+	o.Host = hostWith(t, t.TempDir(), sandbox.Config{MaxLandlock: 1, SameUser: true})
+	checkGreeting(t, openPack(t, o))
+}
