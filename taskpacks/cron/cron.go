@@ -23,7 +23,11 @@ const minInterval = time.Second
 
 // parser accepts the syntax of cron on Linux, and also L for the last day and FRI#2 for the second Friday.
 var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
-	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.LenientSteps)
+	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.LenientSteps).WithMaxSearchYears(longestGap)
+
+// longestGap is the most years between two times of a schedule: February 29 falls on the same day of the week
+// every 28 years, or after 40 around a year such as 2100.
+const longestGap = 40
 
 // Times are the times at which a schedule is due.
 type Times struct {
@@ -167,7 +171,11 @@ func checkFields(got []string) error {
 		alone := []string{"*", "*", "*", "*", "*"}
 		alone[i] = got[i]
 		if _, err := parser.Parse(strings.Join(alone, " ")); err != nil {
-			return fmt.Errorf("the %s (field %d) is %.80q, but must be %s", f.name, i+1, got[i], f.want)
+			hint := ""
+			if strings.Contains(got[i], "~") {
+				hint = "; there are no random values, so choose one"
+			}
+			return fmt.Errorf("the %s (field %d) is %.80q, but must be %s%s", f.name, i+1, got[i], f.want, hint)
 		}
 	}
 	return nil

@@ -128,3 +128,27 @@ func BenchmarkNext(b *testing.B) {
 		times.Next(at)
 	}
 }
+
+// TestRareDays checks a schedule that is due once in decades, and that a star in a list keeps the meaning that stored
+// schedules rely on.
+func TestRareDays(t *testing.T) {
+	for _, tt := range []struct{ cron, from, want string }{
+		{"0 0 29 2 */7", "2026-01-01", "2032-02-29"},
+		{"0 0 29 2 */7", "2088-03-01", "2128-02-29"},
+		{"0 0 1,* * 1", "2026-01-01", "2026-01-05"},
+	} {
+		for _, zone := range []string{"UTC", "Europe/Berlin"} {
+			times, err := Parse(tt.cron, zone)
+			if err != nil {
+				t.Fatal(err)
+			}
+			from, _ := time.Parse(time.DateOnly, tt.from)
+			if got := times.Next(from).In(times.zone).Format(time.DateTime); got != tt.want+" 00:00:00" {
+				t.Errorf("%q in %s after %s: got %s, want %s", tt.cron, zone, tt.from, got, tt.want)
+			}
+		}
+	}
+	if _, err := Parse("6~15 * * * *", ""); err == nil || !strings.Contains(err.Error(), "no random values") {
+		t.Errorf("a random minute: got %v, want advice", err)
+	}
+}
