@@ -73,7 +73,7 @@ type WebhookView struct {
 	Name string `json:"name"`
 	URL  string `json:"url"`
 	event.Filter
-	State     string     `json:"state" enum:"ok,failing,disabled" doc:"failing: its last requests have failed. disabled: it has accepted nothing for a day, and gets no more events until a test succeeds; or its user is no administrator any more, and it must be set again."`
+	State     string     `json:"state" enum:"ok,failing,disabled" doc:"failing: its last requests have failed. disabled: it has answered 410 or accepted nothing for a day, and gets no more events until a test succeeds; or its user is no administrator any more, and it must be set again."`
 	Error     string     `json:"error,omitempty" doc:"The error of the last request that failed."`
 	FailingAt *time.Time `json:"failing_since,omitempty"`
 	Accepted  uint64     `json:"accepted" doc:"How many events the webhook has accepted."`

@@ -3,6 +3,7 @@ package events
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -49,8 +50,26 @@ func (s *sender) note(batch []*delivery) {
 			s.log.Warn("webhook disabled, because it has accepted nothing for a day", "err", p.Error)
 		}
 	}
+	for _, d := range batch {
+		if r, ok := errors.AsType[*refusal](d.err); ok {
+			s.obey(r, d.span, now)
+		}
+	}
 	if s.hasSpans() {
 		p.Dropped += uint64(s.backlog.shrink(nowMs))
+	}
+}
+
+// obey does what a server has asked for when it refused an event.
+func (s *sender) obey(r *refusal, refused *span, now time.Time) {
+	until := now.Add(r.wait)
+	refused.nextMs = max(refused.nextMs, until.UnixMilli())
+	if r.pausesAll() && until.After(s.resumeAt) {
+		s.resumeAt = until
+	}
+	if p := s.progress; r.isGone() && !p.Disabled {
+		p.Disabled, p.FailingMs, p.Error = true, cmp.Or(p.FailingMs, now.UnixMilli()), r.Error()
+		s.log.Warn("webhook disabled, because its server wants no more events", "err", p.Error)
 	}
 }
 

@@ -13,11 +13,13 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"pytasks/httpapi/event"
+	"pytasks/taskpacks/forms"
 )
 
 // This file sends one request to a webhook, as https://www.standardwebhooks.com describes it.
@@ -87,7 +89,45 @@ func (w *Webhooks) send(ctx context.Context, address string, key []byte, m messa
 	case 3:
 		return answer, fmt.Errorf("it answered %s; redirects are not followed", answer)
 	}
-	return answer, fmt.Errorf("it answered %s", answer)
+	return answer, &refusal{
+		answer: answer, status: resp.StatusCode, wait: parseRetryAfter(resp.Header.Get("Retry-After"), w.cfg.Now()),
+	}
+}
+
+// refusal is an answer with an error status.
+type refusal struct {
+	answer string
+	status int
+	wait   time.Duration // from Retry-After; 0 if there is none
+}
+
+func (r *refusal) Error() string {
+	if r.wait > 0 {
+		return fmt.Sprintf("it answered %s, and gets %s to recover (Retry-After)", r.answer, forms.FormatDuration(r.wait))
+	}
+	return "it answered " + r.answer
+}
+
+// isGone reports whether the server wants no more events.
+func (r *refusal) isGone() bool { return r.status == http.StatusGone }
+
+// pausesAll reports whether wait is about the server, and not only about this event.
+func (r *refusal) pausesAll() bool {
+	return r.wait > 0 && slices.Contains([]int{
+		http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
+	}, r.status)
+}
+
+// parseRetryAfter reads seconds or a date. It returns at most maxRetryAfter, and 0 for other texts.
+func parseRetryAfter(text string, now time.Time) time.Duration {
+	if seconds, err := strconv.ParseUint(text, 10, 64); err == nil || errors.Is(err, strconv.ErrRange) {
+		return time.Duration(min(seconds, uint64(maxRetryAfter/time.Second))) * time.Second
+	}
+	at, err := http.ParseTime(text)
+	if err != nil {
+		return 0
+	}
+	return min(max(at.Sub(now.Truncate(time.Second)), 0), maxRetryAfter)
 }
 
 // sign returns the value of the header Webhook-Signature.

@@ -24,6 +24,9 @@ const (
 	// firstRetry and maxRetry are the shortest and the longest time between two requests with the same event.
 	firstRetry = 5 * time.Second
 	maxRetry   = 10 * time.Minute
+	// maxRetryAfter limits the pause that a server can ask for, so that a wrong header cannot stop a webhook
+	// until its events are deleted.
+	maxRetryAfter = time.Hour
 	// retryPause is the pause between retries after a batch of them has failed completely. It protects a server
 	// that is in trouble from a large backlog.
 	retryPause = time.Second
@@ -49,6 +52,7 @@ type sender struct {
 	position  fsm.EventID // the events up to here are in the backlog, or done
 	lastMatch fsm.EventID // no event between here and position matches the filter
 	retryAt   time.Time   // no retries before this time
+	resumeAt  time.Time   // no requests at all before this time, because the server has asked for that
 	hurriedAt time.Time   // when all retries were last made due
 	warnedAt  time.Time   // when lost events were last logged
 
@@ -147,7 +151,7 @@ func (s *sender) idleTime(now time.Time) time.Duration {
 	}
 	if s.maySend() {
 		for _, waiting := range s.backlog {
-			wait = min(wait, max(time.UnixMilli(waiting.nextMs).Sub(now), s.retryAt.Sub(now)))
+			wait = min(wait, max(time.UnixMilli(waiting.nextMs).Sub(now), s.retryAt.Sub(now), s.resumeAt.Sub(now)))
 		}
 	}
 	return wait
@@ -201,10 +205,10 @@ func (s *sender) noteLost(events int) {
 
 // pick returns the events to send now. New events come first, and retries get at most half of their room.
 func (s *sender) pick() (batch []*delivery, err error) {
-	if !s.maySend() {
+	now := s.now()
+	if !s.maySend() || now.Before(s.resumeAt) {
 		return nil, nil
 	}
-	now := s.now()
 	unsent, retries := s.backlog.due(now.UnixMilli())
 	room := batchSize / 2
 	if len(retries) == 0 || now.Before(s.retryAt) {
@@ -269,15 +273,15 @@ func (s *sender) eventsOf(from *span, n int) (found []*event.Item, all bool, err
 
 // sendAll sends the events of a batch, several at the same time, and returns those that it has sent. It stops
 // early if a request fails slowly: each further event would take a timeout, and the progress would be recorded
-// late.
+// late. It also stops if the server asks for that.
 func (s *sender) sendAll(ctx context.Context, batch []*delivery) (sent []*delivery) {
 	var next atomic.Int32
-	var failed atomic.Bool
+	var failed, unwelcome atomic.Bool
 	var workers sync.WaitGroup
 	began := s.now()
 	for range min(parallel, len(batch)) {
 		workers.Go(func() {
-			for ctx.Err() == nil && s.maySend() && (!failed.Load() || s.now().Sub(began) < firstRetry) {
+			for ctx.Err() == nil && s.maySend() && !unwelcome.Load() && (!failed.Load() || s.now().Sub(began) < firstRetry) {
 				i := int(next.Add(1)) - 1
 				if i >= len(batch) {
 					return
@@ -285,6 +289,9 @@ func (s *sender) sendAll(ctx context.Context, batch []*delivery) (sent []*delive
 				d := batch[i]
 				if _, d.err = s.send(ctx, s.hook.Url, s.key, messageOf(d.Item)); d.err != nil {
 					failed.Store(true)
+				}
+				if r, ok := errors.AsType[*refusal](d.err); ok && (r.isGone() || r.pausesAll()) {
+					unwelcome.Store(true)
 				}
 			}
 		})

@@ -61,6 +61,7 @@ type internet struct {
 	mu       sync.Mutex
 	requests []received // guarded by mu
 	answer   func(host string, task string) int
+	header   http.Header // of all answers
 }
 
 func (n *internet) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -83,7 +84,7 @@ func (n *internet) RoundTrip(r *http.Request) (*http.Response, error) {
 		<-r.Context().Done()
 		return nil, r.Context().Err()
 	}
-	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader("")), Request: r}, nil
+	return &http.Response{StatusCode: status, Header: n.header, Body: io.NopCloser(strings.NewReader("")), Request: r}, nil
 }
 
 // tasks returns how many requests a webhook got, for each task and in total.
