@@ -117,6 +117,8 @@ func (n *Node) openAPI() error {
 		}),
 		Wanted: cfg.Packs, Registered: n.registration.registered, Fault: n.host.Fault,
 	}, n.packs)
+	context.AfterFunc(n.accepting, func() { _ = n.installer.Close() }) // before the loops that installations need end
+	n.onClose(n.installer.Close)
 	tasks := &taskAPI{
 		Queue: n.tasks, link: n.link, leader: n.leader, state: n.state, accepting: n.accepting,
 		counts: semaphore.NewWeighted(maxCounts),

@@ -55,10 +55,14 @@ type Queue interface {
 type Installer struct {
 	cfg    InstallerConfig
 	loader *Loader
+	jobs   jobs
 }
 
 // NewInstaller returns an Installer. It opens new releases with the loader before it installs them.
-func NewInstaller(cfg InstallerConfig, loader *Loader) *Installer { return &Installer{cfg, loader} }
+// The caller must call Close.
+func NewInstaller(cfg InstallerConfig, loader *Loader) *Installer {
+	return &Installer{cfg: cfg, loader: loader}
+}
 
 // Run installs the packs in InstallerConfig.Wanted that the cluster does not have yet, neither
 // installed nor compiled in. It does not update a pack: a restarted node must not decide which
@@ -111,16 +115,13 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 	return installedView(state, p, release, packsOfNodes(state, i.loader.log), i.loader.log), true
 }
 
-// Install installs a pack on the whole cluster. It first opens the pack on this node, then copies
+// install installs a pack on the whole cluster. It first opens the pack on this node, then copies
 // the archive to a majority of the voters, and only then writes the release to the log. So the log
 // never lists a release that no node can run, or whose archive could be lost with one node. If a
 // step fails, only the archive stays on disk, until the next removal of unused blobs.
-func (i *Installer) Install(ctx context.Context, from httpapi.PackSource) (httpapi.PackView, error) {
-	digest, size, err := i.receive(ctx, &from)
-	if err != nil {
-		return httpapi.PackView{}, err
-	}
-	r, info, err := i.openNew(ctx, digest, size, from.Name)
+func (i *Installer) install(ctx context.Context, job *installation) (httpapi.PackView, error) {
+	digest, size := job.digest, job.size
+	r, info, err := i.openNew(ctx, digest, size, job.name)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)
 	}
@@ -141,6 +142,9 @@ func (i *Installer) Install(ctx context.Context, from httpapi.PackSource) (httpa
 	}
 	commit, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
+	if err := i.checkStillWanted(commit, job, r.pack); err != nil {
+		return httpapi.PackView{}, err
+	}
 	err = i.cfg.Queue.PackPut(commit, &fsm.PackPut{
 		Name: r.pack, Release: r.id, Version: info.Version, Digest: digest[:], Size: size, Kind: info.Kind, Info: infoJSON,
 		Script: taskpacks.IsScript(r.id),

@@ -1,0 +1,129 @@
+package packs
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"pytasks/httpapi"
+	"pytasks/taskpacks/packdir"
+)
+
+// slowInstall is a harness in virtual time. The pack hello takes until finish is closed to open in version 1.
+type slowInstall struct {
+	*harness
+	archive []byte
+	finish  chan struct{}
+	opened  atomic.Int32
+}
+
+func withSlowInstall(t *testing.T, test func(t *testing.T, s *slowInstall)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &slowInstall{harness: newHarness(t), archive: archiveOf(t, "hello", "1", "a"), finish: make(chan struct{})}
+		defer s.Close()
+		synctest.Wait()
+		s.loader.cfg.Open = func(ctx context.Context, dir, name string, packages []string) (*packdir.Opened, error) {
+			if strings.Contains(dir, "hello@1+") {
+				s.opened.Add(1)
+				select {
+				case <-s.finish:
+				case <-ctx.Done():
+					return nil, errors.New("killed")
+				}
+			}
+			return s.openPack(ctx, dir, name, packages)
+		}
+		test(t, s)
+	})
+}
+
+// request starts a request for version 1, and returns when that waits.
+func (s *slowInstall) request(ctx context.Context) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		_, err := s.Install(ctx, httpapi.PackSource{Archive: bytes.NewReader(s.archive)})
+		result <- err
+	}()
+	synctest.Wait()
+	return result
+}
+
+// abandon sends a request for version 1 that ends before the installation.
+func (s *slowInstall) abandon() {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	result := s.request(ctx)
+	cancel()
+	if err := <-result; !errors.Is(err, context.Canceled) {
+		s.t.Fatalf("got %v, want the end of the request", err)
+	}
+}
+
+func TestInstallOutlastsRequest(t *testing.T) {
+	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+		s.abandon()
+		close(s.finish)
+		synctest.Wait()
+		if s.Pack("hello") == nil {
+			t.Error("the pack was not installed")
+		}
+	})
+}
+
+// TestRepeatedInstallJoins: a request that comes again gets the outcome of the first, also if that is an error.
+func TestRepeatedInstallJoins(t *testing.T) {
+	for _, openErr := range []error{nil, errors.New("no such requirement")} {
+		withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+			s.openErr = openErr
+			s.abandon()
+			s.abandon()
+			result := s.request(t.Context())
+			close(s.finish)
+			if err := <-result; (err == nil) != (openErr == nil) || s.opened.Load() != 1 {
+				t.Errorf("got %v after %d tries, want %v after one", err, s.opened.Load(), openErr)
+			}
+		})
+	}
+}
+
+// TestAbandonedInstallYields: an installation that nobody waits for does not replace a later one.
+func TestAbandonedInstallYields(t *testing.T) {
+	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+		s.abandon()
+		later, err := s.Install(t.Context(), httpapi.PackSource{Archive: bytes.NewReader(archiveOf(t, "hello", "2", "a"))})
+		close(s.finish)
+		synctest.Wait()
+		if got := s.Pack("hello").GetCurrent(); err != nil || got != later.Release {
+			t.Errorf("the current release is %s, %v; want %s", got, err, later.Release)
+		}
+	})
+}
+
+// TestCloseEndsInstalls: a node that stops does not blame the pack, so that the client tries another node.
+func TestCloseEndsInstalls(t *testing.T) {
+	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+		result := s.request(t.Context())
+		if err := errors.Join(s.Close(), <-result); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want %v", err, context.Canceled)
+		}
+	})
+}
+
+func TestTooManyInstalls(t *testing.T) {
+	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+		s.jobs.mu.Lock()
+		for range maxJobs {
+			_ = s.jobs.start(t.Context(), &outcome{done: make(chan struct{})}, func(ctx context.Context) (httpapi.PackView, error) {
+				<-ctx.Done()
+				return httpapi.PackView{}, nil
+			})
+		}
+		s.jobs.mu.Unlock()
+		if err := <-s.request(t.Context()); !errors.Is(err, tooManyJobs{}) {
+			t.Errorf("got %v, want %v", err, tooManyJobs{})
+		}
+	})
+}
