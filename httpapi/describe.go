@@ -261,6 +261,9 @@ func (rt *route) answers(schemas *openapi.Schemas) []openapi.Answer {
 	if rt.streams {
 		ok.Content = append(ok.Content, openapi.Content{Type: typeEvents[0]}, openapi.Content{Type: string(jsonLines)})
 	}
+	if rt.orLines {
+		ok.Name, ok.Content = "", append(ok.Content, openapi.Content{Type: string(jsonLines)})
+	}
 	if !rt.or202 {
 		return []openapi.Answer{ok}
 	}

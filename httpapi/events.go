@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -44,8 +43,6 @@ type TaskWatcher interface {
 }
 
 const (
-	// eventPulse is how often a stream of events shows that it is alive.
-	eventPulse = 10 * time.Second
 	// eventIdleTimeout is how long a client may take to read a part of the answer.
 	eventIdleTimeout = time.Minute
 	// maxEventScan is how much longer than ?wait= a request may take to search old events for those
@@ -227,7 +224,12 @@ func (c *call) taskEvents() {
 			}
 		}
 	}
-	c.sendEvents(next, func() string { return last.String() })
+	c.sendEvents(next, func() string {
+		if !hasLast {
+			return "" // without an id, a client gets the whole history
+		}
+		return last.String()
+	})
 }
 
 // watchTask is TaskWatcher.WatchTask for any Events. after is a position from before the caller read the task.
@@ -265,26 +267,24 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 	}
 	c.api.eventStreams.Inc()
 	defer c.api.eventStreams.Dec()
-	asLines := strings.Contains(c.r.Header.Get("Accept"), typeLines[0])
+	asLines := c.acceptsLines()
 	contentType := typeEvents
 	if asLines {
 		contentType = typeLines
 	}
-	h := c.w.Header()
-	h["Cache-Control"] = []string{"no-store"}
-	h["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects events before it passes them on
+	c.w.Header()["Cache-Control"] = []string{"no-store"}
 	out := &streamWriter{call: c, contentType: contentType, idle: eventIdleTimeout, flush: true}
-	pulse, lastLine := ":\n", problemEvent // the pulse is a comment
+	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
 	if asLines {
-		pulse, lastLine = "\n", problemLine
+		pulse, lastLine = func() string { return "\n" }, problemLine
 	}
 	c.setLastLine(lastLine)
-	if _, err := out.Write([]byte(pulse)); err != nil { // sends the headers
+	if _, err := out.Write([]byte(pulse())); err != nil { // sends the headers
 		return
 	}
 	lastSent := time.Now()
 	for {
-		ctx, cancel := context.WithTimeout(c.r.Context(), eventPulse)
+		ctx, cancel := context.WithDeadline(c.r.Context(), lastSent.Add(answerPulse))
 		events, end, err := next(ctx)
 		cancel()
 		if errors.Is(err, fsm.ErrEventsGone) { // a client that has no id yet would start again after the gap
@@ -311,8 +311,8 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 			c.buf = append(append(c.buf, "id: "...), e.id...)
 			c.buf = append(append(append(c.buf, "\ndata: "...), e.json...), "\n\n"...)
 		}
-		if len(events) == 0 && !end && time.Since(lastSent) >= eventPulse {
-			c.buf = append(c.buf, pulse...)
+		if len(events) == 0 && !end && time.Since(lastSent) >= answerPulse {
+			c.buf = append(c.buf, pulse()...)
 		}
 		if len(c.buf) > 0 {
 			if _, err := out.Write(c.buf); err != nil {
@@ -324,6 +324,15 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 			return
 		}
 	}
+}
+
+// positionEvent returns a server-sent event without data. A browser passes nothing to the page, but continues
+// after this id if it has to connect again, even if it never got an event that matches its filter.
+func positionEvent(id string) string {
+	if id == "" {
+		return ":\n"
+	}
+	return "id: " + id + "\n\n"
 }
 
 // problemEvent returns a problem as a server-sent event of the type "error".
@@ -352,8 +361,8 @@ func (c *call) sendEventPage(next eventSource, reached func() string) {
 	giveUp := time.Now().Add(wait + maxEventScan)
 	var events []sentEvent
 	end := false
-	for before := ""; err == nil && len(events) == 0 && !end; {
-		if ctx.Err() != nil && (before == reached() || time.Now().After(giveUp)) {
+	for before, first := "", true; err == nil && len(events) == 0 && !end; first = false {
+		if !first && ctx.Err() != nil && (before == reached() || time.Now().After(giveUp)) {
 			break
 		}
 		before = reached()

@@ -105,7 +105,7 @@ func TestEvents(t *testing.T) {
 	}
 	event := `{"id":"4-1","kind":"task","time":"1970-01-01T00:00:01Z","task":"x","type":"sim.b","status":"FAILURE","owner":"bob"}`
 	for _, tt := range []struct{ query, accept, want string }{
-		{"?after=3-1", "text/event-stream", ":\nid: 4-1\ndata: " + event + "\n\n"},
+		{"?after=3-1", "text/event-stream", "id: 3-1\n\nid: 4-1\ndata: " + event + "\n\n"},
 		{"?after=3-1", "application/x-ndjson", "\n" + event + "\n"},
 		{"?after=3-1&wait=0", "", `{"events":[` + event + `],"after":"4-1"}` + "\n"},
 		{"?after=2-1&type=sim.a&wait=0", "", `{"events":[],"after":"4-1"}` + "\n"},

@@ -3,9 +3,11 @@ package httpapi
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"net/http"
 	"time"
+	"unicode/utf8"
 
 	"pytasks/httpapi/auth"
 )
@@ -15,15 +17,66 @@ import (
 // followIdleTimeout is how long a client may take to read one part of an answer.
 const followIdleTimeout = time.Minute
 
+// LogResumer is an optional part of Tasks. Without it, logs are only sent as text.
+type LogResumer interface {
+	// LogAfter is Tasks.Log from a position on; "" is the beginning. With each part, out gets the position after
+	// it, which is valid at every node. With follow, out also gets an empty part, whose position means nothing, at
+	// first and after a few seconds without output. The error is ErrLogPosition if after is not a position.
+	LogAfter(ctx context.Context, id, after string, follow bool, out func(part []byte, after string) error) error
+}
+
+// ErrLogPosition means that a text is not a position in a log.
+var ErrLogPosition = errors.New("after must be the field after of a line of this log")
+
 // taskLog is GET /task/:id/logs: what the task has printed. With ?follow=1 the answer continues
 // until the task is finished.
 func (c *call) taskLog() {
+	if logs, ok := c.api.Tasks.(LogResumer); ok && c.acceptsLines() {
+		c.taskLogLines(logs)
+		return
+	}
+	if c.query.Has("after") {
+		c.badQuery("after needs the header Accept: " + typeLines[0])
+		return
+	}
 	c.followTask(typeText, func(ctx context.Context, id string, follow bool, out *streamWriter) error {
 		return c.api.Tasks.Log(ctx, id, follow, func(part []byte) error {
 			_, err := out.Write(part)
 			return err
 		})
 	})
+}
+
+// taskLogLines sends a log as JSON lines. Unlike text, they have room for positions, for empty lines that keep
+// the connection open, and for a last line that tells the end of the log from the end of the connection.
+func (c *call) taskLogLines(logs LogResumer) {
+	c.followTask(typeLines, func(ctx context.Context, id string, follow bool, out *streamWriter) error {
+		err := logs.LogAfter(ctx, id, c.query.Get("after"), follow, func(part []byte, after string) error {
+			c.buf = append(appendLogPart(c.buf[:0], part, after), '\n')
+			_, err := out.Write(c.buf)
+			return err
+		})
+		if errors.Is(err, ErrLogPosition) {
+			c.badQuery(err.Error())
+			return nil
+		}
+		if err == nil {
+			_, err = out.Write([]byte(`{"end":true}` + "\n"))
+		}
+		return err
+	})
+}
+
+// appendLogPart appends a part of a log as a JSON object, unless it is empty.
+func appendLogPart(b, part []byte, after string) []byte {
+	if len(part) == 0 {
+		return b
+	}
+	b = appendString(append(b, `{"after":`...), after)
+	if utf8.Valid(part) {
+		return append(appendText(b, "text", string(part)), '}')
+	}
+	return append(base64.StdEncoding.AppendEncode(append(b, `,"base64":"`...), part), `"}`...)
 }
 
 // ErrNoItems means that a task has finished with a result that is not a list.
@@ -112,37 +165,4 @@ func (c *call) followTask(
 	case c.status == 0: // the task has printed nothing
 		c.beginAnswer(http.StatusOK, contentType)
 	}
-}
-
-// streamWriter sends an answer in parts. It sends the headers with the first part, so that an
-// earlier error can still have its own status, and gives the client time to read each part.
-type streamWriter struct {
-	*call
-	contentType []string
-	idle        time.Duration // how long the client may take to read a part
-	flush       bool          // send each part at once
-}
-
-func (w *streamWriter) Write(part []byte) (int, error) {
-	if w.status == 0 {
-		w.beginAnswer(http.StatusOK, w.contentType)
-	}
-	control := http.NewResponseController(w.w)
-	if err := control.SetWriteDeadline(time.Now().Add(w.idle)); err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return 0, err
-	}
-	n, err := w.call.Write(part)
-	if err == nil && w.flush {
-		err = w.Flush()
-	}
-	return n, err
-}
-
-// Flush sends what is still in the server's buffer.
-func (w *streamWriter) Flush() error {
-	err := http.NewResponseController(w.w).Flush()
-	if errors.Is(err, http.ErrNotSupported) {
-		return nil
-	}
-	return err
 }

@@ -182,7 +182,7 @@ func TestTaskTokenEndsWithAttempt(t *testing.T) {
 func TestStreamReportsGap(t *testing.T) {
 	s := newSetup(func(o *Options) { o.Events = purgedEvents{&fakeEvents{}} })
 	w := s.do("GET", "/events", "")
-	if want := ":\nevent: error\ndata: {\"code\":\"events_gone\""; w.Code != http.StatusOK || !strings.HasPrefix(w.Body.String(), want) {
+	if want := "id: 1-0\n\nevent: error\ndata: {\"code\":\"events_gone\""; w.Code != http.StatusOK || !strings.HasPrefix(w.Body.String(), want) {
 		t.Errorf("got %d %q, want %q", w.Code, w.Body, want)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"pytasks/httpapi/auth"
@@ -33,7 +34,8 @@ type Packs interface {
 	// Release returns a pack as one of its releases defines it. ok is false if it is not installed.
 	Release(name, release string) (p PackView, ok bool)
 	// Install installs a pack on the whole cluster. It returns when this node can run the pack, a
-	// majority has its archive on disk, and the change is committed. The other nodes follow.
+	// majority has its archive on disk, and the change is committed. The other nodes follow. If ctx
+	// ends after the archive was read, Install returns, but the installation continues.
 	Install(ctx context.Context, from PackSource) (PackView, error)
 	// Use runs new tasks on another release of a pack. An empty release means the previous one.
 	Use(ctx context.Context, name, release string) (PackView, error)
@@ -204,18 +206,25 @@ func (c *call) noSuchPack(name, release string) {
 func (c *call) installPack() {
 	q := c.query
 	from := PackSource{Name: q.Get("name"), SHA256: q.Get("sha256")}
+	received := make(chan struct{})
+	bodyEnded := sync.OnceFunc(func() { close(received) })
 	if isArchive(c.r.Header.Get("Content-Type")) {
 		err := http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(packUploadTimeout))
 		if err != nil && !errors.Is(err, http.ErrNotSupported) {
 			c.fail(codeInternal, err)
 			return
 		}
-		from.Archive = http.MaxBytesReader(c.w, c.r.Body, c.api.MaxPack)
-	} else if !c.readPackSource(&from) {
+		from.Archive = endReader{http.MaxBytesReader(c.w, c.r.Body, c.api.MaxPack), bodyEnded}
+	} else if c.readPackSource(&from) {
+		bodyEnded()
+	} else {
 		return
 	}
 	c.extendDeadline(packInstallTimeout)
-	p, err := c.api.Packs.Install(c.withActor(c.r.Context()), from)
+	ctx, packs := c.withActor(c.r.Context()), c.api.Packs
+	var p PackView
+	var err error
+	c.pulseDuring(received, func() { p, err = packs.Install(ctx, from) })
 	if err != nil {
 		c.failPack(err, from.Name, "")
 		return

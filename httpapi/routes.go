@@ -29,6 +29,7 @@ type route struct {
 	answer       any              // any value of the type of the JSON answer with status 200, or a mediaType
 	or202        bool             // the status is 202 if the task did not finish within ?wait=
 	streams      bool             // the answer can also be a stream of events
+	orLines      bool             // the answer can also be JSON lines
 	otherAnswers []openapi.Answer // neither the normal answer nor errors, such as 304
 	errors       []string         // error codes, except for those that every route can return
 }
@@ -148,7 +149,12 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/task/:id/logs", needs: tokenOrSubmit, handle: (*call).taskLog,
 			id: "getTaskLog", summary: "Get what a task has printed; ?follow=1 continues until it is finished",
-			params: []openapi.Param{followParam}, answer: plainText, errors: codes(readErrors, codeNotFound),
+			doc: "With `Accept: application/x-ndjson`, each line is `{\"after\", \"text\"}`, or has `base64` instead " +
+				"of `text`. Empty lines keep the connection open. The last line is `{\"end\": true}`.",
+			params: []openapi.Param{
+				followParam, inQuery("after", "For JSON lines: continue after the line that had this `after`.", anyString),
+			},
+			answer: plainText, orLines: true, errors: codes(readErrors, codeNotFound),
 		},
 		{
 			method: "GET", pattern: "/task/:id/events", needs: tokenOrSubmit, handle: (*call).taskEvents,
@@ -328,7 +334,10 @@ func (a *api) routes() []route {
 		{
 			method: "POST", pattern: "/packs", needs: auth.PacksWrite, handle: (*call).installPack,
 			id: "installPack", summary: "Install a pack: send an archive, or JSON with the URL or the name of a pack",
-			params: installParams, body: packFromShape{}, answer: PackView{}, errors: packErrors,
+			doc: "The installation continues if the connection ends; repeat the request to get its outcome. With " +
+				"`Accept: application/x-ndjson`, a slow one has the status 200 and sends empty lines. " +
+				"Its last line is the pack, or an error with its `status`.",
+			params: installParams, body: packFromShape{}, answer: PackView{}, orLines: true, errors: packErrors,
 		},
 		{
 			method: "GET", pattern: "/packs/:name", needs: tokenOrSubmit, handle: (*call).pack,

@@ -56,11 +56,11 @@ type itemReader struct {
 	lastOut  time.Time
 }
 
-// pass passes lines to out. If there are none for logWait, it passes an empty line, so that the client
+// pass passes lines to out. If there are none for streamPulse, it passes an empty line, so that the client
 // sees that the connection still works.
 func (r *itemReader) pass(lines []byte) error {
 	if len(lines) == 0 {
-		if !r.follow || time.Since(r.lastOut) < logWait {
+		if !r.follow || time.Since(r.lastOut) < streamPulse {
 			return nil
 		}
 		lines = []byte("\n")
@@ -100,12 +100,8 @@ func (r *itemReader) step(ctx context.Context) (task *fsm.Task, done bool, err e
 // readRunning reads from the node that runs the attempt, until the attempt ends or the node does not
 // answer.
 func (r *itemReader) readRunning(ctx context.Context, task *fsm.Task) error {
-	wait := logWait
-	if !r.follow {
-		wait = 0
-	}
 	for {
-		part, err := r.part(ctx, task, r.at, wait)
+		part, err := r.part(ctx, task, r.at, untilPulse(r.follow, r.lastOut))
 		if err != nil {
 			return ctx.Err() // step tries again, or reads the result if the task has finished
 		}

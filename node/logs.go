@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// logWait is how long one call to another node waits for new output.
+	// logWait is the longest time for which a call may ask another node to wait for new output.
 	logWait = 10 * time.Second
 	// logCallTimeout is how long such a call may take in addition to that.
 	logCallTimeout = 2 * time.Second
@@ -24,10 +24,43 @@ const (
 // Log passes the output of a task to out; see httpapi.Tasks. While the task runs, its node has the
 // output. Afterwards the output is in the task's record.
 func (t *taskAPI) Log(ctx context.Context, id string, follow bool, out func([]byte) error) error {
-	r := &logReader{
+	return t.readLog(ctx, t.newLogReader(id, follow, func(part []byte) error {
+		if len(part) == 0 {
+			return nil
+		}
+		return out(part)
+	}))
+}
+
+// LogAfter is Log from a position on; see httpapi.LogResumer.
+func (t *taskAPI) LogAfter(
+	ctx context.Context, id, after string, follow bool, out func(part []byte, after string) error,
+) (err error) {
+	var r *logReader
+	lastLeader := time.Now()
+	r = t.newLogReader(id, follow, func(part []byte) error {
+		// A node that is cut off would never learn that the task has ended. The client can continue at another one.
+		if _, known := t.link.cluster.Leader(); known || len(part) > 0 {
+			lastLeader = time.Now()
+		} else if time.Since(lastLeader) > cutOffAfter {
+			return fsm.ErrNoLeader
+		}
+		return out(part, r.logPosition.String())
+	})
+	if r.logPosition, err = parseLogPosition(after); err != nil {
+		return err
+	}
+	return t.readLog(ctx, r)
+}
+
+func (t *taskAPI) newLogReader(id string, follow bool, out func([]byte) error) *logReader {
+	return &logReader{
 		follow: follow, out: out, part: t.runningPart(methodLog), node: t.names.get,
 		task: func(ctx context.Context) (*fsm.Task, error) { return t.Task(ctx, id, httpapi.Default) },
 	}
+}
+
+func (t *taskAPI) readLog(ctx context.Context, r *logReader) error {
 	for {
 		if done, err := r.step(ctx); done || err != nil {
 			return err
@@ -51,7 +84,7 @@ func (t *taskAPI) pauseReading(ctx context.Context) error {
 }
 
 // logReader reads the output of all attempts of a task. It passes each byte to out once, even if some
-// calls fail.
+// calls fail. With follow, it passes an empty part at first, and whenever there was none for streamPulse.
 type logReader struct {
 	follow bool
 	out    func([]byte) error
@@ -59,11 +92,53 @@ type logReader struct {
 	part   partReader
 	node   func(number uint32) string // returns the name of a node
 
+	logPosition
+	title   string // a line to print before the output of the attempt; "" if it was printed
+	lastOut time.Time
+}
+
+// logPosition is how far a logReader has come. It means the same at all nodes. A count of the bytes that a
+// client has would not do: records keep less than a client sees while the task runs.
+type logPosition struct {
 	attempt  uint32 // the attempt that is being read
-	title    string // a line to print before its output; "" if it was printed
 	at       int64  // position in its output
 	complete bool   // its output has been read to the end
-	last     byte   // the last byte that was passed to out, of any attempt
+	midLine  bool   // the output so far, of any attempt, does not end with a line break
+}
+
+const logPositionFormat = "%d-%d-%d"
+
+func (p logPosition) String() string {
+	flags := 0
+	if p.complete {
+		flags |= 1
+	}
+	if p.midLine {
+		flags |= 2
+	}
+	return fmt.Sprintf(logPositionFormat, p.attempt, p.at, flags)
+}
+
+// parseLogPosition reads what String returns. "" is the beginning of the log.
+func parseLogPosition(text string) (p logPosition, err error) {
+	if text == "" {
+		return p, nil
+	}
+	var flags int
+	_, err = fmt.Sscanf(text, logPositionFormat, &p.attempt, &p.at, &flags)
+	p.complete, p.midLine = flags&1 != 0, flags&2 != 0
+	if err != nil || p.at < 0 || p.String() != text {
+		return p, httpapi.ErrLogPosition
+	}
+	return p, nil
+}
+
+// untilPulse returns how long a reader may wait for news before it must show that it is alive.
+func untilPulse(follow bool, lastOut time.Time) time.Duration {
+	if !follow {
+		return 0
+	}
+	return max(0, streamPulse-time.Since(lastOut))
 }
 
 // partReader reads the output or the items of a running attempt from a position on.
@@ -82,13 +157,17 @@ func (r *logReader) step(ctx context.Context) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	if err := r.write(nil); err != nil {
+		return false, err
+	}
 	for _, past := range task.PastAttempts {
 		if past.Attempt < task.Attempt {
-			err = errors.Join(err, r.readRecord(past.Attempt, past.Node, past.Log))
+			err = errors.Join(err, r.readPast(ctx, task, past))
 		}
 	}
 	switch {
 	case err != nil:
+	case task.Attempt < r.attempt: // the position is from a node that knows more than this one
 	case task.Status == fsm.Status_STARTED:
 		if r.begin(task.Attempt, task.NodeBoot.GetNode()); !r.complete {
 			err = r.readRunning(ctx, task)
@@ -110,6 +189,24 @@ func (r *logReader) begin(attempt, node uint32) {
 	}
 }
 
+// endLeftOut replaces the end of an attempt's output if a reader cannot continue in it.
+const endLeftOut = "\n... the end of this attempt may be missing here; read the log again to see it ...\n"
+
+// readPast reads the output of an earlier attempt. The record has only the end of a long one, in which
+// r.at cannot be found. But the attempt's node keeps all of it for a while.
+func (r *logReader) readPast(ctx context.Context, task *fsm.Task, past *fsm.PastAttempt) error {
+	if past.Attempt != r.attempt || r.at == 0 || r.complete || len(past.Log) < fsm.MaxPastLog {
+		return r.readRecord(past.Attempt, past.Node, past.Log)
+	}
+	attempt := &fsm.Task{Key: task.Key, Attempt: past.Attempt, NodeBoot: &fsm.NodeBoot{Node: past.Node}}
+	rest, err := r.part(ctx, attempt, r.at, 0)
+	if err != nil {
+		rest.output = []byte(endLeftOut)
+	}
+	r.complete = true
+	return r.write(rest.output)
+}
+
 // readRecord reads the output of an attempt that has ended from the task's record.
 func (r *logReader) readRecord(attempt, node uint32, log []byte) error {
 	if attempt < r.attempt {
@@ -120,9 +217,6 @@ func (r *logReader) readRecord(attempt, node uint32, log []byte) error {
 	}
 	r.complete = true
 	if r.at > 0 {
-		if len(log) == fsm.MaxPastLog { // the record has only the end of the log, so we cannot find r.at in it
-			return nil
-		}
 		log, _, _ = executor.StoredLog(log).Read(context.Background(), r.at)
 	}
 	return r.write(log)
@@ -131,37 +225,38 @@ func (r *logReader) readRecord(attempt, node uint32, log []byte) error {
 // readRunning reads the output of a running attempt from its node, until the output ends or the
 // node does not answer.
 func (r *logReader) readRunning(ctx context.Context, task *fsm.Task) error {
-	wait := logWait
-	if !r.follow {
-		wait = 0
-	}
 	for {
-		part, err := r.part(ctx, task, r.at, wait)
+		part, err := r.part(ctx, task, r.at, untilPulse(r.follow, r.lastOut))
 		if err != nil {
 			return ctx.Err() // step tries again, or reads the record if the attempt has ended
 		}
+		r.at, r.complete = part.next, part.ended
 		if err := r.write(part.output); err != nil {
 			return err
 		}
-		r.at, r.complete = part.next, part.ended
 		if part.ended || !r.follow {
 			return nil
 		}
 	}
 }
 
+// write passes output to out. r.logPosition must already be the position after it.
 func (r *logReader) write(output []byte) error {
 	if len(output) == 0 {
-		return nil
+		if !r.follow || time.Since(r.lastOut) < streamPulse {
+			return nil
+		}
+		r.lastOut = time.Now()
+		return r.out(nil)
 	}
 	if r.title != "" {
 		title := r.title
-		if r.title = ""; r.last != 0 && r.last != '\n' {
+		if r.title = ""; r.midLine {
 			title = "\n" + title
 		}
 		output = append([]byte(title), output...)
 	}
-	r.last = output[len(output)-1]
+	r.midLine, r.lastOut = output[len(output)-1] != '\n', time.Now()
 	return r.out(output)
 }
 

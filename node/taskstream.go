@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// streamPulse is how often WaitEach shows that a stream is alive.
+	// streamPulse is how often a stream shows that it is alive.
 	streamPulse = 5 * time.Second
 	// cutOffAfter is how long a node may be without a leader before its streams end. Electing a new
 	// leader takes less.

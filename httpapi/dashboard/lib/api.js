@@ -13,11 +13,12 @@ export class APIError extends Error {
   }
 }
 
-// Unreachable means that the node does not answer.
+// Unreachable means that the node does not answer. interrupted says that it had begun to.
 export class Unreachable extends Error {
-  constructor() {
+  constructor(interrupted = false) {
     super("This node does not answer.");
     this.name = "Unreachable";
+    this.interrupted = interrupted;
   }
 }
 
@@ -58,9 +59,9 @@ export async function text(path, query, options) {
 }
 
 // chunks yields an answer as it arrives, as pieces of text. It ends when the answer is complete, and
-// throws an Unreachable when the connection breaks.
-export async function* chunks(path, query, options) {
-  const reader = (await request("GET", path, query, options)).body.pipeThrough(new TextDecoderStream()).getReader();
+// throws an Unreachable when the connection breaks. The option method replaces GET.
+async function* chunks(path, query, options) {
+  const reader = (await request(options?.method || "GET", path, query, options)).body.pipeThrough(new TextDecoderStream()).getReader();
   try {
     for (;;) {
       const { done, value } = await reader.read();
@@ -68,7 +69,7 @@ export async function* chunks(path, query, options) {
       yield value;
     }
   } catch (err) {
-    throw options?.signal?.aborted ? err : new Unreachable();
+    throw options?.signal?.aborted ? err : new Unreachable(true);
   } finally {
     reader.cancel().catch(() => {}); // the caller may need only the beginning
   }
@@ -77,10 +78,28 @@ export async function* chunks(path, query, options) {
 // lines yields an answer of JSON lines as objects.
 export async function* lines(path, query, options) {
   let rest = "";
-  for await (const chunk of chunks(path, query, options)) {
+  for await (const chunk of chunks(path, query, { ...options, accept: "application/x-ndjson" })) {
     const parts = (rest + chunk).split("\n");
     rest = parts.pop();
     for (const line of parts) if (line) yield options?.exact ? json.parse(line) : JSON.parse(line);
+  }
+}
+
+// postSlow is post for a request that can take minutes, and that continues on the node if a proxy ends it. It
+// repeats the request until it has the outcome, unless that fails at once.
+export async function postSlow(path, body, { signal }) {
+  for (;;) {
+    const sent = Date.now();
+    try {
+      for await (const last of lines(path, {}, { method: "POST", body, signal })) {
+        if (last.status >= 400) throw new APIError(last.status, last);
+        return last;
+      }
+      throw new Unreachable(true);
+    } catch (err) {
+      const cutOff = err.interrupted || err.status === 502 || err.status === 504;
+      if (!cutOff || Date.now() - sent < 1000) throw err;
+    }
   }
 }
 
@@ -91,7 +110,7 @@ const largeBody = 1 << 20; // bytes
 async function request(method, path, query, options = {}) {
   const { signal, timeout, token: otherToken, retryFor = method === "GET" ? 0 : 15_000 } = options;
   let { body } = options;
-  const headers = {};
+  const headers = options.accept ? { Accept: options.accept } : {};
   if (method === "POST") headers["Idempotency-Key"] = randomText();
   if (body !== undefined && !(body instanceof Blob)) {
     headers["Content-Type"] = "application/json";

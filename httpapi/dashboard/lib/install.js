@@ -1,6 +1,6 @@
 // Installs packs that the user drops on the page, chooses, or names by their URL.
 
-import { post } from "./api.js";
+import { postSlow } from "./api.js";
 import { isLeftOut, scriptFiles, tarGz } from "./archive.js";
 import { h } from "./dom.js";
 import { duration } from "./format.js";
@@ -89,12 +89,13 @@ async function install(name, makeBody) {
   current = { name, since: Date.now(), stop };
   changed();
   try {
-    latest = await post("packs", {}, await makeBody(), { signal: stop.signal });
+    latest = await postSlow("packs", await makeBody(), { signal: stop.signal });
     current = undefined;
     say(`${latest.name} is installed.`);
     if (location.hash.startsWith("#packs")) location.hash = "packs/" + latest.name;
   } catch (err) {
     current = stop.signal.aborted ? undefined : { name, problem: err };
+    if (!current) say(`If ${name} has reached the node, its installation continues.`);
     if (current && !location.hash.startsWith("#packs")) say(`${name} could not be installed. The page Packs says why.`);
   }
   changed();
@@ -117,7 +118,7 @@ export function progress() {
     h("progress", { "aria-label": "Installing" }),
     h("p", { class: "muted" }, "This can take some minutes if it needs Python packages. Meanwhile, you can use other pages. ",
       seconds > 4 && `${duration(seconds)} so far.`),
-    h("div", { class: "actions" }, h("button", { onclick: () => stop.abort() }, "Stop")));
+    h("div", { class: "actions" }, h("button", { onclick: () => stop.abort() }, "Stop waiting")));
 }
 
 // dropHint covers the page while the user drags files over it.

@@ -1,6 +1,6 @@
 // Shows what a task prints and yields while it runs.
 
-import { blob, chunks, lines, sleep, Unreachable, visible } from "../../lib/api.js";
+import { blob, lines, sleep, Unreachable, visible } from "../../lib/api.js";
 import { Terminal } from "../../lib/ansi.js";
 import { h, render } from "../../lib/dom.js";
 import { count } from "../../lib/format.js";
@@ -18,7 +18,9 @@ export const log = (page, id, { hideEmpty } = {}) =>
   h("div", { key: page, created: (element) => followLog(page, id, element, hideEmpty) });
 
 async function followLog(page, id, element, hideEmpty) {
-  let terminal, ended;
+  const terminal = new Terminal(maxLines);
+  const decoder = new TextDecoder(); // a character can be split between two parts
+  let after, ended;
   const draw = () => {
     const view = element.querySelector(".log");
     const atEnd = !view || view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
@@ -28,23 +30,27 @@ async function followLog(page, id, element, hideEmpty) {
       dropped > 0 && h("p", { class: "muted" }, `Only the last ${count(maxLines)} lines are shown here.`),
       isEmpty ? h("p", { class: "muted" }, ended ? "This task has printed nothing." : "Nothing printed yet.")
         : h("div", { class: "log", role: "log", "aria-label": "Log", tabindex: 0 }, terminal.view(lineClass))));
-    const after = element.querySelector(".log");
-    if (atEnd && after) after.scrollTop = after.scrollHeight;
+    const drawn = element.querySelector(".log");
+    if (atEnd && drawn) drawn.scrollTop = drawn.scrollHeight;
   };
   const drawSoon = soon(draw);
   await follow(page, element, async (signal) => {
-    const next = new Terminal(maxLines); // the answer begins with the first line again
-    terminal ||= next;
     draw();
-    for await (const chunk of chunks(`task/${id}/logs`, { follow: 1 }, { signal })) {
-      next.write(chunk);
-      terminal = next;
+    for await (const line of lines(`task/${id}/logs`, { follow: 1, after }, { signal })) {
+      if (line.end) ended = true;
+      if (!line.after) continue;
+      terminal.write(decoder.decode(bytesOf(line), { stream: true }));
+      after = line.after;
       drawSoon();
     }
-    ended = true;
+    if (!ended) throw new Unreachable(true);
+    terminal.write(decoder.decode());
     draw();
   });
 }
+
+const bytesOf = ({ text, base64 }) =>
+  (base64 ? Uint8Array.from(atob(base64), (c) => c.charCodeAt(0)) : new TextEncoder().encode(text));
 
 const downloadButton = (id) => actionButton("Download", { class: "quiet", "aria-label": "Download the log" }, async () =>
   save(await blob(`task/${id}/logs`), id + ".log"));
@@ -65,11 +71,13 @@ function followItems(page, id, element) {
       h("ol", { class: "items", tabindex: 0, "aria-label": "Items" }, last.toReversed().map((item) =>
         h("li", { key: item.number, value: item.number }, h("code", {}, item.text))))));
     for await (const line of lines(`task/${id}/items`, { follow: 1 }, { signal, exact: true })) {
+      if ("status" in line) return;
       if ("attempt" in line) [all, last] = [0, []];
       if (!("item" in line)) continue;
       last = [...last, { number: ++all, text: print(line.item).slice(0, 1000) }].slice(-maxItems);
       drawSoon();
     }
+    throw new Unreachable(true); // some proxies end an answer properly even if the node has not
   });
 }
 
