@@ -89,7 +89,7 @@ With --local, the command first starts a cluster on this machine. Its data is de
 		if o.Addrs, err = benchAddrs(cmd.Context(), api, at); err != nil {
 			return err
 		}
-		o.TLS, o.Tokens = api.TLS, map[string]string{}
+		o.TLS, o.Proxy, o.Tokens = api.TLS, api.Proxy, map[string]string{}
 		for _, addr := range o.Addrs {
 			o.Tokens[addr] = api.TokenFor(cmd.Context(), addr)
 		}

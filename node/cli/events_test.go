@@ -37,7 +37,7 @@ func TestEventsCommand(t *testing.T) {
 	}
 	code, out, errs := runCLIUntil(ctx, nil, "events", "--status", "failure", "--type", "sim.*", "--addr", url)
 	for i, want := range []string{
-		"status=FAILURE&type=sim.%2A&wait=0", "after=7-0&status=FAILURE&type=sim.%2A&wait=30s", "after=7-2&status=FAILURE&type=sim.%2A&wait=30s",
+		"status=FAILURE&type=sim.%2A&wait=0", "after=7-0&status=FAILURE&type=sim.%2A&wait=20s", "after=7-2&status=FAILURE&type=sim.%2A&wait=20s",
 	} {
 		if queries[i] != want {
 			t.Errorf("request %d has the query %s, want %s", i+1, queries[i], want)

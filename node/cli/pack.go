@@ -80,7 +80,10 @@ script imports modules from its own folder, they are installed with it. To leave
 .env, list them in a file .pytasksignore in it.
 
 If the pack is already installed, new tasks use the new release. Unfinished tasks stay on the
-release that they were queued for.`,
+release that they were queued for.
+
+Once a node has the pack, it finishes the installation even if this command ends, unless another
+release becomes current first.`,
 		Example: `  pytasks pack install ./hello
   pytasks pack install nightly.py
   pytasks pack install https://example.com/hello.zip --sha256 5891b5b5...`,
@@ -94,6 +97,9 @@ release that they were queued for.`,
 		defer b.close()
 		p, err := c.install(ctx, api, args[0], name, sum, b)
 		b.close()
+		if err != nil && ctx.Err() != nil {
+			c.warn("if the pack has reached the node, its installation continues; `pytasks pack ls` shows it once it is done")
+		}
 		if err != nil {
 			return err
 		}

@@ -50,7 +50,7 @@ type Client struct {
 	Addrs []string
 	// TLS is the configuration for nodes with HTTPS, nil for the default.
 	TLS *tls.Config
-	// RetryFor is how long to retry while all nodes return 503.
+	// RetryFor is how long to retry while all nodes return 503, or their proxy 502 or 504.
 	RetryFor time.Duration
 	// OnStale, if set, is called with the address of a node that cannot reach a majority. Its
 	// response may be out of date.
@@ -58,6 +58,8 @@ type Client struct {
 
 	http        *http.Client
 	preferred   atomic.Int32 // index in Addrs of the node that responded last
+	longestWait atomic.Int64 // the longest ?wait= that a proxy allows, as a time.Duration; 0 if there is no known limit
+	proxy       proxy
 	credentials credentials
 	renewals    renewals
 	logins      map[string]*url.Userinfo // for proxies: the users and passwords in Options.Addrs, by base URL
@@ -78,6 +80,8 @@ type Options struct {
 	// DataDir is the data directory of a node on this machine. If there is no token, the client
 	// logs in with the password of the first user, which is stored there. Empty: do not look there.
 	DataDir string
+	// Getenv reads PYTASKS_PROXY, the HTTP proxy for nodes on other machines. Default: os.Getenv.
+	Getenv func(string) string
 }
 
 // New returns a client. It does not connect yet.
@@ -90,10 +94,20 @@ func New(o Options) (*Client, error) {
 		return nil, errors.New("the token contains a line break or another control character; " +
 			"pass only the token that `pytasks token` prints")
 	}
+	if o.Getenv == nil {
+		o.Getenv = os.Getenv
+	}
+	proxy, err := proxyFromEnv(o.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	transport := NewTransport(4, tlsConfig)
+	transport.Proxy = proxy.forRequest
 	c := &Client{
+		proxy:       proxy,
 		logins:      map[string]*url.Userinfo{},
 		TLS:         tlsConfig,
-		http:        &http.Client{Transport: NewTransport(4, tlsConfig)},
+		http:        &http.Client{Transport: transport},
 		RetryFor:    10 * time.Second,
 		credentials: credentials{token: o.Token, tokenDir: o.TokenDir, dataDir: o.DataDir},
 	}
@@ -190,6 +204,7 @@ type request struct {
 	user         string        // log in with user and password instead of a token
 	password     string
 	token        string // replaces the client's token
+	lines        bool   // accept JSON lines
 	from         int64  // get the body of the response from this byte on
 }
 
@@ -206,6 +221,10 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		}
 	}
 	err = c.tryNodes(ctx, r, func(base string) error {
+		r := r
+		if longest := time.Duration(c.longestWait.Load()); longest > 0 {
+			r.wait = min(r.wait, longest)
+		}
 		limit := r.wait + r.work + responseTimeout
 		late := fmt.Errorf("no response within %s", config.ShortDuration(limit))
 		ctx, cancel := context.WithTimeoutCause(ctx, limit, late)
@@ -216,11 +235,15 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		sent := time.Now()
 		resp, err := c.open(ctx, base, r)
 		if err != nil {
+			c.learnLongestWait(err, r.wait, time.Since(sent))
 			return err
 		}
 		defer resp.Body.Close()
 		if body, err = io.ReadAll(resp.Body); err != nil {
 			return sendError(ctx, err)
+		}
+		if isLines(resp) {
+			return lastLineError(base, body)
 		}
 		if c.OnStale != nil && resp.Header.Get(httpapi.StaleHeader) != "" {
 			c.OnStale(base)
@@ -237,58 +260,6 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 func pauseIfEarly(ctx context.Context, sent time.Time, wait time.Duration) error {
 	return Pause(ctx, min(wait, minWait)-time.Since(sent))
 }
-
-// tryNodes calls send for one node after another until one responds. While all of them return 503,
-// it starts over, for at most RetryFor. If a node refuses the request, the error is an *APIError.
-// If no node can be reached, it is an *UnreachableError.
-//
-// If the connection breaks after the request was sent, the node may have carried it out. Then
-// tryNodes tries the next node only if r is repeatable.
-func (c *Client) tryNodes(ctx context.Context, r request, send func(base string) error) error {
-	giveUp := time.Now().Add(c.RetryFor)
-	for {
-		var busy *APIError
-		var last error
-		first := int(c.preferred.Load())
-		for i := range c.Addrs {
-			at := (first + i) % len(c.Addrs)
-			err := send(c.Addrs[at])
-			for errors.Is(err, errTokenRenewed) {
-				err = send(c.Addrs[at])
-			}
-			var refused *APIError
-			switch {
-			case err == nil:
-				c.preferred.Store(int32(at))
-				return nil
-			case ctx.Err() != nil:
-				return context.Cause(ctx)
-			case errors.As(err, &refused) && refused.Status == http.StatusServiceUnavailable:
-				busy = refused // there is no leader at the moment, or the node is stopping
-			case refused != nil:
-				c.preferred.Store(int32(at))
-				return refused
-			case !r.repeatable() && !neverSent(err):
-				return fmt.Errorf("%s %s: lost the connection before the node responded; "+
-					"it may have carried out the request: %w", r.method, c.Addrs[at]+r.path, err)
-			default:
-				last = err
-			}
-		}
-		if busy == nil {
-			return &UnreachableError{c.Addrs, last}
-		}
-		if !time.Now().Add(busy.retryAfter).Before(giveUp) || !r.repeatable() && busy.Code == "unknown" {
-			return busy
-		}
-		if err := Pause(ctx, busy.retryAfter); err != nil {
-			return err
-		}
-	}
-}
-
-// errTokenRenewed means that the token of a request has expired, and the client has a newer one.
-var errTokenRenewed = errors.New("the token has expired during the request")
 
 // open sends a request to one node. It returns an *APIError if the node refuses; otherwise the
 // caller must close the body.
@@ -363,6 +334,9 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 	}
 	if req.ContentLength >= largeBody {
 		req.Header.Set("Expect", "100-continue")
+	}
+	if r.lines {
+		req.Header.Set("Accept", typeLines)
 	}
 	if r.from > 0 {
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", r.from))

@@ -27,6 +27,9 @@ func (e *UnreachableError) Error() string {
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(e.Err, &unknown) {
 		hint = "pass the CA certificate of the cluster with --ca"
 	}
+	if proxy, ok := errors.AsType[*proxyHint](e.Err); ok {
+		hint += ". " + proxy.advice()
+	}
 	if len(e.Addrs) == 1 {
 		return fmt.Sprintf("cannot reach %s (%v): %s", e.Addrs[0], e.Err, hint)
 	}
@@ -67,10 +70,18 @@ func (e *APIError) Error() string {
 	if strings.Contains(e.body, httpToHTTPS) {
 		text = fmt.Sprintf("%s uses HTTPS: write --addr https://%s", e.Addr, strings.TrimPrefix(e.Addr, "http://"))
 	}
+	if e.Status == http.StatusProxyAuthRequired {
+		text = "the proxy wants a login: set PYTASKS_PROXY to http://USER:PASSWORD@HOST:PORT"
+	}
 	if text == "" {
 		text = fmt.Sprintf("%s returned %d %s", e.Addr, e.Status, http.StatusText(e.Status))
 	}
 	return text
+}
+
+// fromProxy reports whether a proxy got no response from a node. Nodes never send these statuses.
+func (e *APIError) fromProxy() bool {
+	return e.Status == http.StatusBadGateway || e.Status == http.StatusGatewayTimeout
 }
 
 // readAPIError turns a response with an error status into an error. The body can be anything,
@@ -141,7 +152,7 @@ func sendError(ctx context.Context, err error) error {
 // have received it.
 func neverSent(err error) bool {
 	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "dial"
+	return errors.As(err, &op) && (op.Op == "dial" || op.Op == "proxyconnect")
 }
 
 // isRefusal reports whether a node has refused a request because of its token.

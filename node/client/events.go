@@ -27,7 +27,7 @@ type EventReader struct {
 func (c *Client) Events(filter url.Values) *EventReader {
 	query := url.Values{}
 	maps.Copy(query, filter)
-	return &EventReader{api: c, query: query, Wait: WaitStep}
+	return &EventReader{api: c, query: query, Wait: RequestWait}
 }
 
 // Next returns the next events as JSON, oldest first, or none if nothing happens within Wait. After an
@@ -107,7 +107,7 @@ type WebhookTest struct {
 func (c *Client) TestWebhook(ctx context.Context, name string) (t *WebhookTest, raw json.RawMessage, err error) {
 	t = new(WebhookTest)
 	raw, err = c.call(ctx, request{
-		method: http.MethodPost, path: webhookPath(name) + "/test", work: WaitStep, idempotent: true,
+		method: http.MethodPost, path: webhookPath(name) + "/test", work: RequestWait, idempotent: true,
 	}, t)
 	return t, raw, err
 }

@@ -51,14 +51,14 @@ func (c *Client) InstallArchive(
 ) (*httpapi.PackView, error) {
 	return c.packCall(ctx, request{
 		method: http.MethodPost, path: "/packs", query: query, body: archive, contentType: contentType,
-		work: installTimeout, idempotent: true, progress: progress,
+		work: installTimeout, idempotent: true, lines: true, progress: progress,
 	})
 }
 
 // InstallFrom makes a node download a pack and install it.
 func (c *Client) InstallFrom(ctx context.Context, s PackSource) (*httpapi.PackView, error) {
 	return c.packCall(ctx, request{
-		method: http.MethodPost, path: "/packs", json: s, work: installTimeout, idempotent: true,
+		method: http.MethodPost, path: "/packs", json: s, work: installTimeout, idempotent: true, lines: true,
 	})
 }
 

@@ -1,13 +1,10 @@
 package client
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 )
 
 // stream is a response that may take longer than its token is valid.
@@ -83,76 +80,4 @@ func (c *Client) whyCutOff(ctx context.Context, base string, r request, broken e
 		_ = resp.Body.Close() // only the status matters
 	}
 	return fmt.Errorf("lost the connection: %w", sendError(ctx, broken))
-}
-
-// Log copies what a task has printed to w. With follow, it continues until the task is finished.
-func (c *Client) Log(ctx context.Context, id string, follow bool, w io.Writer) error {
-	log := &logCopy{w: w}
-	next := func() (request, error) {
-		r := request{method: http.MethodGet, path: taskPath(id) + "/logs"}
-		if log.at > 0 {
-			sofar, err := c.do(ctx, r)
-			if log.repeated = len(sofar); err != nil {
-				return r, err
-			}
-		}
-		if follow {
-			r.query = url.Values{"follow": {"1"}}
-		}
-		return r, nil
-	}
-	err := c.readStream(ctx, next, log.copy)
-	if _, refused := errors.AsType[*APIError](err); err != nil && !refused && log.tail != nil {
-		return fmt.Errorf("read the log of task %s: %w", id, err)
-	}
-	return err
-}
-
-// logTail is how many bytes a logCopy remembers to find its place again.
-const logTail = 512
-
-// logCopy copies a log from several responses, each of which starts at the beginning.
-type logCopy struct {
-	w        io.Writer
-	at       int    // how much of the last response was copied
-	tail     []byte // the last bytes that were copied
-	repeated int    // about how much of the next response is old output
-}
-
-func (l *logCopy) copy(body io.Reader) error {
-	if l.at > 0 {
-		old, err := io.ReadAll(io.LimitReader(body, int64(l.repeated)))
-		if err != nil {
-			return err
-		}
-		if err := l.continueIn(old); err != nil {
-			return err
-		}
-	}
-	_, err := io.Copy(l, body)
-	return err
-}
-
-// continueIn copies the end of a log from where the last response broke off. That place moves if the node has
-// left out the middle of a long log.
-func (l *logCopy) continueIn(log []byte) error {
-	if l.at > len(log) || !bytes.HasSuffix(log[:l.at], l.tail) {
-		found := bytes.LastIndex(log, l.tail)
-		if l.at = found + len(l.tail); found < 0 {
-			l.at = 0
-			if _, err := io.WriteString(l.w, "\n--- the connection was renewed; the log starts again ---\n"); err != nil {
-				return err
-			}
-		}
-	}
-	_, err := l.Write(log[l.at:])
-	return err
-}
-
-// Write copies new output.
-func (l *logCopy) Write(part []byte) (int, error) {
-	l.at += len(part)
-	l.tail = append(l.tail, part...)
-	l.tail = l.tail[max(0, len(l.tail)-logTail):]
-	return l.w.Write(part)
 }

@@ -13,8 +13,12 @@ import (
 )
 
 const (
-	// WaitStep is how long one request waits for a task to finish. Then the client sends another
-	// one.
+	// RequestWait is how long one request waits for a task to finish. Then the client sends another
+	// one. Some load balancers end all requests after 30 s.
+	RequestWait = 20 * time.Second
+	// WaitStep is a longer time for the same purpose.
+	//
+	// Deprecated: Use RequestWait.
 	WaitStep = 30 * time.Second
 	// followStep is how often Follow reads a task. When the task finishes, Follow returns at once.
 	followStep = 500 * time.Millisecond
@@ -193,7 +197,7 @@ func (c *Client) Explain(ctx context.Context, id string) (*Explanation, error) {
 // Await waits until a task is finished, and returns it.
 func (c *Client) Await(ctx context.Context, id string) (*Task, error) {
 	for {
-		t, err := c.Task(ctx, id, WaitStep)
+		t, err := c.Task(ctx, id, RequestWait)
 		if err != nil || t.Finished() {
 			return t, err
 		}
@@ -362,7 +366,7 @@ func (c *Client) Follow(ctx context.Context, id string, changed func(*Task) erro
 			return t, nil
 		}
 		// Each response contains the args: read less often if they are large.
-		wait = min(followStep+time.Duration(len(t.Raw)>>20)*time.Second, WaitStep)
+		wait = min(followStep+time.Duration(len(t.Raw)>>20)*time.Second, RequestWait)
 	}
 }
 

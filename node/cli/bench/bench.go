@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/url"
 	"slices"
 	"time"
 )
@@ -24,7 +26,8 @@ type Options struct {
 	Addrs       []string          // base URLs; the connections are spread over them
 	Tokens      map[string]string // by base URL; "" if the node needs none
 	TLS         *tls.Config
-	Tasks       int // how many tasks to submit, or to read with Get
+	Proxy       func(*http.Request) (*url.URL, error) // as in http.Transport; nil means none
+	Tasks       int                                   // how many tasks to submit, or to read with Get
 	Connections int
 	Batch       int    // tasks per request
 	Wait        bool   // each request waits for the result of its task

@@ -48,12 +48,12 @@ func newWorker(l *Load, number int) *worker {
 	w := &worker{
 		load: l, number: number, transport: client.NewTransport(1, l.TLS), at: number % len(l.Addrs), path: "/task",
 	}
-	w.transport.MaxConnsPerHost = 1
+	w.transport.MaxConnsPerHost, w.transport.Proxy = 1, l.Proxy
 	switch {
 	case l.Batch > 1:
 		w.path = "/tasks/batch"
 	case l.Wait:
-		w.path = "/task?wait=" + client.WaitStep.String()
+		w.path = "/task?wait=" + client.RequestWait.String()
 	}
 	return w
 }
@@ -164,7 +164,7 @@ func (w *worker) send(ctx context.Context, method, path, body string) (int, []by
 func (w *worker) read(ctx context.Context, id string, wait bool) (*taskState, error) {
 	path := "/task/" + id
 	if wait {
-		path += "?wait=" + client.WaitStep.String()
+		path += "?wait=" + client.RequestWait.String()
 	}
 	text, err := w.call(ctx, http.MethodGet, path, "")
 	if err != nil {

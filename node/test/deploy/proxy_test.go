@@ -168,16 +168,13 @@ func (p *backends) checkStreaming(t *testing.T, client *http.Client) {
 	}
 }
 
-// TestNginx runs nginx with deploy/nginx.conf. Requests go to the working node, except for a POST
-// without an Idempotency-Key, which nginx must not repeat.
-func TestNginx(t *testing.T) {
+// nginxWith returns the command that runs nginx in dir. config is the content of its block "http".
+func nginxWith(t *testing.T, dir, config string) *exec.Cmd {
+	t.Helper()
 	nginx, err := exec.LookPath("nginx")
 	if err != nil {
 		nginx = filepath.Join(debianPackage(t, "nginx"), "usr/sbin/nginx")
 	}
-	p, dir, listen := newBackends(t), t.TempDir(), ports.Free(t, 1)[0]
-	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
-	trust := harness.WriteCertificate(t, cert, key, 1)
 	conf := filepath.Join(dir, "nginx.conf")
 	user := ""
 	if os.Geteuid() == 0 {
@@ -187,15 +184,64 @@ func TestNginx(t *testing.T) {
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
 		text += kind + "_temp_path " + filepath.Join(dir, kind) + ";\n"
 	}
-	text += p.config(t, "nginx.conf", "listen 443 ", "listen "+listen+" ", "/etc/nginx/tls/tasks.crt", cert,
-		"/etc/nginx/tls/tasks.key", key) + "}\n"
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(conf, []byte(text+config+"}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command(nginx, "-t", "-p", dir, "-c", conf, "-e", "stderr").CombinedOutput(); err != nil {
 		t.Fatalf("nginx -t: %v\n%s", err, out)
 	}
-	client := p.serve(t, trust, listen, exec.Command(nginx, "-p", dir, "-c", conf, "-e", "stderr"))
+	return exec.Command(nginx, "-p", dir, "-c", conf, "-e", "stderr")
+}
+
+// slowScript takes longer than the proxy of TestImpatientProxy allows, to import and between two lines of its log.
+const slowScript = `import time
+from pytasks import task
+time.sleep(2.5)
+
+@task
+def quiet() -> int:
+    print("before", flush=True)
+    time.sleep(2.5)
+    print("after")
+    return 42
+`
+
+// TestImpatientProxy runs commands through an nginx that ends each of their slow requests.
+func TestImpatientProxy(t *testing.T) {
+	harness.NeedPython(t)
+	node, dir, listen := harness.StartCluster(t, 1)[0], t.TempDir(), ports.Free(t, 1)[0]
+	timeouts, script := filepath.Join(dir, "errors"), filepath.Join(dir, "slow.py")
+	new(backends).serve(t, nil, listen, nginxWith(t, dir, fmt.Sprintf(
+		"server { listen %s; error_log %s; location / { proxy_read_timeout 1500ms; proxy_pass %s; } }\n",
+		listen, timeouts, node.URL)))
+	if err := os.WriteFile(script, []byte(slowScript), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	token := node.Login("admin", harness.Cluster{node}.AdminPassword())
+	proxied := func(args ...string) string {
+		return node.CLI(append(args, "--addr", listen, "--token", token)...)
+	}
+	harness.CheckContains(t, proxied("pack", "install", script), "installed slow")
+	harness.CheckContains(t, proxied("run", "slow.main.quiet", "--wait"), "42")
+	id := node.Submit(`{"type":"slow.main.quiet","args":{},"delay":"2s"}`)
+	if got := proxied("task", "logs", "-f", id); got != "before\nafter\n" {
+		t.Errorf("got the log %q, want each line once", got)
+	}
+	ended, err := os.ReadFile(timeouts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.CheckContains(t, string(ended), "POST /packs", "wait=", "/logs?")
+}
+
+// TestNginx runs nginx with deploy/nginx.conf. Requests go to the working node, except for a POST
+// without an Idempotency-Key, which nginx must not repeat.
+func TestNginx(t *testing.T) {
+	p, dir, listen := newBackends(t), t.TempDir(), ports.Free(t, 1)[0]
+	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
+	trust := harness.WriteCertificate(t, cert, key, 1)
+	client := p.serve(t, trust, listen, nginxWith(t, dir, p.config(t, "nginx.conf", "listen 443 ", "listen "+listen+" ",
+		"/etc/nginx/tls/tasks.crt", cert, "/etc/nginx/tls/tasks.key", key)))
 	busy := 0
 	for i := range 12 {
 		if got := p.send(t, client, "GET", ""); got != http.StatusOK {
