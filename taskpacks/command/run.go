@@ -116,6 +116,10 @@ func (c *command) startError(err error) error {
 		hint = `its arguments are too long for the system: use "input": "json"`
 	case errors.Is(err, syscall.ENOEXEC):
 		hint = "it is neither a program for " + runtime.GOOS + "-" + runtime.GOARCH + " nor a script that starts with #!"
+	case errors.Is(err, process.ErrNoExec): // not permanent: another node may be able to run it
+		return &taskpacks.Error{
+			Reason: taskpacks.ReasonError, Type: "StartError", Message: c.name + " could not start: " + e.Err.Error(),
+		}
 	case errors.Is(err, fs.ErrNotExist):
 		hint = "it does not exist, or the interpreter in its first line does not"
 	default:

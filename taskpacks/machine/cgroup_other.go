@@ -23,3 +23,12 @@ func physicalMemory() int64 {
 	n, _ := unix.SysctlUint64("hw.memsize") // 0 on systems that do not have it
 	return int64(n)
 }
+
+// MemoryLimits are always nil, because this system has no cgroups.
+type MemoryLimits struct{}
+
+// FindMemoryLimits returns nil.
+func FindMemoryLimits(string) *MemoryLimits { return nil }
+
+// Room returns zeros.
+func (*MemoryLimits) Room() (free, limit int64) { return 0, 0 }

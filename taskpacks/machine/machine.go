@@ -24,13 +24,13 @@ func Processes(proc string) int { return int(processes(proc)) }
 
 // GPUs returns the NVIDIA GPUs that this process can use, as CUDA_VISIBLE_DEVICES names them. If that
 // variable is set, these are its values. Otherwise they are the numbers of the devices in /dev, which
-// has only the GPUs that a container may use.
-func GPUs() []string { return gpus("/dev", os.LookupEnv) }
+// has only the GPUs that a container may use. On WSL 2, GPUs finds at most one.
+func GPUs() []string { return gpus("/", os.LookupEnv) }
 
 // gpuDevice matches the device file of one GPU. The others, such as nvidiactl, are for all.
 var gpuDevice = regexp.MustCompile(`^nvidia[0-9]+$`)
 
-func gpus(dev string, lookupEnv func(string) (string, bool)) (names []string) {
+func gpus(root string, lookupEnv func(string) (string, bool)) (names []string) {
 	if visible, ok := lookupEnv("CUDA_VISIBLE_DEVICES"); ok {
 		for name := range strings.SplitSeq(visible, ",") {
 			if name = strings.TrimSpace(name); name == "" || name == "-1" || name == "NoDevFiles" {
@@ -40,13 +40,23 @@ func gpus(dev string, lookupEnv func(string) (string, bool)) (names []string) {
 		}
 		return names
 	}
-	files, _ := os.ReadDir(dev)
+	files, _ := os.ReadDir(filepath.Join(root, "dev"))
 	for _, f := range files {
 		if gpuDevice.MatchString(f.Name()) {
 			names = append(names, strconv.Itoa(len(names)))
 		}
 	}
+	// WSL 2 has one device for the GPUs of all makers, and Windows adds NVIDIA's tools if it has their
+	// driver. Asking nvidia-smi for the number would slow down every command, which all know this default.
+	if names == nil && exists(root, "dev/dxg") && exists(root, "usr/lib/wsl/lib/nvidia-smi") {
+		return []string{"0"}
+	}
 	return names
+}
+
+func exists(root, path string) bool {
+	_, err := os.Stat(filepath.Join(root, path))
+	return err == nil
 }
 
 // FirstGPUs returns the names of n GPUs: the first ones that this process can use, and numbers for

@@ -93,6 +93,49 @@ func TestLimits(t *testing.T) {
 	}
 }
 
+func TestRoom(t *testing.T) {
+	const stat = "anon 1\nactive_anon 100\ninactive_anon 200\nactive_file 500\nslab_reclaimable 90\npagetables 10\n"
+	for name, tt := range map[string]struct {
+		files       map[string]string
+		free, limit int64
+	}{
+		"cached files are free": {map[string]string{"v2/a/b/memory.max": "1000\n", "v2/a/b/memory.stat": stat}, 690, 1000},
+		"the fuller one counts": {map[string]string{
+			"v2/a/b/memory.max": "1000\n", "v2/a/b/memory.stat": stat,
+			"v2/a/memory.max": "2000\n", "v2/a/memory.stat": "active_anon 1900\n",
+		}, 100, 2000},
+		"swap": {map[string]string{
+			"v2/a/b/memory.max": "1000\n", "v2/a/b/memory.swap.max": "max\n", "meminfo": "SwapFree:  2 kB\n",
+		}, 3048, 1000},
+		"swap is forbidden": {map[string]string{
+			"v2/a/b/memory.max": "1000\n", "v2/a/memory.swap.max": "0\n", "meminfo": "SwapFree:  2 kB\n",
+		}, 1000, 1000},
+		"version 1": {map[string]string{
+			"memory/a/b/memory.limit_in_bytes": "1000\n", "memory/a/b/memory.memsw.limit_in_bytes": "1100\n",
+			"memory/a/b/memory.stat":       "active_anon 1\ntotal_active_anon 400\ntotal_active_file 500\ntotal_swap 30\n",
+			"memory/memory.limit_in_bytes": "9223372036854771712\n", "meminfo": "SwapFree:  2 kB\n",
+		}, 670, 1000},
+		"no limit": {map[string]string{"v2/a/b/memory.max": "max\n"}, 0, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root := t.TempDir()
+			writeFiles(t, root, tt.files)
+			writeFiles(t, root, map[string]string{
+				"self/cgroup": "4:memory:/a/b\n0::/a/b\n",
+				"self/mountinfo": "31 1 0:1 / " + root + "/v2 rw - cgroup2 cgroup2 rw\n" +
+					"33 1 0:3 / " + root + "/memory rw - cgroup cgroup rw,memory\n",
+			})
+			var free, limit int64
+			if limits := FindMemoryLimits(root); limits != nil {
+				free, limit = limits.Room()
+			}
+			if free != tt.free || limit != tt.limit {
+				t.Errorf("got %d bytes free of %d, want %d of %d", free, limit, tt.free, tt.limit)
+			}
+		})
+	}
+}
+
 func TestGPUs(t *testing.T) {
 	for name, tt := range map[string]struct {
 		devices, visible string // visible is "-" if the variable is not set
@@ -102,15 +145,17 @@ func TestGPUs(t *testing.T) {
 		"two":                {"nvidia0 nvidia1 nvidiactl", "-", []string{"0", "1"}},
 		"one of a container": {"nvidia3 nvidiactl", "-", []string{"0"}},
 		"some are chosen":    {"nvidia0 nvidia1 nvidia2", "2, GPU-ab12", []string{"2", "GPU-ab12"}},
+		"WSL":                {"dxg ../usr/lib/wsl/lib/nvidia-smi", "-", []string{"0"}},
+		"WSL, another maker": {"dxg ../usr/lib/wsl/lib/libd3d12.so", "-", nil},
 		"none is chosen":     {"nvidia0", "", nil},
 		"up to -1":           {"nvidia0 nvidia1", "1,-1,0", []string{"1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dev := t.TempDir()
+			root := t.TempDir()
 			for device := range strings.FieldsSeq(tt.devices) {
-				writeFiles(t, dev, map[string]string{device: ""})
+				writeFiles(t, root+"/dev", map[string]string{device: ""})
 			}
-			got := gpus(dev, func(string) (string, bool) { return tt.visible, tt.visible != "-" })
+			got := gpus(root, func(string) (string, bool) { return tt.visible, tt.visible != "-" })
 			if !slices.Equal(got, tt.want) {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -17,20 +18,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+const (
+	// While all CPUs are busy, cgroups get time in proportion to their weight. A task has taskWeight for
+	// each of its CPUs, and the node has the highest weight that there is.
+	taskWeight, nodeWeight = 100, 10_000
+	// minPids is how many processes and threads a task should be able to have for each of its CPUs.
+	minPids = 512
+)
+
 // cgroups creates a cgroup for each process group of a Host, so that the kernel limits what the group
 // uses. A nil *cgroups creates none.
 type cgroups struct {
 	base   string // the parent cgroup
 	prefix string // of the names; another Host may use the same parent
-	pids   int    // how many processes and threads each cgroup may have
+	pids   int    // how many processes and threads the node and all its tasks may have
+	cpus   int    // of the node
+	late   bool   // processes cannot start in a cgroup, and are moved there after their start
 	made   atomic.Uint64
 }
 
 // cgroup holds the processes of one group, even those that start their own session. A nil *cgroup
 // does nothing.
 type cgroup struct {
-	path string
-	dir  *os.File // open until the process has started
+	path     string
+	dir      *os.File     // open until the process has started
+	late     bool         // see cgroups.late
+	pids     int          // how many processes and threads it may have
+	refusals atomic.Int64 // how often the kernel had refused more of them at the last call of threadLimitHit
 }
 
 // create returns a new cgroup for processes that may use this many bytes of memory, 0 for no limit, and
@@ -40,13 +54,14 @@ func (c *cgroups) create(memory int64, cpus int) (*cgroup, error) {
 		return nil, nil
 	}
 	g := &cgroup{path: filepath.Join(c.base, c.prefix+strconv.FormatUint(c.made.Add(1), 10))}
+	g.late, g.pids = c.late, c.pidsFor(cpus)
 	err := os.Mkdir(g.path, 0o755)
 	if err == nil {
 		err = g.limitMemory(memory)
 	}
 	// These files are missing if the node may not use the controllers pids and cpu.
-	g.write("pids.max", strconv.Itoa(c.pids))
-	g.write("cpu.weight", strconv.Itoa(min(100*max(1, cpus), 10_000))) // matters only while all CPUs are busy
+	g.write("pids.max", strconv.Itoa(g.pids))
+	g.write("cpu.weight", strconv.Itoa(min(taskWeight*max(1, cpus), nodeWeight)))
 	if err == nil {
 		g.dir, err = os.Open(g.path)
 	}
@@ -57,14 +72,21 @@ func (c *cgroups) create(memory int64, cpus int) (*cgroup, error) {
 	return g, nil
 }
 
+// pidsFor returns how many processes and threads a task with this many CPUs may have: its share of
+// all, with one share left for the node. On a machine with many CPUs, that would be too few for ordinary
+// programs, so a task gets minPids for each CPU, up to half of all.
+func (c *cgroups) pidsFor(cpus int) int {
+	cpus = min(max(1, cpus), max(1, c.cpus))
+	return max(c.pids/(c.cpus+1)*cpus, min(minPids*cpus, c.pids/2))
+}
+
 func (g *cgroup) limitMemory(limit int64) error {
-	if limit == 0 {
-		return nil
-	}
-	if err := g.write("memory.max", strconv.FormatInt(limit, 10)); err != nil {
+	// Also without a limit of its own: if the kernel killed only one process of a task, the others might
+	// wait for it for ever.
+	if err := g.write("memory.oom.group", "1"); err != nil || limit == 0 {
 		return err
 	}
-	if err := g.write("memory.oom.group", "1"); err != nil {
+	if err := g.write("memory.max", strconv.FormatInt(limit, 10)); err != nil {
 		return err
 	}
 	// This file is missing if the kernel does not support swap.
@@ -81,9 +103,50 @@ func (g *cgroup) write(file, text string) error {
 
 // startIn makes a process start in the cgroup, so that it never runs outside.
 func (g *cgroup) startIn(attr *syscall.SysProcAttr) {
-	if g != nil {
+	if g != nil && !g.late {
 		attr.UseCgroupFD, attr.CgroupFD = true, int(g.dir.Fd())
 	}
+}
+
+// adopt moves the processes of a group that has just started to the cgroup, unless it has started there.
+// home is the group's HOME.
+func (g *cgroup) adopt(of *group, home string) (err error) {
+	if g == nil || !g.late {
+		return nil
+	}
+	moved := map[int]bool{}
+	move := func(pid int) {
+		moved[pid] = true
+		if e := g.write("cgroup.procs", strconv.Itoa(pid)); e != nil && !errors.Is(e, unix.ESRCH) {
+			err = fmt.Errorf("move the process to its cgroup: %w", e)
+		}
+	}
+	of.whileRunning(func() { move(of.pid) })
+	// The processes that it has started until now are in the node's cgroup. The kernel lets no process
+	// fork while it moves one, so when none is found there, all later ones start inside.
+	node := &cgroup{path: filepath.Join(filepath.Dir(g.path), nodeCgroup)}
+	for found := true; found && err == nil; {
+		found = false
+		for _, pid := range node.procs() {
+			if !moved[pid] && startedBy(pid, of.pid, home) {
+				found = true
+				move(pid)
+			}
+		}
+	}
+	return err
+}
+
+// startedBy reports whether a process comes from the leader of a session with this HOME. A daemon has
+// left the session and lost its parent, but still has the environment.
+func startedBy(pid, leader int, home string) bool {
+	for p := pid; p > 1 && p != os.Getpid(); p = parentOf(p) {
+		if session, err := unix.Getsid(p); err == nil && session == leader {
+			return true
+		}
+	}
+	env, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
+	return slices.Contains(strings.Split(string(env), "\x00"), "HOME="+home)
 }
 
 // closeDir must be called after the process has started or failed to start.
@@ -127,6 +190,21 @@ func (g *cgroup) wasOverLimit() bool {
 		events[name] = count != "0"
 	}
 	return events["oom"] && (events["oom_kill"] || events["oom_group_kill"])
+}
+
+// threadLimitHit returns the limit for processes and threads if the kernel has refused to start one since
+// the last call, and otherwise 0.
+func (g *cgroup) threadLimitHit() int {
+	if g == nil {
+		return 0
+	}
+	text, _ := os.ReadFile(filepath.Join(g.path, "pids.events"))
+	var refusals int64
+	fmt.Sscanf(string(text), "max %d", &refusals)
+	if refusals <= g.refusals.Swap(refusals) {
+		return 0
+	}
+	return g.pids
 }
 
 // remove removes the cgroup and any cgroups that its processes created inside. It returns false if

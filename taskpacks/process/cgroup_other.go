@@ -22,6 +22,10 @@ func (*cgroups) create(int64, int) (*cgroup, error) { return nil, nil }
 
 func (*cgroup) startIn(*syscall.SysProcAttr) {}
 
+func (*cgroup) adopt(*group, string) error { return nil }
+
+func (*cgroup) threadLimitHit() int { return 0 }
+
 func (*cgroup) closeDir() {}
 
 func (*cgroup) kill() {}

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -36,7 +35,7 @@ func openCgroups(proc, scratch string) (*cgroups, error) {
 	if err := delegated(base); err != nil {
 		return nil, err
 	}
-	c := &cgroups{base: base, prefix: cgroupPrefix(scratch), pids: machine.Processes(proc) / (machine.CPUs() + 1)}
+	c := &cgroups{base: base, prefix: cgroupPrefix(scratch), pids: machine.Processes(proc), cpus: machine.CPUs()}
 	moved, err := c.moveNode(proc)
 	if err == nil {
 		c.removeLeftovers()
@@ -87,7 +86,7 @@ func delegated(base string) error {
 // moveNode moves the node from base to nodeCgroup, and enables memory limits for the cgroups in
 // base.
 func (c *cgroups) moveNode(proc string) (moved bool, err error) {
-	leaf := &cgroup{path: filepath.Join(c.base, nodeCgroup)}
+	base, leaf := &cgroup{path: c.base}, &cgroup{path: filepath.Join(c.base, nodeCgroup)}
 	for range maxKillChecks {
 		var pids []int
 		if pids, err = readProcs(c.base); err != nil {
@@ -110,9 +109,6 @@ func (c *cgroups) moveNode(proc string) (moved bool, err error) {
 				return moved, fmt.Errorf("move the node to a cgroup: %w", err)
 			}
 		}
-		base := &cgroup{path: c.base}
-		base.write("cgroup.subtree_control", "+pids") // pids and cpu are optional
-		base.write("cgroup.subtree_control", "+cpu")
 		err = base.write("cgroup.subtree_control", "+memory")
 		if !errors.Is(err, unix.EBUSY) { // EBUSY means that the node has started another process in base
 			break
@@ -121,6 +117,10 @@ func (c *cgroups) moveNode(proc string) (moved bool, err error) {
 	if err != nil {
 		return moved, fmt.Errorf("enable memory limits below the cgroup %s: %w", c.base, err)
 	}
+	// These are optional. They come last, because from now on no process can enter base and make them fail.
+	base.write("cgroup.subtree_control", "+pids")
+	base.write("cgroup.subtree_control", "+cpu")
+	leaf.write("cpu.weight", strconv.Itoa(nodeWeight))
 	return moved, nil
 }
 
@@ -148,7 +148,12 @@ func (c *cgroups) check() error {
 	attr := sysProcAttr()
 	g.startIn(attr)
 	absent := filepath.Join(g.path, "absent")
-	if _, err := syscall.ForkExec(absent, []string{absent}, &syscall.ProcAttr{Sys: attr}); !errors.Is(err, unix.ENOENT) {
+	_, err = syscall.ForkExec(absent, []string{absent}, &syscall.ProcAttr{Sys: attr})
+	if errors.Is(err, unix.ENOSYS) {
+		// This takes clone3. Docker and systemd's RestrictNamespaces= forbid it, because a filter cannot
+		// read its flags.
+		c.late = true
+	} else if !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("start a process in a cgroup: %w", err)
 	}
 	if err := g.write("cgroup.kill", "1"); err != nil {
@@ -160,12 +165,7 @@ func (c *cgroups) check() error {
 // isOwn reports whether a process is this one or one of its descendants.
 func isOwn(proc string, pid int) bool {
 	for pid > 1 && pid != os.Getpid() {
-		stat, err := os.ReadFile(filepath.Join(proc, strconv.Itoa(pid), "stat"))
-		if err != nil {
-			return false
-		}
-		// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
-		fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+		fields := statFields(proc, pid)
 		if len(fields) < 2 {
 			return false
 		}

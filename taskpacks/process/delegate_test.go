@@ -56,12 +56,13 @@ func fakeCgroup(t *testing.T, name string, pids ...int) (base, proc string) {
 
 func TestMoveNode(t *testing.T) {
 	base, proc := fakeCgroup(t, "svc", os.Getpid())
-	c := &cgroups{base: base, prefix: "pytasks-ab-", pids: 99}
+	c := &cgroups{base: base, prefix: "pytasks-ab-", pids: 99, cpus: 2}
 	if moved, err := c.moveNode(proc); !moved || err != nil {
 		t.Fatalf("settle: got %t, %v, want that the node has moved", moved, err)
 	}
 	wantFile(t, base+"/pytasks-node/cgroup.procs", strconv.Itoa(os.Getpid()))
-	wantFile(t, base+"/cgroup.subtree_control", "+memory")
+	wantFile(t, base+"/cgroup.subtree_control", "+cpu") // the last of the controllers
+	wantFile(t, base+"/pytasks-node/cpu.weight", "10000")
 
 	g, err := c.create(4096, 2)
 	if err != nil {
@@ -73,7 +74,7 @@ func TestMoveNode(t *testing.T) {
 	}
 	wantFile(t, g.path+"/memory.max", "4096")
 	wantFile(t, g.path+"/memory.swap.max", "0")
-	wantFile(t, g.path+"/pids.max", "99")
+	wantFile(t, g.path+"/pids.max", "66")
 	wantFile(t, g.path+"/cpu.weight", "200")
 	wantFile(t, g.path+"/memory.oom.group", "1")
 
@@ -92,7 +93,7 @@ func TestMoveNodeAgain(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "start a process in a cgroup") {
 		t.Errorf("got %v, want that all but the start was done", err)
 	}
-	wantFile(t, base+"/cgroup.subtree_control", "+memory")
+	wantFile(t, base+"/cgroup.subtree_control", "+cpu")
 	wantFile(t, base+"/pytasks-node/cgroup.procs", "8\n")
 }
 
@@ -162,6 +163,75 @@ func TestWasOverLimit(t *testing.T) {
 		if got := (&cgroup{path: dir}).wasOverLimit(); got != tt.want {
 			t.Errorf("%s: got %t, want %t", name, got, tt.want)
 		}
+	}
+}
+
+func TestPidsFor(t *testing.T) {
+	for _, tt := range []struct{ total, nodeCPUs, taskCPUs, want int }{
+		{8192, 3, 1, 2048},
+		{8192, 3, 3, 6144},
+		{8192, 3, 200, 6144}, // with --cpus 200
+		{8192, 128, 1, 512},
+		{8192, 128, 64, 4096},
+		{8192, 128, 128, 8064},
+		{512, 128, 1, 256},
+	} {
+		if got := (&cgroups{pids: tt.total, cpus: tt.nodeCPUs}).pidsFor(tt.taskCPUs); got != tt.want {
+			t.Errorf("%+v: got %d", tt, got)
+		}
+	}
+}
+
+// TestThreadLimitInError checks that only the call which reached the limit is told about it.
+func TestThreadLimitInError(t *testing.T) {
+	g := &group{cgroup: &cgroup{path: t.TempDir(), pids: 512}}
+	for _, tt := range []struct {
+		events string
+		want   bool
+	}{{"max 0\n", false}, {"max 3\n", true}, {"max 3\n", false}} {
+		writeFiles(t, g.cgroup.path, map[string]string{"pids.events": tt.events})
+		err := g.taskError(&failure{Type: "RuntimeError", Message: "can't start new thread"})
+		if strings.Contains(err.Error(), "limit of 512 processes and threads") != tt.want {
+			t.Errorf("%q: got %v, want the limit in it: %t", tt.events, err, tt.want)
+		}
+	}
+}
+
+// TestLateCgroup checks a node that may not call clone3, and moves each process after its start.
+func TestLateCgroup(t *testing.T) {
+	base, _ := fakeCgroup(t, "svc")
+	h := openHost(t, Config{}, t.TempDir())
+	h.cgroups = &cgroups{base: base, prefix: "pytasks-ab-", pids: 99, late: true}
+	pid := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	wantFile(t, base+"/pytasks-ab-1/cgroup.procs", pid)
+}
+
+// TestAdoptChildren checks that children which were started before their parent was moved follow it, and that
+// other processes stay.
+func TestAdoptChildren(t *testing.T) {
+	h := openHost(t, Config{}, t.TempDir())
+	p := h.NewPool(program(t, "worker"))
+	stranger := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	o := observe(t.Context())
+	h.wg.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
+	child := strings.TrimPrefix(<-o.progress, "0 ")
+	pid, _ := strconv.Atoi(child)
+	defer slay(pid)
+	env, _ := os.ReadFile("/proc/" + strconv.Itoa(parentOf(pid)) + "/environ")
+	_, home, _ := strings.Cut(string(env), "\x00HOME=")
+	home, _, _ = strings.Cut(home, "\x00")
+	for name, tt := range map[string]struct {
+		leader int
+		home   string
+	}{"by its parent": {parentOf(pid), "/other"}, "by its environment": {1 << 30, home}} {
+		base := t.TempDir()
+		writeFiles(t, base, map[string]string{
+			nodeCgroup + "/cgroup.procs": fmt.Sprintln(child, stranger, os.Getpid()), "task/cgroup.procs": "",
+		})
+		if err := (&cgroup{path: base + "/task", late: true}).adopt(&group{pid: tt.leader, ended: true}, tt.home); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		wantFile(t, base+"/task/cgroup.procs", child) // the last one that was moved
 	}
 }
 

@@ -44,4 +44,5 @@
 //
 // Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
 // group.go and orphans_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
+// gate.go, priority_linux.go and watcher.go keep tasks from taking the CPU and the memory that the node needs.
 package process

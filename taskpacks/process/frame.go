@@ -125,7 +125,8 @@ func (g *group) taskError(f *failure) error {
 		return g.memoryError(f.Traceback)
 	}
 	err := error(&taskpacks.Error{
-		Reason: taskpacks.ReasonError, Type: head(f.Type), Message: head(f.Message), Traceback: end(f.Traceback),
+		Reason: taskpacks.ReasonError, Type: head(f.Type), Traceback: end(f.Traceback),
+		Message: head(f.Message) + threadLimitHint(g.cgroup.threadLimitHit()),
 		Classes: f.Classes, Exception: f.exception(),
 	})
 	if f.Permanent {

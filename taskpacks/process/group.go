@@ -21,14 +21,16 @@ type group struct {
 	user       sandbox.User // runs only this group; 0 is the node's user
 	cgroup     *cgroup      // nil if the node does not use cgroups
 	limit      memoryLimit
-	overMemory atomic.Bool        // it was killed because it used too much memory
-	pipes      []*os.File         // the node's ends
-	killOnExit killOnExit         // kills the group when the node ends
-	status     syscall.WaitStatus // exit status of the process; set before exited is closed
-	exited     chan struct{}      // closed when the process is gone
-	done       chan struct{}      // closed when all processes of the group are gone
+	asked      int64                      // the memory that its calls asked for, in bytes; 0 if they did not say
+	overMemory atomic.Pointer[memoryKill] // nil unless it was killed because it used too much memory
+	pipes      []*os.File                 // the node's ends
+	killOnExit killOnExit                 // kills the group when the node ends
+	status     syscall.WaitStatus         // exit status of the process; set before exited is closed
+	exited     chan struct{}              // closed when the process is gone
+	done       chan struct{}              // closed when all processes of the group are gone
 
-	disconnected bool // it closed its connection to the node and did not exit, so the node killed it
+	hitThreadLimit int  // see cgroup.threadLimitHit; set before done is closed
+	disconnected   bool // it closed its connection to the node and did not exit, so the node killed it
 
 	mu    sync.Mutex
 	ended bool // the process is gone, and another one may get its id, so it must not be signalled; guarded by mu
@@ -63,8 +65,9 @@ func (g *group) wait() {
 func (g *group) reap() {
 	defer g.host.wg.Done()
 	<-g.exited
+	g.hitThreadLimit = g.cgroup.threadLimitHit()
 	if g.cgroup.wasOverLimit() {
-		g.overMemory.Store(true)
+		g.overMemory.CompareAndSwap(nil, &memoryKill{})
 	}
 	g.cgroup.kill()
 	began := time.Now()
@@ -131,11 +134,14 @@ func (g *group) kill() {
 	g.signal(g.pid, syscall.SIGKILL)
 }
 
-func (g *group) signal(to int, s syscall.Signal) {
+func (g *group) signal(to int, s syscall.Signal) { g.whileRunning(func() { syscall.Kill(to, s) }) }
+
+// whileRunning calls f unless the process has ended. During f, no other process can have its id.
+func (g *group) whileRunning(f func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.ended {
-		syscall.Kill(to, s)
+		f()
 	}
 }
 
@@ -168,7 +174,7 @@ func (g *group) stop(cancel <-chan struct{}, interrupts int) {
 func (g *group) crashError(printed string) error {
 	<-g.done
 	switch {
-	case g.overMemory.Load():
+	case g.overMemory.Load() != nil:
 		return g.memoryError(printed)
 	case g.host.isClosed():
 		return taskpacks.ErrClosed
@@ -182,8 +188,19 @@ func (g *group) crashError(printed string) error {
 		}
 	}
 	return &taskpacks.Error{
-		Reason: taskpacks.ReasonCrash, Type: "WorkerDied", Message: "the process " + how, Traceback: printed,
+		Reason: taskpacks.ReasonCrash, Type: "WorkerDied", Traceback: printed,
+		Message: "the process " + how + threadLimitHint(g.hitThreadLimit),
 	}
+}
+
+// threadLimitHint returns the end of an error message for a task that could not start more than limit
+// processes and threads, or "" if limit is 0.
+func threadLimitHint(limit int) string {
+	if limit == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (the task reached its limit of %d processes and threads; "+
+		"start fewer, or ask for more CPUs with cpu= in @task)", limit)
 }
 
 // signalHints explain signals whose names do not say enough.

@@ -76,39 +76,6 @@ func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 	}
 }
 
-// limitAllocations limits how much memory a new process can allocate, and each of its children: memory
-// bytes and a quarter more. 0 means no limit. This catches large allocations that happen between two
-// checks of the memoryWatcher. The extra quarter is needed because reserved memory counts as well, mainly
-// the stacks of threads. In some containers, the node may not set this limit for processes of other users.
-func limitAllocations(pid int, memory int64) {
-	if memory > 0 {
-		most := uint64(memory + memory/4)
-		unix.Prlimit(pid, unix.RLIMIT_DATA, &unix.Rlimit{Cur: most, Max: most}, nil)
-	}
-}
-
-// If the machine runs out of memory, the kernel kills the process with the highest score. The score
-// is the share of the memory that the process uses, in thousandths, plus one of these numbers. So the node
-// dies last, and tasks that asked for memory die after those that did not.
-const (
-	oomAsked    = "100"
-	oomNotAsked = "600"
-	oomIdle     = "1000"
-)
-
-// setIdle tells the kernel how important a process is when the machine runs out of memory. Idle workers
-// are the least important. Children inherit this.
-func (g *group) setIdle(idle bool) {
-	score := oomNotAsked
-	if g.limit.asked {
-		score = oomAsked
-	}
-	if idle {
-		score = oomIdle
-	}
-	os.WriteFile("/proc/"+strconv.Itoa(g.pid)+"/oom_score_adj", []byte(score), 0)
-}
-
 // members returns the running processes of a process group.
 func members(pgid int) (pids []int) {
 	eachProcess(func(pid int) {
@@ -133,15 +100,30 @@ func eachProcess(visit func(pid int)) {
 	}
 }
 
+// statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
+// on. It returns nothing if the process is gone. proc is "/proc" except in tests.
+func statFields(proc string, pid int) [][]byte {
+	stat, _ := os.ReadFile(proc + "/" + strconv.Itoa(pid) + "/stat")
+	// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
+	return bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+}
+
 // isZombie reports whether a process has ended. It is still listed until its parent waits for it.
 func isZombie(pid int) bool {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return true
-	}
-	// The format is "17 (any name) S ...". The name may contain brackets and spaces.
-	end := bytes.LastIndexByte(stat, ')')
-	return end+2 < len(stat) && (stat[end+2] == 'Z' || stat[end+2] == 'X')
+	fields := statFields("/proc", pid)
+	return len(fields) == 0 || fields[0][0] == 'Z' || fields[0][0] == 'X'
+}
+
+// isBusy reports whether the main thread of a process runs, or waits for a CPU or a disk.
+func isBusy(pid int) bool {
+	fields := statFields("/proc", pid)
+	return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
+}
+
+// isNoExec reports whether the file system of a path is mounted with the option noexec.
+func isNoExec(path string) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_NOEXEC != 0
 }
 
 // killLeftovers kills the processes that Hosts left running when their node was killed. It finds
@@ -194,32 +176,6 @@ func namesFolder(env []byte, dir string) bool {
 		}
 	}
 	return false
-}
-
-// addMemory adds to each process group in use the memory of its processes, in bytes.
-func addMemory(use map[int]int64) {
-	eachProcess(func(pid int) {
-		if group, err := syscall.Getpgid(pid); err == nil {
-			if _, ok := use[group]; ok {
-				use[group] += resident(pid)
-			}
-		}
-	})
-}
-
-// resident returns the memory that a process uses, in bytes, including shared memory. It is 0 if
-// the process is gone.
-func resident(pid int) int64 {
-	statm, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/statm")
-	if err != nil {
-		return 0
-	}
-	fields := bytes.Fields(statm)
-	if len(fields) < 2 {
-		return 0
-	}
-	pages, _ := strconv.ParseInt(string(fields[1]), 10, 64)
-	return pages * int64(os.Getpagesize())
 }
 
 // openLoadavg opens the file for lastPID. It returns nil if there is none.

@@ -5,6 +5,8 @@ package process
 import (
 	"os"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 const ioctlUnread = 0x4004667f // FIONREAD, on all BSDs
@@ -25,6 +27,22 @@ func newKillOnExit(int) (killOnExit, error) { return killOnExit{}, nil }
 
 func (killOnExit) close() {}
 
+func ownNice() int {
+	nice, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0)
+	return nice
+}
+
+type autogroups struct{}
+
+func newAutogroups() *autogroups { return nil }
+
+func (*autogroups) addCalls(*Host, int) {}
+
+func isNoExec(path string) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.MNT_NOEXEC != 0
+}
+
 // waitFor waits for a child to end, calls ended and returns its status.
 func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 	for {
@@ -38,7 +56,7 @@ func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 // Without /proc, memory is not limited, processes that a call leaves behind run until their worker
 // ends, and processes that outlive the node keep running.
 
-func limitAllocations(int, int64) {}
+func ownOOMScore() int { return 0 }
 
 func (g *group) setIdle(bool) {}
 
@@ -47,7 +65,11 @@ func members(pgid int) []int { return []int{pgid} }
 
 func killLeftovers(string) {}
 
-func addMemory(map[int]int64) {}
+func processesByGroup(map[int]*group, bool) map[*group][]int { return nil }
+
+func ownMemory(int) int64 { return 0 }
+
+func isBusy(int) bool { return false }
 
 func resident(int) int64 { return 0 }
 

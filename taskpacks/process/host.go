@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -79,7 +80,15 @@ type Host struct {
 
 	cgroups    *cgroups       // limits memory; nil if the node cannot use cgroups
 	cgroupsErr error          // why the node cannot use cgroups
-	watcher    *memoryWatcher // limits memory without cgroups; nil if there are cgroups
+	watcher    *memoryWatcher // limits memory where cgroups do not
+	oomScore   int            // of the node
+
+	starts     *startGate
+	nice       int // of tasks
+	autogroups *autogroups
+	tmpLink    tmpLink
+	hideGPUs   bool          // calls see only the GPUs that they asked for
+	closing    chan struct{} // closed by Close
 
 	orphanKiller   orphanKiller // starts with the first process
 	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
@@ -119,7 +128,14 @@ func open(cfg Config, proc string) (*Host, error) {
 	}
 	h := &Host{
 		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null, loadavg: openLoadavg(),
-		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{},
+		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{}, closing: make(chan struct{}),
+		oomScore: ownOOMScore(), starts: newStartGate(max(2, machine.CPUs())),
+		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(),
+	}
+	_, chosen := os.LookupEnv("CUDA_VISIBLE_DEVICES")
+	h.hideGPUs = cfg.GPUs > 0 || chosen || len(machine.GPUs()) > 0
+	if err := CheckExecutable(dir); err != nil {
+		h.log.Warn("command packs and Python packages with native code will not work", "err", err)
 	}
 	h.limitMemory(proc)
 	return h, nil
@@ -135,6 +151,7 @@ func (h *Host) Close() error {
 		return nil
 	}
 	h.closed = true
+	close(h.closing)
 	var pools []*Pool
 	for p := range h.pools {
 		pools = append(pools, p)
@@ -150,6 +167,7 @@ func (h *Host) Close() error {
 	}
 	h.wg.Wait()
 	h.orphanKiller.stop()
+	h.tmpLink.remove()
 	h.loadavg.Close()
 	return h.null.Close()
 }
@@ -176,7 +194,7 @@ func (h *Host) Share(dir string) error {
 	return nil
 }
 
-// beginCall makes Close wait until the caller calls h.wg.Done.
+// beginCall makes Close wait until the caller calls endCall.
 func (h *Host) beginCall() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -184,7 +202,13 @@ func (h *Host) beginCall() error {
 		return taskpacks.ErrClosed
 	}
 	h.wg.Add(1)
+	h.autogroups.addCalls(h, 1)
 	return nil
+}
+
+func (h *Host) endCall() {
+	h.autogroups.addCalls(h, -1)
+	h.wg.Done()
 }
 
 func (h *Host) isClosed() bool {

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"runtime/debug"
 	"strings"
 	"syscall"
 	"testing"
@@ -69,9 +70,9 @@ func work(first string) {
 			return
 		}
 		var req struct {
-			ID, Node, Task, Dir string
-			Attempt             int
-			Args                json.RawMessage
+			ID, Node, Task, Dir, Tmp string
+			Attempt                  int
+			Args                     json.RawMessage
 		}
 		if err := json.Unmarshal(text, &req); err != nil {
 			send(fmt.Sprintf(`{"error":{"type":"BadRequest","message":%q}}`, err))
@@ -178,6 +179,11 @@ func work(first string) {
 		case "allocate":
 			held := allocate(arg.N)
 			send(fmt.Sprintf(`{"result":%d}`, len(held)))
+		case "reserve":
+			_, err := unix.Mmap(-1, 0, arg.N, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+			send(fmt.Sprintf(`{"result":%q}`, fmt.Sprint(err)))
+		case "listen":
+			send(fmt.Sprintf(`{"result":%q}`, fmt.Sprint(listen(req.Tmp))))
 		case "allocate and wait":
 			held := allocate(arg.N)
 			send(`{"progress":[0,"holds"]}`)
@@ -203,6 +209,16 @@ func allocate(n int) []byte {
 		b[i] = 1
 	}
 	return b
+}
+
+// listen creates a socket in a folder, with a name as long as that of Python's multiprocessing.
+func listen(dir string) error {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	return unix.Bind(fd, &unix.SockaddrUnix{Name: dir + "/pymp-12345678-listener-12345678"})
 }
 
 // spawn starts a child that inherits everything, also descriptors 3 and 4.
@@ -243,8 +259,21 @@ func child(args []string) {
 		var n int
 		fmt.Sscan(args[1], &n)
 		held := allocate(n)
+		fmt.Println("holds")
 		time.Sleep(time.Hour)
 		_ = held
+	case "map": // writes to the shared memory of descriptor 3
+		var n int
+		fmt.Sscan(args[1], &n)
+		b, err := unix.Mmap(3, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+		if err != nil {
+			panic(err)
+		}
+		for i := 0; i < n; i += 4096 {
+			b[i] = 1
+		}
+		fmt.Println("mapped")
+		time.Sleep(time.Hour)
 	}
 }
 
@@ -293,6 +322,19 @@ func once(what string, args []string) {
 		os.WriteFile("left", nil, 0o600)
 	case "spawn": // args are "setsid" or something else, and the child's arguments
 		fmt.Print(spawn("child", args[0] == "setsid", args[1:]...))
+	case "listen":
+		fmt.Fprint(os.Stderr, listen(os.TempDir()))
+	case "share": // args are a number of bytes, and how many children share them
+		var n, children int
+		fmt.Sscan(args[0]+" "+args[1], &n, &children)
+		fd, _ := unix.MemfdCreate("shared", 0)
+		unix.Ftruncate(fd, int64(n))
+		unix.Dup3(fd, 3, 0)
+		debug.SetGCPercent(-1) // it would close the descriptors that spawn wraps
+		for range children {
+			spawn("child", false, "map", args[0])
+		}
+		time.Sleep(time.Hour)
 	case "endless":
 		for {
 			os.Stdout.Write(make([]byte, 1<<16))

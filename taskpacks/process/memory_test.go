@@ -32,11 +32,8 @@ func TestMemory(t *testing.T) {
 	if got := (*taskpacks.Error)(nil); !errors.As(err, &got) || got.Reason != taskpacks.ReasonMemory || got.Traceback != "line 1" {
 		t.Errorf("an import without memory: got %#v, want the limit", err)
 	}
-	_, err = p.Call(t.Context(), Request{Task: "allocate", Args: args(t, arg{"n": 8 * limit})})
-	var got *taskpacks.Error
-	if !errors.As(err, &got) || h.NewUser() == 0 && got.Traceback != "cannot allocate memory\n" {
-		t.Errorf("8 times the limit at once: got %#v, want that the allocation failed", err)
-	}
+	_, err = p.Call(t.Context(), Request{Task: "allocate and wait", Args: args(t, arg{"n": 8 * limit})})
+	wantLimit(t, "8 times the limit at once", err)
 }
 
 // TestAskedMemory checks tasks that say how much memory they need.

@@ -33,12 +33,21 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 	if err := h.beginCall(); err != nil {
 		return Output{}, err
 	}
-	defer h.wg.Done()
+	defer h.endCall()
 	if ctx.Err() != nil {
 		return Output{}, stoppedError(ctx, nil)
 	}
 	p.resources = resourcesOf(ctx)
 	h.freeGPUs(p.resources)
+	var owner string
+	if len(p.Argv) > 0 {
+		owner = p.Argv[0]
+	}
+	turn, err := h.awaitTurn(ctx, owner)
+	if err != nil {
+		return Output{}, err
+	}
+	defer turn.end()
 	if p.User == 0 {
 		p.User = h.cfg.Sandbox.NewTaskUser()
 	}
@@ -60,6 +69,7 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 		stdoutReader, childStdout = pipes.fromProcess()
 	}
 	g, err := h.start(p, dir, &pipes, childStdin, childStdout, childStderr, h.null, childFD4)
+	turn.end() // what follows is the task's own work, for which it has a CPU
 	if err != nil {
 		return Output{}, err
 	}
@@ -104,7 +114,7 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 		return out, stoppedError(ctx, nil)
 	case longest > h.cfg.MaxResult:
 		return out, tooLarge(longest, h.cfg.MaxResult)
-	case g.overMemory.Load() || g.status.Signaled() || h.isClosed():
+	case g.overMemory.Load() != nil || g.status.Signaled() || h.isClosed():
 		return out, g.crashError(string(out.Stderr))
 	}
 	return out, nil

@@ -44,7 +44,12 @@ func TestOnceExit(t *testing.T) {
 }
 
 func TestOnceFolder(t *testing.T) {
-	h := newHost(t, Config{})
+	dir, err := os.MkdirTemp("/tmp", "") // short, so that TMPDIR needs no link
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	h := newHost(t, Config{Dir: dir})
 	prog := program(t, "once", "env")
 	prog.Stdout = true
 	out, err := h.RunOnce(t.Context(), prog, nil)

@@ -1,6 +1,8 @@
 package process
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -20,6 +22,19 @@ func RealPath(path string) (string, error) {
 		path = wd + "/" + path
 	}
 	return filepath.EvalSymlinks(path)
+}
+
+// ErrNoExec means that programs and libraries cannot be loaded from a file system.
+var ErrNoExec = errors.New("is on a file system that is mounted noexec")
+
+// CheckExecutable returns an error that wraps ErrNoExec if programs and libraries cannot be loaded
+// from a file or folder. Its text says what the node's operator can do.
+func CheckExecutable(path string) error {
+	if !isNoExec(path) {
+		return nil
+	}
+	return fmt.Errorf("%s %w; mount it with the option exec, use another --data-dir, or in a systemd unit, "+
+		"name the folder in ExecPaths=", path, ErrNoExec)
 }
 
 // entriesOf returns the paths of the entries of a folder whose names start with prefix. Unlike with

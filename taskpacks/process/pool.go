@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"maps"
 	"slices"
 	"sync"
@@ -16,8 +17,8 @@ import (
 // call asks for a different amount of memory, for example, these workers are never used again.
 const maxOthers = 8
 
-// Pool keeps worker processes for one program. It starts a worker when a call finds none idle, so
-// there are as many as there are calls at the same time. If a call leaves child processes, they are
+// Pool keeps worker processes for one program. It starts a worker when a call finds none idle, a few
+// at a time, until there are as many as there are calls. If a call leaves child processes, they are
 // killed together with the worker, so code that always does this gets a new worker for each call. A
 // Pool is safe for concurrent use.
 type Pool struct {
@@ -56,7 +57,7 @@ func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
 	if err := p.host.beginCall(); err != nil {
 		return nil, err
 	}
-	defer p.host.wg.Done()
+	defer p.host.endCall()
 	if ctx.Err() != nil {
 		return nil, stoppedError(ctx, nil)
 	}
@@ -65,28 +66,42 @@ func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
 	defer p.addBusy(-1)
 
 	resources := resourcesOf(ctx)
-	w, err := p.take(resources)
-	if err != nil {
-		return nil, err
-	}
-	p.host.freeGPUs(resources)
-	if w != nil {
-		result, err := w.call(ctx, log, &req)
+	for {
+		w, err := p.get(ctx, log, resources)
+		if err != nil {
+			return nil, err
+		}
+		isNew, sent := w.calls == 0, req // call changes the request
+		result, err := w.call(ctx, log, &sent)
 		p.put(w)
-		if !errors.Is(err, errUnread) {
+		switch {
+		case !errors.Is(err, errUnread):
 			return result, err
+		case isNew:
+			return nil, w.crashError("")
 		}
 	}
-	w, err = p.newWorker(ctx, log)
+}
+
+// get returns an idle worker, or else a new one.
+func (p *Pool) get(ctx context.Context, log io.Writer, r resources) (*worker, error) {
+	w, err := p.take(r)
 	if err != nil {
 		return nil, err
 	}
-	result, err := w.call(ctx, log, &req)
-	p.put(w)
-	if errors.Is(err, errUnread) {
-		err = w.crashError("")
+	p.host.freeGPUs(r)
+	if w != nil {
+		return w, nil
 	}
-	return result, err
+	turn, err := p.host.awaitTurn(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	defer turn.end()
+	if w, err := p.take(r); w != nil || err != nil { // another call may have finished in the meantime
+		return w, err
+	}
+	return p.newWorker(ctx, log, turn)
 }
 
 // Close ends each worker as soon as its call has finished, and does not wait for that. Later calls
@@ -148,22 +163,26 @@ func (h *Host) freeGPUs(r resources) {
 	if r.gpus == "" {
 		return
 	}
+	for _, w := range h.removeIdle(func(w *worker) bool { return w.sharesGPU(r) }) {
+		<-w.cleanedUp
+	}
+}
+
+// removeIdle retires the idle workers of all pools that match, and returns them.
+func (h *Host) removeIdle(match func(*worker) bool) (ended []*worker) {
 	h.mu.Lock()
 	pools := slices.Collect(maps.Keys(h.pools))
 	h.mu.Unlock()
-	var ended []*worker
 	for _, p := range pools {
 		p.mu.Lock()
 		for i := len(p.idle) - 1; i >= 0; i-- {
-			if p.idle[i].sharesGPU(r) {
+			if match(p.idle[i]) {
 				ended = append(ended, p.removeIdle(i))
 			}
 		}
 		p.mu.Unlock()
 	}
-	for _, w := range ended {
-		<-w.cleanedUp
-	}
+	return ended
 }
 
 // put returns a worker to the pool after a call, or retires it if it should not run another one.

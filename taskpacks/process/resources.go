@@ -42,14 +42,24 @@ var threadVariables = []string{
 	"JULIA_NUM_THREADS", "GOMAXPROCS", "PYTHON_CPU_COUNT",
 }
 
-// env returns environment variables as "KEY=value".
-func (r resources) env() (env []string) {
-	if r.threads == 0 {
+// threadEnv returns the threadVariables as "KEY=value", or nothing for 0 threads.
+func threadEnv(threads int) (env []string) {
+	if threads == 0 {
 		return nil
 	}
 	for _, name := range threadVariables {
-		env = append(env, name+"="+strconv.Itoa(r.threads))
+		env = append(env, name+"="+strconv.Itoa(threads))
+	}
+	return env
+}
+
+// gpuEnv returns the variables that show a call its GPUs, as "KEY=value". hide says whether a call
+// without GPUs must see none. AMD's libraries obey CUDA_VISIBLE_DEVICES, too, so on a node that does
+// not hand out GPUs, an empty value would hide those that all tasks may use.
+func (r resources) gpuEnv(hide bool) []string {
+	if r.threads == 0 || r.gpus == "" && !hide {
+		return nil
 	}
 	// With this order, the GPUs have the same numbers as in nvidia-smi.
-	return append(env, "CUDA_DEVICE_ORDER=PCI_BUS_ID", "CUDA_VISIBLE_DEVICES="+r.gpus)
+	return []string{"CUDA_DEVICE_ORDER=PCI_BUS_ID", "CUDA_VISIBLE_DEVICES=" + r.gpus}
 }

@@ -3,6 +3,7 @@
 package process
 
 import (
+	"context"
 	"encoding/json"
 	"os"
 	"strconv"
@@ -16,7 +17,7 @@ import (
 // TestResources checks the environment of workers, and that only calls with the same resources share
 // one.
 func TestResources(t *testing.T) {
-	h := newHost(t, Config{})
+	h := newHost(t, Config{GPUs: 4})
 	p := h.NewPool(program(t, "worker"))
 	run := func(call taskpacks.Call, task string) string {
 		t.Helper()
@@ -50,6 +51,32 @@ func TestResources(t *testing.T) {
 	}
 	if again := run(large, "pid"); again != other {
 		t.Errorf("the next call with the same resources ran in worker %s, want %s", again, other)
+	}
+}
+
+// TestVariablesOfPrograms checks the variables for threads and GPUs of programs that have no GPU.
+func TestVariablesOfPrograms(t *testing.T) {
+	task := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 2})
+	for name, tt := range map[string]struct {
+		ctx      context.Context
+		threads  int
+		hideGPUs bool
+		want     string
+	}{
+		"an installer":                 {t.Context(), 0, true, "unset unset"},
+		"the import at install":        {t.Context(), 1, true, "1 unset"},
+		"a task on a node with GPUs":   {task, 1, true, "2 "},
+		"a task on a node of AMD GPUs": {task, 0, false, "2 unset"},
+	} {
+		h := newHost(t, Config{})
+		h.hideGPUs = tt.hideGPUs
+		out, err := h.RunOnce(tt.ctx, Program{
+			Argv:    []string{"/bin/sh", "-c", `printf "${OPENBLAS_NUM_THREADS-unset} ${CUDA_VISIBLE_DEVICES-unset}"`},
+			Threads: tt.threads, Stdout: true,
+		}, nil)
+		if err != nil || string(out.Stdout) != tt.want {
+			t.Errorf("%s: got %q, %v, want %q", name, out.Stdout, err, tt.want)
+		}
 	}
 }
 
@@ -97,7 +124,9 @@ func TestGPUIsFree(t *testing.T) {
 // TestOOMScore checks which processes the kernel kills first if the machine runs out of memory.
 func TestOOMScore(t *testing.T) {
 	h := newHost(t, Config{})
-	for memory, want := range map[int64]string{0: oomNotAsked, 1 << 30: oomAsked} {
+	h.oomScore += 200 // as in a desktop session
+	for memory, more := range map[int64]int{0: oomNotAsked, 1 << 30: oomAsked} {
+		want := strconv.Itoa(min(ownOOMScore()+200+more, 1000))
 		p := h.NewPool(program(t, "worker"))
 		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Memory: memory})
 		for range 2 { // a new worker, and one that was idle
@@ -107,8 +136,8 @@ func TestOOMScore(t *testing.T) {
 			}
 		}
 		pid, _ := p.Call(ctx, Request{Task: "pid"})
-		if got, _ := os.ReadFile("/proc/" + string(pid) + "/oom_score_adj"); strings.TrimSpace(string(got)) != oomIdle {
-			t.Errorf("the score of an idle worker is %s, want %s", got, oomIdle)
+		if got, _ := os.ReadFile("/proc/" + string(pid) + "/oom_score_adj"); strings.TrimSpace(string(got)) != "1000" {
+			t.Errorf("the score of an idle worker is %s, want 1000", got)
 		}
 	}
 }

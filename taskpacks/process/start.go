@@ -2,6 +2,7 @@ package process
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,11 +11,17 @@ import (
 	"strings"
 	"syscall"
 
+	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/sandbox"
 )
 
 // defaultPath is the PATH of processes if the node has none.
 const defaultPath = "/usr/local/bin:/usr/bin:/bin"
+
+// taskNice is added to the nice value of tasks. While all CPUs are busy, a thread of the node then gets
+// three times as much time as one of a task. So does a thread of any other program, which is why it is
+// not more.
+const taskNice, maxNice = 5, 19
 
 // Program is a program to start.
 type Program struct {
@@ -83,7 +90,11 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	defer plan.Close()
 	h.orphanKiller.start(h)
 	limit := h.memoryLimit(&p)
-	cgroup, err := h.cgroups.create(limit.bytes, p.resources.threads)
+	cpus := p.resources.threads
+	if cpus == 0 && p.Threads == 0 {
+		cpus = machine.CPUs() // nothing tells it to use fewer
+	}
+	cgroup, err := h.cgroups.create(limit.bytes, cpus)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +104,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		attr.Files = append(attr.Files, f.Fd()) // Fd makes the descriptor blocking, as programs expect
 	}
 	g = &group{
-		host: h, user: p.User, cgroup: cgroup, limit: limit, pipes: pipes.ours,
+		host: h, user: p.User, cgroup: cgroup, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
 		exited: make(chan struct{}), done: make(chan struct{}),
 	}
 	started := make(chan error)
@@ -116,6 +127,11 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	cgroup.closeDir()
 	if err != nil {
 		cgroup.remove()
+		if errors.Is(err, syscall.EACCES) {
+			if cause := CheckExecutable(p.Argv[0]); cause != nil {
+				err = fmt.Errorf("%w: %w", err, cause)
+			}
+		}
 		return nil, &StartError{Program: p.Argv[0], Err: err}
 	}
 	if killErr != nil {
@@ -123,10 +139,16 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 			h.log.Warn("programs that a task starts will keep running if this node is killed", "err", killErr)
 		})
 	}
-	if cgroup == nil {
-		limitAllocations(g.pid, limit.bytes)
+	if err := cgroup.adopt(g, home); err != nil { // without its limits, it must not run
+		g.kill()
+		h.watch(g)
+		<-g.done
+		return nil, &StartError{Program: p.Argv[0], Err: err}
 	}
 	g.setIdle(false)
+	// Not earlier: until the new process runs its program, it holds up a thread of the node, and with it
+	// the garbage collector.
+	g.whileRunning(func() { syscall.Setpriority(syscall.PRIO_PGRP, g.pid, h.nice) })
 	h.watch(g)
 	return g, nil
 }
@@ -134,8 +156,8 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 // env returns the environment of a process. If a key is set more than once, the last value counts.
 func (h *Host) env(p Program, dir string) []string {
 	path := cmp.Or(os.Getenv("PATH"), defaultPath)
-	all := slices.Concat([]string{"PATH=" + path, "LANG=C.UTF-8", "HOME=" + dir, "TMPDIR=" + dir},
-		p.resources.env(), h.cfg.Env, p.Env)
+	all := slices.Concat([]string{"PATH=" + path, "LANG=C.UTF-8", "HOME=" + dir, "TMPDIR=" + h.shortTmp(dir)},
+		threadEnv(cmp.Or(p.resources.threads, p.Threads)), p.resources.gpuEnv(h.hideGPUs), h.cfg.Env, p.Env)
 	at := make(map[string]int, len(all))
 	env := all[:0]
 	for _, kv := range all {

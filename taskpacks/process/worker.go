@@ -64,8 +64,9 @@ type worker struct {
 	cleanedUp chan struct{} // closed when its processes and folders are gone
 }
 
-// newWorker starts a worker and waits until it is ready. Its output goes to log.
-func (p *Pool) newWorker(ctx context.Context, log io.Writer) (*worker, error) {
+// newWorker starts a worker and waits until it is ready. Its output goes to log. It ends the turn
+// early if the worker is slow.
+func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn) (*worker, error) {
 	program := p.program
 	program.resources = resourcesOf(ctx)
 	w, err := p.host.startWorker(program, log)
@@ -74,6 +75,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer) (*worker, error) {
 	}
 	startCtx, cancel := context.WithTimeoutCause(ctx, p.host.cfg.Start, errNotReady)
 	defer cancel()
+	p.host.wg.Go(func() { turn.holdWhileBusy(startCtx, w.pid) })
 	a, err := w.exchange(startCtx, nil)
 	if err == nil && a.Ready && startCtx.Err() == nil {
 		w.reusable = true
@@ -166,7 +168,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 		return nil, err
 	}
 	req.Args = args
-	frame := req.frame(w.dir.path, w.tmp.path, w.files.paths())
+	frame := req.frame(w.dir.path, w.tmp.name, w.files.paths())
 	a, err := w.exchange(ctx, frame)
 	var fileErr error
 	if err == nil && a.Result != nil {
@@ -283,6 +285,9 @@ func (w *worker) prepare() (err error) {
 		if s.path == "" && err == nil {
 			s.path, err = w.host.newFolder(w.base, w.user)
 		}
+	}
+	if w.tmp.name == "" {
+		w.tmp.name = w.host.shortTmp(w.tmp.path)
 	}
 	return err
 }
