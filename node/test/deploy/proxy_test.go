@@ -201,7 +201,7 @@ time.sleep(2.5)
 @task
 def quiet() -> int:
     print("before", flush=True)
-    time.sleep(2.5)
+    time.sleep(5)
     print("after")
     return 42
 `
@@ -223,7 +223,7 @@ func TestImpatientProxy(t *testing.T) {
 	}
 	harness.CheckContains(t, proxied("pack", "install", script), "installed slow")
 	harness.CheckContains(t, proxied("run", "slow.main.quiet", "--wait"), "42")
-	id := node.Submit(`{"type":"slow.main.quiet","args":{},"delay":"2s"}`)
+	id := node.Submit(`{"type":"slow.main.quiet","args":{}}`)
 	if got := proxied("task", "logs", "-f", id); got != "before\nafter\n" {
 		t.Errorf("got the log %q, want each line once", got)
 	}
