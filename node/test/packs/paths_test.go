@@ -97,9 +97,9 @@ func TestUnusualDataDirs(t *testing.T) {
 	for _, c := range []struct {
 		name, folder string
 		link         bool
-		refusal      string // of packs with requirements
 	}{
 		{name: "link", folder: "private/data", link: true},
+		{name: "odd characters", folder: `my data [1] * ? 100%20 #2 it's (ü) 数据 & ; 12:30 "$HOME" \`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := harness.NewProcess(t, "n1", "--bootstrap-expect", "1")
@@ -117,14 +117,6 @@ func TestUnusualDataDirs(t *testing.T) {
 			p.Start()
 			p.WaitReady()
 			installed := []string{reports, shell, greetings}
-			if c.refusal != "" {
-				installed = installed[:2]
-				out, err := p.TryCLI("pack", "install", greetings)
-				if err == nil {
-					t.Errorf("a pack with requirements was installed: %s", out)
-				}
-				harness.CheckContains(t, out, c.refusal)
-			}
 			for _, pack := range installed {
 				p.CLI("pack", "install", pack)
 			}
@@ -142,9 +134,7 @@ func TestUnusualDataDirs(t *testing.T) {
 					}
 				}
 				p.CheckResult("shell.main.read", "{}", `"from the pack"`)
-				if c.refusal == "" {
-					p.CheckResult("greetings.main.both", "{}", `["hello","hello"]`)
-				}
+				p.CheckResult("greetings.main.both", "{}", `["hello","hello"]`)
 			}
 			check()
 			p.Kill()
