@@ -13,6 +13,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/machine"
+	"pytasks/taskpacks/sandbox"
 )
 
 // watched returns the groups that the watcher of h measures.
@@ -24,7 +25,12 @@ func watched(h *Host) map[int]*group {
 
 // TestReservedMemory checks that memory counts only when it is used. Each thread reserves 8 MiB.
 func TestReservedMemory(t *testing.T) {
-	p := openHost(t, Config{MaxMemory: 512 << 20}, t.TempDir()).NewPool(program(t, "worker"))
+	worker := program(t, "worker")
+	box, err := sandbox.Open(sandbox.Config{Read: worker.Argv, SameUser: true}) // the node may limit its own user
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := openHost(t, Config{MaxMemory: 512 << 20, Sandbox: box}, t.TempDir()).NewPool(worker)
 	if got := call(t, p, "reserve", arg{"n": 1 << 30}); got != `"<nil>"` {
 		t.Errorf("reserving twice the limit: got %s, want no error", got)
 	}
