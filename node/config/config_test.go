@@ -165,6 +165,7 @@ func TestValidate(t *testing.T) {
 		{"other loopback addresses", func(c *Config) { c.HTTP, c.Gossip, c.Cluster = "localhost:1", "[::1]:1", "127.8.9.1:1" }, nil},
 		{"join, expect", func(c *Config) { c.Join, c.BootstrapExpect = []string{"127.0.0.1:1", "b.example:2"}, 3 }, nil},
 		{"no drain timeout", func(c *Config) { c.DrainTimeout = 0 }, nil},
+		{"account without a sandbox", func(c *Config) { c.TaskUser, c.Isolation = "ann", IsolationOff }, []string{"--task-user needs the sandbox"}},
 		{"empty name", func(c *Config) { c.Name = "" }, []string{"--name is empty", "--name a"}},
 		{"blank in the name", func(c *Config) { c.Name = "a b" }, []string{`' ' at position 2`, "letters"}},
 		{"slash in the name", func(c *Config) { c.Name = "../x" }, []string{`'.' at position 1`}},

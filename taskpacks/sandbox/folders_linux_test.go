@@ -65,6 +65,22 @@ func TestDetour(t *testing.T) {
 	check(t, s, Access{}, map[string]bool{"read:" + secret: s.landlock.version == 0, "read:" + exception: true})
 }
 
+func TestSecretInSharedFolder(t *testing.T) {
+	for _, kind := range kinds(t) {
+		dir := folder(t, t.TempDir(), 0o777)
+		must(t, os.Chmod(write(t, dir+"/secret"), 0o600))
+		kind.cfg.Private, kind.cfg.Write = []string{dir + "/secret"}, []string{dir}
+		s, err := Open(kind.cfg)
+		if kind.cfg.SameUser || kind.cfg.User != "" {
+			if err == nil || !strings.Contains(err.Error(), "which is private") {
+				t.Errorf("%s: got %v, want a refusal", kind.name, err)
+			}
+		} else if err != nil || !strings.Contains(strings.Join(s.Gaps(), ""), "delete or replace "+dir+"/secret") {
+			t.Errorf("%s: got %v and the gaps %q, want one about the secret", kind.name, err, s.Gaps())
+		}
+	}
+}
+
 func TestSystemPaths(t *testing.T) {
 	for _, path := range strings.Fields(`/ /proc /proc/sys /sys/fs/cgroup /dev /dev/shm /etc /etc/ssl /usr /usr/local
 		/usr/local/bin /usr/lib/python3 /boot /run /run/lock /run/user/1000 /var /var/lib /var/log /var/lib/dpkg /home

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -36,11 +38,14 @@ func (s *Sandbox) findGaps(noUsers error, noUVM bool) {
 			"because the Landlock of this kernel would forbid renaming files between folders: " +
 			"use Linux 5.19 or later, or --isolation require to use Landlock anyway")
 	}
+	for _, file := range s.replaceable() {
+		s.addGap("tasks can delete or replace %s, because it is in a folder of --task-write: move it elsewhere", file)
+	}
 	restricted := s.usesLandlock(!s.tasksShareUser())
 	if restricted && s.landlock.blocksRenames() {
 		s.addGap("tasks cannot rename or link files from one folder to another (Invalid cross-device link), " +
 			"because the Landlock of this kernel forbids it: use Linux 5.19 or later, " +
-			"or run the node as root without --task-user and --isolation require")
+			"or run the node as root, with neither --task-user nor --isolation require")
 	}
 	if noUVM {
 		s.addGap("tasks cannot use CUDA, because /dev/nvidia-uvm is missing and the node cannot load its module: " +
@@ -50,6 +55,20 @@ func (s *Sandbox) findGaps(noUsers error, noUVM bool) {
 		s.addGap("tasks cannot use CUDA, because it writes to /proc, and as root they could change the kernel's " +
 			"settings there: run the node as another user, or give it all capabilities")
 	}
+}
+
+// replaceable returns the private files that are inside a folder of Config.Write. Open accepts
+// that if tasks have users of their own, because they cannot read such a file.
+func (s *Sandbox) replaceable() (files []string) {
+	for _, path := range s.cfg.Private {
+		folder := s.resolve(filepath.Dir(path))
+		info, err := os.Stat(folder)
+		isShared := slices.ContainsFunc(s.cfg.Write, func(write string) bool { return contains(s.resolve(write), folder) })
+		if err == nil && isShared && info.Mode()&os.ModeSticky == 0 {
+			files = append(files, path)
+		}
+	}
+	return files
 }
 
 // findSameUserGaps finds the gaps of tasks that run as the node's user.
