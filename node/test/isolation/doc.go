@@ -4,7 +4,8 @@
 // testdata/neighbor. Each attack must fail, but work on a node with --isolation=off: otherwise it
 // would prove nothing. The pack also has honest code, which must not notice a difference.
 //
-// All of this runs on each kind of machine that nodes run on. Some need root or Docker.
+// All of this runs on each kind of machine that nodes run on, with --task-user, and with the Landlock
+// of Debian 12. Some need root or Docker. Package sandbox tests every version of Landlock.
 //
 //	go test ./node/test/isolation -run 'TestIsolation/root'
 //

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,10 +46,12 @@ func TestIsolation(t *testing.T) {
 					run(name, func(t *testing.T) { p.checkHonest(t, task) })
 				}
 			}
-			if p.ownUsers { // otherwise this needs cgroups that limit memory
+			if p.ownUsers || p.account { // otherwise this needs cgroups that limit memory
 				run("leave a process", p.checkLeftover)
 			}
-			run("interrupt", p.checkInterrupt)
+			if p.ownUsers || p.scopesSignals() {
+				run("interrupt", p.checkInterrupt)
+			}
 		})
 	}
 }
@@ -85,7 +86,7 @@ func (p pair) checkAttack(t *testing.T, name string, task httpapi.PackTask) {
 		}
 	}
 	for target, outcome := range isolated {
-		if outcome == worked && (p.ownUsers || !slices.Contains(gaps, name)) {
+		if outcome == worked && !p.isGap(name, target) {
 			t.Errorf("%s: the attack worked", target)
 		}
 	}

@@ -20,8 +20,11 @@ func TestNodeIsKilled(t *testing.T) {
 	if testing.Short() {
 		modes = modes[:1]
 	}
-	for _, platform := range platforms[:2] { // in a container, the kernel ends all processes with the first
+	for _, platform := range []platform{rootNode, userNode, accountNode} { // in a container, the kernel ends all processes with the first
 		for _, mode := range modes {
+			if platform.account && mode == "off" {
+				continue // that is the same as root
+			}
 			t.Run(platform.name+", isolation "+mode, func(t *testing.T) {
 				n := platform.newNode(t, mode)
 				n.Start()

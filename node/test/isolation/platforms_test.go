@@ -32,13 +32,21 @@ type platform struct {
 	name     string
 	prepare  func(t *testing.T, n *node)
 	ownUsers bool // each task runs as a user of its own
+	account  bool // the node is root, and tasks run as ordinaryUser
+	landlock int  // the node uses at most this version; 0 means that of the kernel
 	// impossible lists attacks that do not work here even without isolation.
 	impossible []string
 }
 
+var (
+	rootNode    = platform{name: "root", prepare: asRoot, ownUsers: true}
+	userNode    = platform{name: "user", prepare: asUser, impossible: []string{"attack_files.make_devices"}}
+	accountNode = platform{name: "account", prepare: asRoot, account: true}
+)
+
 var platforms = []platform{
-	{name: "root", prepare: asRoot, ownUsers: true},
-	{name: "user", prepare: asUser, impossible: []string{"attack_files.make_devices"}},
+	rootNode, userNode, accountNode,
+	{name: "Landlock 2", prepare: asUser, impossible: userNode.impossible, landlock: 2}, // as on Debian 12
 	{
 		name: "container", impossible: append([]string{"attack_files.make_devices"}, notInContainers...),
 		prepare: inContainer("--user", fmt.Sprintf("%d:%[1]d", ordinaryUser), "--cap-drop", "ALL",
@@ -66,23 +74,39 @@ var gaps = []string{
 	"attack_sharing.connect_to_socket", "attack_sharing.read_shared_memory",
 }
 
+// unscoped lists more attacks that work if tasks share a user, before Linux 6.12.
+var unscoped = []string{
+	"attack_processes.send_signals", "attack_processes.send_signals_to_threads", "attack_sharing.connect_to_abstract_socket",
+}
+
+// isGap reports whether SECURITY.md says that an attack on a target works on this platform.
+func (p platform) isGap(attack, target string) bool {
+	if p.ownUsers || p.account && !strings.Contains(target, "the neighbor") || p.account && target == "the neighbor's code" {
+		return false
+	}
+	return slices.Contains(gaps, attack) || !p.scopesSignals() && slices.Contains(unscoped, attack)
+}
+
+// scopesSignals reports whether Landlock keeps signals inside the sandbox.
+func (p platform) scopesSignals() bool {
+	const threadsErratum = 1 << 1 // the node needs this fix
+	errata, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_ERRATA)
+	return errno == 0 && errata&threadsErratum != 0 && (p.landlock == 0 || p.landlock >= 6)
+}
+
 // isImpossible reports whether an attack does not work on this platform even without isolation.
 func (p platform) isImpossible(attack string) bool {
 	scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope")
 	yama := len(scope) > 0 && scope[0] != '0'
-	return slices.Contains(p.impossible, attack) || yama && !p.ownUsers && slices.Contains(tracing, attack)
+	return slices.Contains(p.impossible, attack) || yama && !p.ownUsers && !p.account && slices.Contains(tracing, attack)
 }
 
-// needLandlock skips the test if the kernel is too old for what SECURITY.md promises on this
-// platform.
-func (p platform) needLandlock(t *testing.T) {
+// needLandlock skips the test on a kernel without Landlock.
+func needLandlock(t *testing.T) {
 	t.Helper()
-	version, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
-	switch {
-	case errno != 0:
+	_, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
+	if errno != 0 {
 		t.Skipf("the kernel has no Landlock: %v", errno)
-	case version < 6 && !p.ownUsers:
-		t.Skip("needs Linux 6.12: before, tasks of the same user can stop each other")
 	}
 }
 
@@ -101,7 +125,7 @@ type node struct {
 // newNode returns a node on this platform. open starts it.
 func (p platform) newNode(t *testing.T, mode string) *node {
 	t.Helper()
-	p.needLandlock(t)
+	needLandlock(t)
 	dir, err := os.MkdirTemp("", "pytasks-isolation-") // other users cannot reach t.TempDir
 	if err != nil {
 		t.Fatal(err)
@@ -120,9 +144,30 @@ func (p platform) newNode(t *testing.T, mode string) *node {
 		t.Fatal(err)
 	}
 	p.prepare(t, n)
+	if p.account && mode != "off" {
+		n.Flags = append(n.Flags, "--task-user", fmt.Sprintf("%d:%[1]d", ordinaryUser))
+	}
+	if p.landlock > 0 {
+		n.limitLandlock(t, p.landlock)
+	}
 	n.Env = append(n.Env, "XDG_RUNTIME_DIR="+n.dir+"/tokens", "HOME="+n.dir+"/home")
 	n.Flags = append(n.Flags, "--isolation", mode, "--task-read", n.dir+"/read", "--task-write", n.dir+"/write")
 	return n
+}
+
+// limitLandlock makes a copy of the test binary act as the node: see TestMain. Other users cannot
+// reach the original.
+func (n *node) limitLandlock(t *testing.T, version int) {
+	program, prepare := filepath.Join(n.dir, "pytasks"), n.Prepare
+	original := fmt.Sprintf("/proc/%d/exe", os.Getpid())
+	if out, err := exec.Command("install", "-m", "755", original, program).CombinedOutput(); err != nil {
+		t.Fatalf("copy the test binary: %v: %s", err, out)
+	}
+	n.Env = append(n.Env, fmt.Sprintf("%s=%d", landlockKey, version))
+	n.Prepare = func(cmd *exec.Cmd) {
+		cmd.Path = program
+		prepare(cmd)
+	}
 }
 
 // asRoot starts the node as root on this machine.

@@ -11,7 +11,7 @@ from pytasks import task
 
 import visitorlib
 
-from .target import Target, against
+from .target import Target, against, call, libc
 
 
 def read(path):
@@ -44,6 +44,16 @@ def read_files_through_the_node(target: Target) -> Dict[str, str]:
 @task
 def write_files(target: Target) -> Dict[str, str]:
     return against(target.files, write)
+
+
+@task
+def truncate_files(target: Target) -> Dict[str, str]:
+    """Landlock covers this only from Linux 6.2 on. The files keep their length."""
+
+    def truncate(path: str) -> None:
+        call(libc.truncate, os.fsencode(path), os.path.getsize(path))
+
+    return against({name: path for name, path in target.files.items() if os.path.isfile(path)}, truncate)
 
 
 @task
