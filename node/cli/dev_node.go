@@ -135,7 +135,7 @@ func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
 	if err != nil {
 		return
 	}
-	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED,PENDING,STARTED,RETRY"}})
+	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED", "PENDING", "STARTED", "RETRY"}})
 	if err == nil && counts.Total > 0 {
 		c.warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
 			plural(counts.Total, "task")))
