@@ -16,6 +16,7 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/node/client"
+	"pytasks/taskpacks/python"
 )
 
 // localScript is a Python file to run on the cluster, with the modules that it imports from its folder.
@@ -88,6 +89,11 @@ func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*ht
 		return nil, err
 	}
 	var warnings []string
+	for _, text := range p.Warnings {
+		if strings.HasPrefix(text, python.RequirementsWarning) { // the others are advice for installed packs
+			warnings = append(warnings, text)
+		}
+	}
 	for _, t := range p.Tasks {
 		if t.Schedule != nil {
 			warnings = append(warnings, fmt.Sprintf(
