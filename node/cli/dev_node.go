@@ -58,7 +58,8 @@ func (c *cli) makePrivate(cfg *config.Config, flags *pflag.FlagSet) {
 	}
 	isSet := func(flag, variable string) bool { return flags.Changed(flag) || c.getenv(variable) != "" }
 	// The owner has imported the same code without a sandbox, and expects tasks to see its files.
-	if !isSet("isolation", "PYTASKS_ISOLATION") {
+	// Only the sandbox can run tasks as another user.
+	if !isSet("isolation", "PYTASKS_ISOLATION") && cfg.TaskUser == "" {
 		cfg.Isolation = config.IsolationOff
 	}
 	if !isSet("log-level", "PYTASKS_LOG_LEVEL") {
