@@ -47,6 +47,10 @@ from pytasks._json import SIMPLIFIERS, JSONError, dump, encode, message_of, to_j
 from pytasks._task import failure_name
 
 del sys.path[0]
+if "_PYTASKS_PYTHONPATH" in os.environ or "_PYTASKS_PYTHONUSERBASE" in os.environ:  # from a temporary node
+    from pytasks._local_paths import add_paths
+
+    add_paths()
 
 MODULE_PREFIX = "tasks.packs."  # the modules of the pack "math" are tasks.packs.math and below
 MAX_ATTEMPTS = 100  # the highest number of attempts that a node accepts

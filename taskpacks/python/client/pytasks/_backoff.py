@@ -11,6 +11,15 @@ HEALTHY_AFTER = 10.0
 STREAM_PATIENCE = 600.0  # how long to repeat a stream that does not work, in seconds
 
 
+class Stopwatch:
+    def __init__(self) -> None:
+        self.began = time.monotonic()
+
+    @property
+    def elapsed(self) -> float:
+        return time.monotonic() - self.began
+
+
 class Backoff:
     """Pauses for longer after each failure in a row."""
 

@@ -7,6 +7,8 @@ import threading
 import time
 from typing import Any, Iterable
 
+from ._waits import STEP
+
 THREADS = 8
 CANCEL_AT_EXIT = 10  # how long the end of the program waits until tasks are cancelled, in seconds
 
@@ -44,4 +46,5 @@ def cancel(futures: Iterable[Any]) -> None:
 def wait_for_cancelling() -> None:
     end = time.monotonic() + CANCEL_AT_EXIT
     for thread in cancelling:
-        thread.join(max(0, end - time.monotonic()))
+        while thread.is_alive() and time.monotonic() < end:
+            thread.join(STEP)

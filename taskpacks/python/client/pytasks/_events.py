@@ -8,7 +8,7 @@ from ._http import Response
 from ._json import loads
 from ._options import read_moment
 
-WAIT = 30  # how long a node may wait for events, in seconds
+WAIT = 20  # how long a node may wait for events, in seconds; many proxies cut a request off after 30
 
 
 def follow(nodes, filters, since, after):

@@ -9,7 +9,7 @@ import threading
 from typing import Optional
 from urllib.parse import quote
 
-from . import _runtime
+from . import _runtime, _waits
 from ._failures import ClusterError, explain_type, failure_of
 from ._http import Response
 from ._json import loads
@@ -205,11 +205,11 @@ class TaskFuture(concurrent.futures.Future):
     def logs(self, follow: bool = False):
         """Returns what the task has printed. With follow=True, returns an iterator that yields the lines
         while the task prints them."""
-        path = self._path("/logs")
         if not follow:
-            return self.queue.nodes.open("GET", path, read=Response.finish).decode(errors="replace")
-        response = self.queue.nodes.open("GET", path + "?follow=1")
-        return (line.decode(errors="replace") for lines in response.lines() for line in lines)
+            return self.queue.nodes.open("GET", self._path("/logs"), read=Response.finish).decode(errors="replace")
+        from ._follow import follow_log
+
+        return follow_log(self.queue.nodes, self._path())
 
     def stack(self) -> str:
         """Returns the current stack trace of the running task, as text like a traceback. The task keeps running."""
@@ -256,10 +256,15 @@ class TaskFuture(concurrent.futures.Future):
     def _read(self, get, timeout):
         """Calls get, and notes that the caller knows what happened to the task."""
         try:
-            return get(timeout)
+            self._wait(timeout)
+            return get(0)
         finally:
             if self._unread is not None and self.done():
                 self._acknowledge()
+
+    def _wait(self, timeout=None):
+        """Waits until the future is done, or the timeout has passed."""
+        _waits.wait_for(self._condition, self.done, timeout)
 
     def _check_process(self):
         if self._id is None and self._process != os.getpid():

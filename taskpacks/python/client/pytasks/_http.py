@@ -11,7 +11,8 @@ import threading
 import time
 from urllib.parse import urlsplit
 
-from ._backoff import Backoff
+from . import _proxy, _waits
+from ._backoff import Backoff, Stopwatch
 from ._failures import ClusterError, InvalidCall
 from ._json import loads
 from ._large import exchange
@@ -27,6 +28,9 @@ PATIENCE = 20  # how long to try again while no node can answer, in seconds
 LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 TEMPORARY = (429, 502, 503, 504)  # statuses after which the same request may work
+CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
+WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
+LINES = "application/x-ndjson"
 
 
 class Nodes:
@@ -36,7 +40,9 @@ class Nodes:
     def __init__(self, addresses, wait=None):
         """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
         seconds."""
+        self.idle = {}  # connections by address, each with the time when it was last used
         self.addresses = addresses
+        self.proxy = _proxy.from_environment()
         self.patience = PATIENCE if wait is None else wait
         self.waits_for_room = wait is None  # whether to try again without a limit while the queue is full
         self.token = None  # if it is not set, the client looks for the one of a node on this machine
@@ -46,7 +52,6 @@ class Nodes:
         self.learned_at = 0.0
         self.preferred = None  # the address that answered last
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
-        self.idle = {}  # connections by address, each with the time when it was last used
         self.reset()
 
     def reset(self):
@@ -84,7 +89,7 @@ class Nodes:
     def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
         """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
         in seconds."""
-        return self.decode(self.open(method, path, body, headers, wait, read=Response.finish, divisible=divisible))
+        return self.decode(self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible))
 
     def decode(self, text):
         """Decodes the JSON of an answer. Files in it become objects of the class File."""
@@ -100,23 +105,28 @@ class Nodes:
 
         It tries all nodes. If none can answer at the moment, it tries again for patience seconds. If the
         queue is full, it tries again until there is room, unless the user has limited that time. For other
-        errors, it raises a ClusterError.
+        errors, it raises a ClusterError. If a proxy cuts off a request that takes long, patience begins after wait.
 
         divisible says that the caller can send the request in parts. Then a full queue is an error, because the whole
         may never fit."""
         patience = self.patience if patience is None else patience
         backoff, logged_in_again, announced = Backoff(), False, False
         may_be_done = False  # whether an attempt has ended without a clear refusal
+        total, was_cut_off = Stopwatch(), False
         while True:
             if self.login is not None and path != "/token":
                 self.token = self.login.valid_token(self)
             token, problem = self.token, None
             for address in self.in_turn():
+                attempt, response = Stopwatch(), None
                 try:
                     response = self.send(address, method, path, body, headers, wait)
                     answer = read(response) if read and response.status < 300 else response
                 except (OSError, http.client.HTTPException) as err:
-                    problem = problem or unreachable(address, err)
+                    was_connected = response is not None or isinstance(err, (ConnectionResetError, ssl.SSLEOFError))
+                    if was_connected and patience and attempt.elapsed > WORKED_AFTER and total.elapsed < wait:
+                        backoff.reset()
+                    problem = problem or unreachable(address, err, self.proxy_for(address))
                     may_be_done = may_be_done or not isinstance(err, ConnectionRefusedError)
                     continue
                 if response.status < 300:
@@ -131,6 +141,10 @@ class Nodes:
                     break
                 if response.status not in TEMPORARY:
                     raise refused
+                if response.status in CUT_OFF and patience and attempt.elapsed > WORKED_AFTER:
+                    if total.elapsed < wait or not was_cut_off:  # the proxy's timeout may be longer than patience
+                        backoff.reset()
+                    was_cut_off = True
                 may_be_done = may_be_done or response.status != 429
                 if refused.code == "queue_full":  # all nodes have the same queue
                     problem, self.preferred = refused, address
@@ -143,7 +157,7 @@ class Nodes:
             if problem.code == "queue_full" and divisible and (not may_be_done or backoff.elapsed > PATIENCE):
                 raise problem
             waits_for_room = self.waits_for_room and ends_by_itself(problem, path)
-            if not self.reached or backoff.elapsed > patience and not waits_for_room:
+            if not self.reached or backoff.elapsed >= patience and not waits_for_room:
                 raise problem
             if waits_for_room and backoff.elapsed > patience and not announced:
                 log.warning("waiting for the cluster: %s To limit the time, pass wait= to pytasks.connect.", problem)
@@ -164,10 +178,15 @@ class Nodes:
             all_headers["Authorization"] = "Bearer " + token
         all_headers.update(headers or {})
         size = len(body) if isinstance(body, bytes) else int(all_headers.get("Content-Length", 0))
+        proxy, url = self.proxy_for(address), urlsplit(address)
+        target = url.path + path
+        if proxy and url.scheme == "http":
+            target = address + path
+            all_headers.update(proxy.headers)
         connection = self.take(address)
         while True:
             used = connection is not None
-            connection = connection or connect(address)
+            connection = connection or connect(address, proxy)
             try:
                 if connection.sock is None:
                     connection.connect()
@@ -175,7 +194,7 @@ class Nodes:
                 sock = connection.sock
                 upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
-                answer = exchange(connection, method, urlsplit(address).path + path, body, all_headers, size)
+                answer = exchange(connection, method, target, body, all_headers, size)
                 return Response(self, address, connection, sock, answer)
             except BaseException as err:
                 connection.close()
@@ -183,6 +202,10 @@ class Nodes:
                 if not used or not isinstance(err, (ConnectionError, http.client.BadStatusLine)):
                     raise
                 connection = None
+
+    def proxy_for(self, address):
+        """Returns None for a node on this machine, whose token must not leave it."""
+        return self.proxy if self.proxy and loopback_ip(address) is None else None
 
     def take(self, address):
         """Returns an idle connection, or None."""
@@ -237,6 +260,8 @@ class Response:
         self.nodes, self.address, self.connection, self.response = nodes, address, connection, response
         self.sock = sock  # None after the end of the body, when another request may use the connection
         self.status = response.status
+        self.is_lines = response.getheader("Content-Type", "").startswith(LINES)
+        self.late_error = None  # the JSON of an error that came after the status 200
 
     def finish(self):
         """Returns the whole body, and keeps the connection for the next request."""
@@ -252,14 +277,30 @@ class Response:
             self.nodes.give_back(self.address, self.connection)
         return body
 
+    def finish_slow(self):
+        """Is like finish for a request that accepts LINES. A slow answer begins with empty lines, which keep proxies
+        from cutting it off. Its last line is the result or an error."""
+        if not self.is_lines:
+            return self.finish()
+        self.sock.settimeout(ANSWER_TIMEOUT)
+        body = self.finish()
+        try:
+            answer = json.loads(body)
+        except ValueError:
+            raise http.client.IncompleteRead(body) from None
+        if "code" in answer:
+            self.status, self.late_error = answer["status"], body
+        return body
+
+    def parts(self):
+        """Yields the bytes of the body as they arrive."""
+        return iter(lambda: self.response.read1(1 << 16), b"")
+
     def lines(self, whole=False):
         """Yields lists of the lines of the body as they arrive, also empty ones. whole leaves out a last line that
         lacks its end."""
         begun = []  # the parts of a line that has not ended: joining them for each part would be slow
-        while True:
-            part = self.response.read1(1 << 16)
-            if not part:
-                break
+        for part in self.parts():
             end, *others = part.split(b"\n")
             begun.append(end)
             if others:
@@ -282,12 +323,16 @@ class Response:
         self.connection.close()
 
 
-def connect(address):
+def connect(address, proxy):
     url = urlsplit(address)
+    host, port = (proxy.host, proxy.port) if proxy else (url.hostname, url.port)
     if url.scheme == "https":
-        connection = http.client.HTTPSConnection(url.hostname, url.port, timeout=CONNECT_TIMEOUT, context=tls_context())
+        connection = http.client.HTTPSConnection(host, port, timeout=CONNECT_TIMEOUT, context=tls_context())
+        if proxy:
+            connection.set_tunnel(url.hostname, url.port or 443, dict(proxy.headers))
     else:
-        connection = http.client.HTTPConnection(url.hostname, url.port, timeout=CONNECT_TIMEOUT)
+        connection = http.client.HTTPConnection(host, port, timeout=CONNECT_TIMEOUT)
+    connection.response_class = _waits.HTTPResponse
     return connection
 
 
@@ -310,13 +355,20 @@ def ends_by_itself(problem, path):
     return problem.code == "queue_full" or problem.code == "too_many_requests" and path != "/token"
 
 
+def is_temporary(err):
+    """Reports whether the request that ended with a ClusterError may work later."""
+    return not err.status or err.status in TEMPORARY
+
+
 def error_of(response, address):
     """Returns the ClusterError for an answer with an error status."""
     try:
-        answer = json.loads(response.finish())
+        answer = json.loads(response.late_error or response.finish())
         message, code = answer["message"], answer["code"]
     except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
         why = ": the request is too large for the node or its proxy" if response.status == 413 else ""
+        if response.status == 407:
+            why = ": the proxy needs a login. Set PYTASKS_PROXY=http://user:password@host:port"
         return ClusterError("%s answered with status %d%s" % (address, response.status, why), "", response.status)
     if code == "token_missing":
         message += " Set the environment variable PYTASKS_TOKEN, or pass token= to pytasks.connect."
@@ -328,10 +380,18 @@ def error_of(response, address):
     return kind(message, code, response.status, answer.get("errors"))
 
 
-def unreachable(address, err):
+def unreachable(address, err, proxy):
     why = "it did not answer in time" if isinstance(err, socket.timeout) else getattr(err, "strerror", None) or err
-    hint = "Start a node with `pytasks dev`, or set PYTASKS_ADDR to the address of one"
-    return ClusterError("Cannot reach the node at %s: %s. %s." % (address, why, hint))
+    hint = (
+        "Set PYTASKS_ADDR to the address of a node, or start one with `pytasks dev`. For a temporary node, run your"
+        " program with `pytasks dev FILE`, or use `with pytasks.local():`"
+    )
+    if proxy:
+        return ClusterError(
+            "Cannot reach the node at %s through the proxy %r: %s. Check PYTASKS_PROXY." % (address, proxy, why)
+        )
+    other = "" if loopback_ip(address) else _proxy.hint()
+    return ClusterError("Cannot reach the node at %s: %s. %s.%s" % (address, why, hint, other))
 
 
 # ---- The token of a node on this machine ----

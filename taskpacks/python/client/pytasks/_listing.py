@@ -1,6 +1,5 @@
 """Finds the tasks of a cluster."""
 
-import concurrent.futures
 from urllib.parse import urlencode
 
 from ._future import FINAL, TaskFuture
@@ -40,5 +39,6 @@ def futures_of(queue, tasks):
             failed.append(future)
     if watched:
         queue.watcher.add(watched)
-    concurrent.futures.wait(failed)  # lists have no tracebacks, so ask for these tasks; the answer comes at once
+    for future in failed:  # lists have no tracebacks, so ask for these tasks; the answer comes at once
+        future._wait()
     return found

@@ -9,6 +9,7 @@ import time
 
 from ._failures import ClusterError
 from ._text import clean_variable, read_passwords
+from ._waits import holding
 
 FIRST_USER = "admin"
 RENEW_AGAIN = 10  # how long to wait after a renewal that has failed, in seconds
@@ -32,7 +33,7 @@ class Login:
         """Returns a token that is valid for a while. nodes is a pytasks._http.Nodes."""
         if self.process != os.getpid():  # a thread of the parent may have held the lock
             self.process, self.lock = os.getpid(), threading.RLock()
-        with self.lock:
+        with holding(self.lock):
             if not self.began <= time.time() < self.renew_at:
                 began = time.time()
                 self.token = self.log_in(nodes)

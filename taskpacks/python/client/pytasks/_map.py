@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import concurrent.futures
+import copy
 import itertools
 import operator
 import os
@@ -12,7 +13,7 @@ import threading
 import time
 import weakref
 
-from . import _queue, _runtime
+from . import _queue, _runtime, _waits
 from ._cancel import cancel
 from ._failures import ClusterError, InvalidCall
 from ._forms import parse_bool
@@ -66,7 +67,8 @@ class TaskMap:
             raise TypeError("map needs one iterable" + ("" if unpack else ", or several"))
         if type(window) is not int or window < 1:
             raise ValueError("window=%r: use a whole number, 1 or more" % (window,))
-        self.task = task
+        self.task = copy.copy(task)
+        self.task.cluster = task.cluster._chosen()  # after pytasks.local() has ended, its calls must not go elsewhere
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
         sizes = [size_of(items) for items in iterables]
         calls = map(arguments, iterables[0]) if unpack else ((args, {}) for args in zip(*iterables))
@@ -204,7 +206,7 @@ class TaskMap:
                 self._update_bar()
             if not future.done():
                 with _runtime.waiting():
-                    concurrent.futures.wait([future])
+                    future._wait()
             return future
         while self._bar.shown:
             try:
@@ -213,7 +215,11 @@ class TaskMap:
             except queue.Empty:
                 pass
         with _runtime.waiting():
-            return self._finished.futures.get()
+            while True:
+                try:
+                    return self._finished.futures.get(timeout=_waits.STEP)
+                except queue.Empty:
+                    pass
 
     def _update_bar(self):
         """Shows how many tasks are finished, and what the first of the others reports."""

@@ -12,7 +12,7 @@ import sys
 import threading
 import weakref
 
-from . import _future, _lost, _runtime
+from . import _future, _lost, _runtime, _waits
 from ._failures import ClusterError
 from ._http import TEMPORARY
 from ._script import script_in
@@ -85,12 +85,10 @@ class Submitter:
     def wait_until(self, condition):
         if self.thread is threading.current_thread():  # a done-callback
             self.send_gathered()
-        with self.changed:
-            if self.changed.wait_for(condition, SOON):
-                return
+        if _waits.wait_for(self.changed, condition, SOON):
+            return
         with _runtime.waiting():  # the queue may be full, and then other tasks need the CPUs of this one
-            with self.changed:
-                self.changed.wait_for(condition)
+            _waits.wait_for(self.changed, condition)
 
     def run(self):
         here.hand_over = self.send_gathered

@@ -20,6 +20,7 @@ from ._backoff import Backoff
 from ._failures import ClusterError, explain_type
 from ._function import block
 from ._future import FINAL, SKIPPED
+from ._http import Response, is_temporary
 from ._json import dump, encode, loads
 from ._options import MAP_OPTIONS
 from ._progress import Bar
@@ -114,9 +115,10 @@ class Workflow:
 
     def _add(self, task, args, kwargs, each=None):
         """Adds a call of a pytasks._function.RemoteTask. With each, it is called for each item."""
-        if self._cluster not in (None, task.cluster):
+        chosen = task.cluster._chosen()
+        if self._cluster not in (None, chosen):
             raise ValueError("%s is on a different cluster than the steps before it" % task.type)
-        self._cluster = task.cluster
+        self._cluster = chosen
         options = task.step_options
         request = loads(task.describe(args, kwargs))
         refuse_texts(dump(request["args"]), [item, *self.steps.values()])
@@ -248,9 +250,10 @@ class Workflow:
         """Everything that the cluster knows about the workflow, as GET /workflows/:id describes it."""
         return self._ask("")
 
-    def _ask(self, query, wait=0):
+    def _ask(self, query, wait=0, patience=None):
         path = "/workflows/%s%s" % (self.id, query)
-        info = self._cluster._queue.nodes.request("GET", path, wait=wait)
+        nodes = self._cluster._queue.nodes
+        info = nodes.decode(nodes.open("GET", path, wait=wait, patience=patience, read=Response.finish))
         self._tasks = {step["name"]: step["task"] for step in info["steps"]}
         return info
 
@@ -263,7 +266,12 @@ class Workflow:
             while True:
                 pause = max(0, min(end - time.monotonic(), BAR_INTERVAL if bar.shown else POLL))
                 asked = time.monotonic()
-                info = self._ask("?results=0&wait=%dms" % (pause * 1000), pause)
+                try:
+                    info = self._ask("?results=0&wait=%dms" % (pause * 1000), pause, patience=0)
+                except ClusterError as err:
+                    if not is_temporary(err):
+                        raise
+                    info = self._ask("?results=0")  # a proxy may cut off only the requests that wait
                 count = types.SimpleNamespace(count=0, failed=0)
                 bar.total = 0
                 for step in info["steps"]:
