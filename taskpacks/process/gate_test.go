@@ -151,7 +151,39 @@ func TestPriority(t *testing.T) {
 	}
 }
 
-// TestCrowd checks that tasks get a smaller share of the CPUs while there are many of them.
+func TestNiceFor(t *testing.T) {
+	for busy, want := range map[int]int{0: 0, 8: 0, 9: 5, 24: 5, 25: 10, 200: 15, 10_000: 19} {
+		if got := (&autogroups{crowd: 8}).niceFor(busy); got != want {
+			t.Errorf("%d busy groups: got %d, want %d", busy, got, want)
+		}
+	}
+}
+
+// TestCountBusy checks that sleeping tasks are no crowd, and that the work of a child counts.
+func TestCountBusy(t *testing.T) {
+	h := newHost(t, Config{})
+	ctx, cancel := context.WithCancel(t.Context())
+	o := observe(ctx)
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	defer cancel()
+	for _, work := range []string{"sleep 1000", "sleep 1000", "while :; do :; done"} {
+		calls.Go(func() {
+			h.RunOnce(o, Program{Argv: []string{"/bin/sh", "-c", "(echo works; " + work + ") & wait"}}, nil)
+		})
+	}
+	eventually(t, "one of three groups is busy", func() bool {
+		groups := map[int]*group{}
+		h.mu.Lock()
+		for g := range h.groups {
+			groups[g.pid] = g
+		}
+		h.mu.Unlock()
+		return strings.Count(o.printed(), "works") == 3 && len(groups) == 3 && countBusy(groups) == 1
+	})
+}
+
+// TestCrowd checks that tasks get a smaller share of the CPUs while many of them are busy.
 func TestCrowd(t *testing.T) {
 	if _, err := os.Stat("/proc/self/autogroup"); err != nil {
 		t.Skip("the kernel has no autogroups")
@@ -168,9 +200,9 @@ func TestCrowd(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var calls sync.WaitGroup
 	for range 2 {
-		calls.Go(func() { h.RunOnce(ctx, program(t, "once", "wait"), nil) })
+		calls.Go(func() { h.RunOnce(ctx, Program{Argv: []string{"/bin/sh", "-c", "while :; do :; done"}}, nil) })
 	}
-	eventually(t, "the worker has a smaller share", isNice("15"))
+	eventually(t, "the worker has a smaller share", isNice("5"))
 	cancel()
 	calls.Wait()
 	eventually(t, "the worker has its full share again", isNice("0"))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -101,7 +102,7 @@ func eachProcess(visit func(pid int)) {
 }
 
 // statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
-// on. It returns nothing if the process is gone. proc is "/proc" except in tests.
+// on. It returns nothing if the process is gone. proc is "/proc", or the list of a process's threads.
 func statFields(proc string, pid int) [][]byte {
 	stat, _ := os.ReadFile(proc + "/" + strconv.Itoa(pid) + "/stat")
 	// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
@@ -114,10 +115,15 @@ func isZombie(pid int) bool {
 	return len(fields) == 0 || fields[0][0] == 'Z' || fields[0][0] == 'X'
 }
 
-// isBusy reports whether the main thread of a process runs, or waits for a CPU or a disk.
+// isBusy reports whether a thread of a process runs, or waits for a CPU or a disk.
 func isBusy(pid int) bool {
-	fields := statFields("/proc", pid)
-	return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
+	folder := "/proc/" + strconv.Itoa(pid) + "/task"
+	threads, _ := os.ReadDir(folder)
+	return slices.ContainsFunc(threads, func(thread os.DirEntry) bool {
+		id, _ := strconv.Atoi(thread.Name())
+		fields := statFields(folder, id)
+		return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
+	})
 }
 
 // isNoExec reports whether the file system of a path is mounted with the option noexec.

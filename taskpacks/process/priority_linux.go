@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// crowdPerCPU is how many calls for each CPU make a crowd, and crowdNice is the nice value of their
-	// autogroups then: about thirty of them weigh as much as the node.
-	crowdPerCPU, crowdNice = 4, 15
+	// crowdPerCPU is how many busy groups for each CPU make a crowd.
+	crowdPerCPU = 4
+	// countEvery is how often the busy groups are counted while there may be a crowd.
+	countEvery = 500 * time.Millisecond
 	// autogroupPause is how often the kernel lets anyone without privileges change an autogroup.
 	autogroupPause = 100 * time.Millisecond
 )
@@ -36,10 +37,10 @@ func ownNice() int {
 // each session an equal share, its autogroup. Nice values only count inside of it. Each group is a session,
 // so 200 workers would get 200 times as much time as the node.
 //
-// A few tasks keep their full share. They cannot starve the node, and a lower one would only make them
-// slow next to other programs.
+// A few busy tasks keep their full share, however many others sleep. They cannot starve the node, and a
+// lower one would only make them slow next to other programs.
 type autogroups struct {
-	crowd int // more calls than this are a crowd; 0 if the kernel does not use autogroups
+	crowd int // more busy groups than this are a crowd; 0 if the kernel does not use autogroups
 
 	mu      sync.Mutex
 	calls   int  // in progress; guarded by mu
@@ -66,48 +67,72 @@ func (a *autogroups) addCalls(h *Host, n int) {
 	}
 }
 
+// niceFor returns the nice value with which this many busy groups weigh no more than the smallest
+// crowd. Five steps divide a weight by three.
+func (a *autogroups) niceFor(busy int) (nice int) {
+	for most := a.crowd; busy > most && nice < maxNice; most *= 3 {
+		nice = min(nice+5, maxNice)
+	}
+	return nice
+}
+
 // balance lowers the share of all groups while there is a crowd, and restores it afterwards, as fast as
 // the kernel allows.
 func (a *autogroups) balance(h *Host) {
-	lowered := map[*group]bool{}
+	var (
+		lowered = map[*group]int{} // the nice values that are not 0
+		nice    int
+		counted time.Time
+	)
 	for {
 		select {
 		case <-time.After(autogroupPause):
 		case <-h.closing:
 			return
 		}
+		groups := map[int]*group{}
 		h.mu.Lock()
-		maps.DeleteFunc(lowered, func(g *group, _ bool) bool { _, runs := h.groups[g]; return !runs })
-		groups := slices.Collect(maps.Keys(h.groups))
+		maps.DeleteFunc(lowered, func(g *group, _ int) bool { _, runs := h.groups[g]; return !runs })
+		for g := range h.groups {
+			groups[g.pid] = g
+		}
 		h.mu.Unlock()
 
 		a.mu.Lock()
-		crowded := a.calls > a.crowd
-		running := crowded || len(lowered) > 0
+		running := a.calls > a.crowd || len(lowered) > 0
 		a.running = running
 		a.mu.Unlock()
 		if !running {
 			return
 		}
+		if time.Since(counted) >= countEvery {
+			nice, counted = a.niceFor(countBusy(groups)), time.Now()
+		}
 		for _, g := range groups {
-			if lowered[g] == crowded {
+			if lowered[g] == nice {
 				continue
 			}
-			if errors.Is(g.setAutogroup(crowded), unix.EAGAIN) {
+			if errors.Is(g.setAutogroup(nice), unix.EAGAIN) {
 				break
 			}
-			if lowered[g] = true; !crowded {
+			if lowered[g] = nice; nice == 0 {
 				delete(lowered, g)
 			}
 		}
 	}
 }
 
-func (g *group) setAutogroup(low bool) (err error) {
-	nice := 0
-	if low {
-		nice = crowdNice
+// countBusy returns how many of the groups have a process that wants a CPU or a disk.
+func countBusy(groups map[int]*group) (n int) {
+	for _, pids := range processesByGroup(groups, false) {
+		if slices.ContainsFunc(pids, isBusy) {
+			n++
+		}
 	}
+	return n
+}
+
+func (g *group) setAutogroup(nice int) (err error) {
 	g.whileRunning(func() {
 		err = os.WriteFile("/proc/"+strconv.Itoa(g.pid)+"/autogroup", []byte(strconv.Itoa(nice)), 0)
 	})
