@@ -203,7 +203,8 @@ func TestInside(t *testing.T) {
 }
 
 func TestEnvironment(t *testing.T) {
-	h := newHost(t, Config{Env: []string{"EXTRA=of the node", "TZ=UTC"}})
+	h := newHost(t, Config{})
+	h.SetEnv([]string{"EXTRA=of the node", "TZ=UTC"})
 	ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{ID: "id", Attempt: 2, Node: "n1", Env: []string{"EXTRA=a=b"}})
 	for name, want := range map[string]string{
 		"args_get":    "do.wasm\x00do\x00",

@@ -55,6 +55,7 @@ type Host struct {
 	log     *slog.Logger
 	runtime wazero.Runtime
 	cache   *cache
+	env     []string        // see SetEnv
 	wasi    map[string]bool // the functions that modules may import, by name
 
 	compiling sync.Mutex // held while compiling, so that only one module is compiled at a time
@@ -65,6 +66,10 @@ type Host struct {
 	folders []string           // empty folders for the next calls; guarded by mu
 	wg      sync.WaitGroup     // running calls; added to under mu while not closed
 }
+
+// SetEnv sets environment variables for all modules, as "KEY=value". Those of a call replace them. Call it
+// before the first call.
+func (h *Host) SetEnv(env []string) { h.env = env }
 
 // New returns a Host. Two Hosts must not share cfg.Cache.
 func New(cfg Config) (*Host, error) {
