@@ -152,12 +152,12 @@ func (n *Node) openPacks() (err error) {
 	for _, name := range unset {
 		n.log.Warn("tasks do not get a variable of --task-env, because the node does not have it", "name", name)
 	}
-	n.runtime, err = packdir.New(packdir.Config{
+	n.runtime, err = packdir.NewWithEnv(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
-		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, Env: env, GPUs: n.cfg.GPUs,
+		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, GPUs: n.cfg.GPUs,
 		Sandbox: n.sandbox, Require: n.cfg.Isolation == config.IsolationRequire, Logger: n.log,
-	})
+	}, env)
 	if err != nil {
 		return err
 	}

@@ -104,11 +104,11 @@ func (c *cli) withPack(
 			return err
 		}
 	}
-	runtime, err := packdir.New(packdir.Config{
+	runtime, err := packdir.NewWithEnv(packdir.Config{
 		WorkDir: scratch, EnvDir: filepath.Join(cacheDir(scratch), "pytasks", "envs"), Python: cfg.Python,
-		StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory, MaxResult: cfg.MaxResult, Env: env,
+		StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory, MaxResult: cfg.MaxResult,
 		Sandbox: box, Logger: c.warnings(),
-	})
+	}, env)
 	if err != nil {
 		return err
 	}

@@ -53,10 +53,14 @@ type Runtime struct {
 }
 
 // New returns a Runtime. The caller must close it.
-func New(cfg Config) (*Runtime, error) {
+func New(cfg Config) (*Runtime, error) { return NewWithEnv(cfg, cfg.Env) }
+
+// NewWithEnv is New for tasks that get more environment variables, as "KEY=value". They are not a
+// field of Config, because programs may compare it.
+func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
-		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: cfg.Env,
+		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: env,
 		GPUs: cfg.GPUs, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {
@@ -70,12 +74,13 @@ func New(cfg Config) (*Runtime, error) {
 		log.Info("memory of tasks is bounded", "by", by, "err", why)
 	}
 	modules, err := wasm.New(wasm.Config{
-		Dir: filepath.Join(cfg.WorkDir, "wasm"), Cache: cfg.WASMDir, Env: cfg.Env,
+		Dir: filepath.Join(cfg.WorkDir, "wasm"), Cache: cfg.WASMDir,
 		MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, errors.Join(err, processes.Close())
 	}
+	modules.SetEnv(env)
 	return &Runtime{cfg: cfg, processes: processes, modules: modules}, nil
 }
 
