@@ -13,6 +13,7 @@ import re
 import symtable
 import sys
 
+from ._hints import is_alias
 from ._imports import METADATA
 from ._script import CELLS, Imported, Script, read_files
 
@@ -100,7 +101,7 @@ class Cells:
             self.parts.append("import %s" % name if original == name else "import %s as %s" % (original, name))
             inner = {".".join((original,) + path[:end]) for path in attributes for end in range(1, len(path) + 1)}
             self.parts += ["import %s" % path for path in sorted(inner) if path in sys.modules]  # "import a" omits a.b
-        elif (inspect.isroutine(value) or inspect.isclass(value)) and module == self.scope["__name__"]:
+        elif (inspect.isroutine(value) or inspect.isclass(value) or is_alias(value)) and module == self.scope["__name__"]:
             if original == name or original not in self.seen:
                 self.add_definition(value)
             if original != name:
@@ -140,8 +141,9 @@ def source_of(item):
         except (SyntaxError, ValueError):
             continue
         for node in reversed(tree.body):
-            if getattr(node, "name", None) == item.__name__:
-                first = min([node.lineno] + [decorator.lineno for decorator in node.decorator_list])
+            name = getattr(node, "name", None)
+            if getattr(name, "id", name) == item.__name__:  # the name of a type statement is a node
+                first = min([node.lineno] + [decorator.lineno for decorator in getattr(node, "decorator_list", ())])
                 return "".join(lines[first - 1:node.end_lineno])
     raise ValueError(
         "the source of %s is not available, so the cluster cannot run it: define it at the top level of a file or of a"

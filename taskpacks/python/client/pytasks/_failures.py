@@ -73,11 +73,14 @@ class RemoteTraceback(Exception):
 
 
 REASONS = {"timeout": "TimeoutError", "deadline": "TimeoutError", "memory": "MemoryError"}
+# Classes that had another name in older Pythons. The node's Python may be newer than this one.
+OLD_NAMES = {"TimeoutError": "socket.timeout", "re.PatternError": "re.error"}
 classes = {}  # those that class_of has made, by name and bases
 
 
 def class_of(name, bases):
     """Returns a subclass of TaskFailed and of the classes with the names in bases, as far as this program has them."""
+    bases = [*bases, *(OLD_NAMES[base] for base in bases if base in OLD_NAMES)]
     found = tuple(cls for cls in dict.fromkeys(map(find_class, bases)) if cls not in (None, Exception))
     if (name, found) not in classes:
         made, usable = TaskFailed, []

@@ -1,9 +1,12 @@
 """The client calls tasks whose annotations name what does not exist when the program runs."""
 
+import linecache
 import sys
 import unittest
 
 from with_node import TestWithNode
+
+from pytasks import _cells
 
 # Python 3.14 needs no import for that.
 FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
@@ -33,6 +36,16 @@ class Annotations(TestWithNode):
     def test_missing_names(self):
         output = self.run_program("exec(%r)" % PROGRAM)
         self.assertRegex(output, r"^2 \[3\]\ny is nan")
+
+    def test_types_of_a_notebook(self):
+        """The script of a cell has the types that its annotations name."""
+        alias = "type Points[X] = list[X | Point]" if sys.version_info >= (3, 12) else "class Points: first: Point"
+        cell = "class Point: pass\n%s\ndef f(points: Points): pass\n" % alias
+        scope = {"__name__": "__main__"}
+        linecache.cache["<cell>"] = len(cell), None, cell.splitlines(True), "<cell>"
+        self.addCleanup(linecache.cache.pop, "<cell>")
+        exec(compile(cell, "<cell>", "exec"), scope)
+        self.assertEqual(_cells.script_of(scope["f"]).source.decode(), cell)
 
 
 if __name__ == "__main__":
