@@ -1,0 +1,158 @@
+"""Unpacks Pythons from Debian's newer suites into a cache folder, each with the libc and the libraries that it needs.
+
+This needs no root and installs nothing: apt gets its own sources and state, and patchelf makes each interpreter load
+the libraries beside it. Programs that such a Python starts use those of the machine. To get newer builds of the same
+versions, delete the cache folder.
+"""
+
+import fcntl
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from typing import Callable, Dict, List, Tuple, Union
+
+SUITES = ("testing", "unstable", "experimental")  # the first one that works wins
+KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+LOOK_AFTER = 7 * 24 * 3600  # how often to look for new versions, in seconds
+TIMEOUT = 300  # for each command, in seconds
+
+# It keeps the machine's other settings, such as proxies.
+APT_CONFIG = """
+#clear APT::Update::Pre-Invoke;
+#clear APT::Update::Post-Invoke;
+#clear APT::Update::Post-Invoke-Success;
+#clear APT::Default-Release;
+#clear Acquire::IndexTargets::deb::DEP-11;
+Acquire::Languages "none";
+Acquire::http::Timeout "20";
+Dir::Etc { SourceList "HERE/sources.list"; SourceParts "HERE/empty"; Preferences "-"; PreferencesParts "HERE/empty"; };
+Dir::State "HERE/";
+Dir::State { Lists "HERE/lists"; Status "HERE/status"; };
+Dir::Cache "HERE/";
+Dir::Cache::Archives "HERE/archives";
+"""
+
+
+class Unavailable(Exception):
+    """Debian cannot provide something today."""
+
+
+def call(*command: Union[str, Path]) -> str:
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=TIMEOUT)
+    except (OSError, subprocess.TimeoutExpired) as err:
+        raise Unavailable(str(err)) from None
+    if done.returncode != 0:
+        raise Unavailable("%s failed: %s" % (Path(command[0]).name, " ".join(done.stderr.split())[-300:]))
+    return done.stdout
+
+
+def mirror() -> str:
+    """Returns the address from which this machine gets Debian's packages."""
+    addresses = call("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
+    if not addresses:
+        raise Unavailable("apt knows no archive of Debian; on Debian, run apt-get update")
+    return addresses[0]
+
+
+class Apt:
+    """An apt for one suite, on which no package is installed."""
+
+    def __init__(self, folder: Path, address: str, suite: str) -> None:
+        self.folder, self.suite = folder, suite
+        for name in "empty", "lists/partial", "archives/partial":
+            (folder / name).mkdir(parents=True)
+        (folder / "status").touch()
+        (folder / "apt.conf").write_text(APT_CONFIG.replace("HERE", str(folder)))
+        suites = ["unstable", suite] if suite == "experimental" else [suite]  # experimental is not complete
+        lines = ["deb [signed-by=%s] %s %s main\n" % (KEYRING, address, name) for name in suites]
+        (folder / "sources.list").write_text("".join(lines))
+        self.call("apt-get", "update", "--error-on=any")
+
+    def call(self, program: str, *arguments: str) -> str:
+        return call(program, "-c", self.folder / "apt.conf", *arguments)
+
+    def versions(self) -> List[int]:
+        names = self.call("apt-cache", "pkgnames", "python3.")
+        return sorted(map(int, re.findall(r"^python3\.(\d+)-venv$", names, re.MULTILINE)))
+
+    def unpack(self, packages: List[str], root: Path) -> None:
+        """Unpacks packages and what they depend on."""
+        self.call("apt-get", "clean")
+        self.call("apt-get", "install", "-y", "--download-only", "--no-install-recommends", "-t", self.suite, *packages)
+        for package in (self.folder / "archives").glob("*.deb"):
+            call("dpkg-deb", "--extract", package, root)
+
+
+def relocate(root: Path, python: Path) -> None:
+    """Makes a Python work in the folder to which it was unpacked."""
+    loader = next(root.glob("usr/lib/*/ld-linux*.so.*"), None)
+    if loader is None:
+        raise Unavailable("its libc has no loader")
+    patchelf = loader, "--library-path", loader.parent, root / "usr/bin/patchelf"
+    # Unlike RUNPATH, RPATH also applies to extension modules and their libraries.
+    call(*patchelf, "--force-rpath", "--set-rpath", loader.parent, python)
+    call(*patchelf, "--set-interpreter", loader, python)
+    library, wheels = root / "usr/lib" / python.name, "/usr/share/python-wheels/"  # venv takes pip from there
+    for path in library.glob("_sysconfigdata*.py"):
+        if not path.is_symlink():
+            path.write_text(path.read_text().replace(repr(wheels), repr(str(root) + wheels)))
+    (library / "sitecustomize.py").unlink(missing_ok=True)  # a link to the machine's /etc
+    call(python, "-I", "-m", "compileall", "-q", library)
+    call(python, "-I", "-c", "import asyncio, ctypes, ensurepip, sqlite3, ssl, zlib; ensurepip.version()")
+
+
+def install(apt: Apt, minor: int, cache: Path) -> None:
+    name = "python3.%d" % minor
+    root = cache / name
+    shutil.rmtree(root, ignore_errors=True)
+    apt.unpack([name + "-venv", "patchelf"], root)
+    relocate(root, root / "usr/bin" / name)
+    (root / "complete").touch()
+
+
+def cached(cache: Path) -> List[Path]:
+    return [mark.parent / "usr/bin" / mark.parent.name for mark in cache.glob("python3.*/complete")]
+
+
+def fetch(cache: Path, is_missing: Callable[[int], bool]) -> List[str]:
+    """Adds the missing versions to the cache. Returns what it could not get, and why."""
+    problems = []
+    broken: Dict[int, str] = {}
+    address = mirror()
+    for suite in SUITES:
+        with tempfile.TemporaryDirectory(prefix="apt-") as folder:
+            try:
+                apt = Apt(Path(folder), address, suite)
+                versions = apt.versions()
+            except Unavailable as err:
+                problems.append("Pythons that only Debian %s has: %s" % (suite, err))
+                continue
+            for minor in filter(is_missing, versions):
+                if not (cache / ("python3.%d" % minor) / "complete").exists():
+                    print("getting Python 3.%d from Debian %s into %s" % (minor, suite, cache), flush=True)
+                    try:
+                        install(apt, minor, cache)
+                        broken.pop(minor, None)
+                    except Unavailable as err:
+                        broken[minor] = "Python 3.%d from Debian %s: %s" % (minor, suite, err)
+    return problems + list(broken.values())
+
+
+def get(cache: Path, is_missing: Callable[[int], bool]) -> Tuple[List[Path], List[str]]:
+    """Returns the interpreters in the cache, and what could not be added to it. is_missing takes a minor version."""
+    cache.mkdir(parents=True, exist_ok=True)
+    looked, problems = cache / "looked", []
+    with (cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not looked.exists() or time.time() - looked.stat().st_mtime > LOOK_AFTER:
+            try:
+                problems = fetch(cache, is_missing)
+            except Unavailable as err:
+                problems = ["newer Pythons from Debian: %s" % err]
+            if not problems:
+                looked.touch()
+        return cached(cache), problems
