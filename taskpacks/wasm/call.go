@@ -82,7 +82,7 @@ func (h *Host) run(ctx context.Context, c *call, files *folder, args []byte) err
 		WithNanosleep(func(ns int64) { sleep(ctx, time.Duration(ns)) }).
 		WithOsyield(runtime.Gosched).
 		WithRandSource(rand.Reader)
-	for _, variable := range slices.Concat(h.cfg.Env, h.env, task.Env) {
+	for _, variable := range slices.Concat(h.env, task.Env) {
 		name, value, _ := strings.Cut(variable, "=")
 		config = config.WithEnv(name, value)
 	}

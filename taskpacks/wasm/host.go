@@ -24,7 +24,6 @@ const maxMemory = 4 << 30
 // Config configures a Host.
 type Config struct {
 	Dir       string       // for the folders of running calls; created if missing
-	Env       []string     // "KEY=value", environment variables of all modules; those of a call replace them
 	Cache     string       // for compiled code; created if missing, emptied if damaged; "" compiles at each start
 	MaxMemory int64        // limit for a module's memory, in bytes, from 64 KiB to 4 GiB; 0 means 256 MiB
 	MaxResult int64        // limit for a result, in bytes; 0 means 1 MiB
