@@ -134,6 +134,19 @@ func copyPython(t *testing.T) (python, library, original string) {
 	return python, library, original
 }
 
+// uv and others put a link to the interpreter into a folder on the PATH.
+func TestPythonBehindLink(t *testing.T) {
+	python, library, _ := copyPython(t)
+	link := filepath.Join(t.TempDir(), "python3")
+	must(t, os.Symlink(python, link))
+	p := openPack(t, Options{Host: newHostIn(t, nil), Envs: t.TempDir(), Python: link, Dir: folder(t, "edge", map[string]string{
+		"main.py": "import os\nfrom pytasks import task\n@task\ndef f(): return os.__file__\n", requirementsFile: "pytasks\n",
+	})})
+	if got := run(t.Context(), t, p, "f", `{}`, nil).text(t); filepath.Dir(got) != library {
+		t.Errorf("the environment uses %s, want the library in %s", got, library)
+	}
+}
+
 // Debian's python3 has no ensurepip, and may or may not have pip.
 func TestPythonWithoutEnsurepip(t *testing.T) {
 	withoutSettings(t)

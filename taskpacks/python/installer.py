@@ -42,6 +42,8 @@ def copy(source: str, target: str) -> None:
 def create(folder: str, pip: str) -> None:
     import venv
 
+    # The new interpreter looks for its library next to this path, which must not be a link in another folder.
+    setattr(sys, "_base_executable", os.path.realpath(getattr(sys, "_base_executable", sys.executable)))
     # venv refuses a colon in the path, because the PATH could not contain it. The node uses a link for that.
     separator, os.pathsep = os.pathsep, "\0"
     venv.create(folder, symlinks=True)
