@@ -69,9 +69,15 @@ class Script:
 
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
-        pack = nodes.request("POST", "/packs", self.archive, {"Content-Type": "application/zip"}, wait=INSTALL_TIMEOUT)
+        from ._http import LINES
+        from ._signature import NOT_CONVERTED
+
+        # If the request is cut off, the installation continues, and the next attempt waits for it.
+        headers = {"Content-Type": "application/zip", "Accept": LINES}
+        pack = nodes.request("POST", "/packs", self.archive, headers, wait=INSTALL_TIMEOUT)
         for warning in pack.get("warnings", ()):
-            if warning.startswith("requirements: "):  # the others are advice for packs that are installed
+            # The others are advice for packs that are installed.
+            if warning.startswith("requirements: ") or warning.endswith(NOT_CONVERTED):
                 print("pytasks: " + warning, file=sys.stderr)
         for task in pack.get("tasks", ()):
             if task.get("schedule"):
