@@ -22,16 +22,18 @@ import debian_pythons
 OLDEST = 8  # versions are given by their minor number
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pytasks-pythons"
-RUNNER, CLIENT = "./taskpacks/python", "./taskpacks/python/client"
+RUNNER, CLIENT = str(ROOT / "taskpacks/python"), str(ROOT / "taskpacks/python/client")
+GO_TEST = ["go", "test", "-vet", "off", "-count", "1", "-timeout", "20m"]
+UNITTEST = ["env", "PYTHONPATH=%s:%s/tests" % (CLIENT, CLIENT), "python3", "-B", "-m", "unittest"]
 
-# The tests whose subject differs most between versions: annotations, syntax trees, bytecode and tracebacks.
+# The tests whose subject differs most between versions: annotations, syntax trees and exceptions.
 QUICK = [
-    [RUNNER, "-run", "^Test(Annotations|Arguments|Signatures)"],
-    [CLIENT, "-run", r"^TestClient$/test_(annotations|code|exceptions|scripts)\.py"],
+    [*GO_TEST, RUNNER, "-run", "^Test(Annotations|Arguments|Signatures)"],
+    [*UNITTEST, "test_annotations", "test_code", "test_exceptions", "test_scripts"],
 ]
-ALL = [[RUNNER, CLIENT]]
+ALL = [[*GO_TEST, RUNNER, CLIENT]]
 # A program with the Python in PYTASKS_TEST_CALLER calls a node that has the python3 on the PATH.
-MIXED = ["./node/test/packs", "-run", "^TestCallerWithAnotherPython$"]
+MIXED = [*GO_TEST, "./node/test/packs", "-run", "^TestCallerWithAnotherPython$"]
 
 
 class Python(NamedTuple):
@@ -74,7 +76,7 @@ def add(found: Dict[int, Python], programs: Sequence[Path]) -> None:
                 found[python.minor] = python
 
 
-def go_test(python: Python, arguments: List[str], caller: Optional[Python] = None) -> bool:
+def passes(python: Python, command: List[str], caller: Optional[Python] = None) -> bool:
     """Runs tests with a Python as the python3 on the PATH. It prints their output only if they fail."""
     folder = CACHE / "path" / python.version
     folder.mkdir(parents=True, exist_ok=True)
@@ -85,7 +87,6 @@ def go_test(python: Python, arguments: List[str], caller: Optional[Python] = Non
     environment = {**os.environ, "PATH": os.pathsep.join([str(folder), *os.get_exec_path()])}
     if caller:
         environment["PYTASKS_TEST_CALLER"] = caller.path
-    command = ["go", "test", "-vet", "off", "-count", "1", "-timeout", "20m", *arguments]
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     output = done.stdout.decode(errors="replace")
     passed = done.returncode == 0 and "no tests to run" not in output
@@ -94,10 +95,10 @@ def go_test(python: Python, arguments: List[str], caller: Optional[Python] = Non
     return passed
 
 
-def run(title: str, python: Python, selections: List[List[str]], caller: Optional[Python] = None) -> bool:
+def run(title: str, python: Python, commands: List[List[str]], caller: Optional[Python] = None) -> bool:
     """Runs tests and prints a line about them. Failures on a Python that is not released yet do not count."""
     began = time.monotonic()
-    passed = all([go_test(python, arguments, caller) for arguments in selections])
+    passed = all([passes(python, command, caller) for command in commands])
     counts = python.is_released and (caller is None or caller.is_released)
     outcome = "ok" if passed else "FAIL" if counts else "failed, but this Python is not released yet"
     print("%-42s %s (%.0f s)" % (title, outcome, time.monotonic() - began), flush=True)

@@ -19,6 +19,7 @@ from pytasks import ClusterError, _login, cluster, workflow
 from pytasks._future import TaskFuture
 from pytasks._http import Nodes
 from pytasks._script import Script
+from pytasks._signature import NOT_CONVERTED
 
 END = {"end": True}
 
@@ -109,9 +110,10 @@ class CutOff(WithServer):
             answer(self.after(30), b"\n", BREAK, type=LINES),
             answer(self.after(30), b"\n\n", type=LINES),
             answer(b"\n", {"status": 503, "code": "no_leader", "message": "later"}, type=LINES),
-            answer(b"\n", {"warnings": ["other"]}, type=LINES),
+            answer(b"\n", {"warnings": ["other", "task f: " + NOT_CONVERTED]}, type=LINES),
         )
-        self.assertEqual((printed, self.server.answers), ("", []))
+        self.assertEqual((printed, self.server.answers), ("pytasks: task f: %s\n" % NOT_CONVERTED, []))
+        self.assertEqual(self.server.requests[0][1]["Accept"], LINES)
 
     def test_slow_installation_fails(self):
         error = {"status": 422, "code": "bad_pack", "message": "No.", "detail": "Because."}
