@@ -13,6 +13,7 @@ def add_paths() -> None:
             os.environ[name] = os.environ.pop("_PYTASKS_" + name)
     if os.environ.get("PYTHONUSERBASE"):
         known = len(sys.path)
+        site.USER_BASE = site.USER_SITE = None  # Python has computed them without the variable
         site.addsitedir(site.getusersitepackages())
         if sys.prefix == sys.base_prefix:  # the packages of a virtual environment come first
             place = next((at for at, path in enumerate(sys.path) if path.endswith("-packages")), known)
