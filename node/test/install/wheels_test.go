@@ -1,0 +1,207 @@
+package install
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+
+	"pytasks/node/test/harness"
+	"pytasks/taskpacks/python/client"
+)
+
+// backend runs the build backend in a source tree as a program.
+func (u *user) backend(source string, args ...string) {
+	u.t.Helper()
+	u.run(append([]string{"python3", "-B", filepath.Join(source, "deploy/python/pytasks_build.py")}, args...)...)
+}
+
+// only returns the one file that matches a pattern in the user's folder.
+func (u *user) only(pattern string) string {
+	u.t.Helper()
+	files, _ := filepath.Glob(u.path(pattern))
+	if len(files) != 1 {
+		u.t.Fatalf("got the files %q, want one like %s", files, pattern)
+	}
+	return files[0]
+}
+
+// unpackSdist builds the sdist and unpacks it. The result is a source tree without git.
+func (u *user) unpackSdist() string {
+	u.t.Helper()
+	u.backend(harness.Repository(u.t), "sdist", ".")
+	u.run("tar", "xf", u.only("*.tar.gz"))
+	return u.path("pytasks_cluster-" + client.PackageVersion())
+}
+
+// newEnv creates an empty virtual environment, and returns the command that installs into it.
+func (u *user) newEnv() (install func(args ...string) []string) {
+	u.t.Helper()
+	u.run("python3", "-m", "venv", "env")
+	return func(args ...string) []string {
+		return append([]string{"env/bin/pip", "install", "--no-index"}, args...)
+	}
+}
+
+// checkReadme checks that the README's program prints the same on a temporary node as with local calls,
+// and that the versions agree.
+func (u *user) checkReadme() {
+	u.t.Helper()
+	page, err := os.ReadFile(filepath.Join(harness.Repository(u.t), "README.md"))
+	must(u.t, err)
+	_, program, _ := strings.Cut(string(page), "```python\n")
+	program, _, _ = strings.Cut(program, "```")
+	u.write("sim.py", program)
+	want := u.run("env/bin/python", "-c", "from sim import simulate\nfor seed in range(100): print(simulate(seed))")
+	u.want(want, "env/bin/pytasks", "dev", "sim.py")
+	u.want(want, "env/bin/python", "-c",
+		"import pytasks, sim\nwith pytasks.local(): print(*sim.simulate.map(range(100)), sep='\\n')")
+	must(u.t, u.leftovers())
+
+	version := client.PackageVersion()
+	harness.CheckContains(u.t, u.run("env/bin/pytasks", "--version"), "pytasks "+version+" go")
+	u.want(version+" "+version+"\n", "env/bin/python", "-c",
+		"import importlib.metadata as m, pytasks; print(pytasks.__version__, m.version('pytasks-cluster'))")
+}
+
+// TestWheel builds a wheel from the sdist with Python's own build tool, and installs it on a machine without Go.
+func TestWheel(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.run(debianPython, "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())
+	wheel := u.only("*.whl")
+	u.run(debianPython, "-m", "wheel", "unpack", "--dest", "unpacked", wheel) // checks the hashes in RECORD
+	u.run(debianPython, "-m", "twine", "check", "--strict", wheel, u.only("*.tar.gz"))
+	for path, want := range client.Files() {
+		if got, err := os.ReadFile(u.only("unpacked/*/" + path)); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s differs between the wheel and the program: %v", path, err)
+		}
+	}
+
+	install := u.newEnv()
+	u = u.with("PATH=" + u.path("env/bin"))
+	u.run(install(wheel)...)
+	u.checkReadme()
+	u.run("env/bin/pip", "uninstall", "--yes", "pytasks-cluster")
+	for _, pattern := range []string{"env/bin/*pytasks*", "env/lib/*/site-packages/*pytasks*"} {
+		if left, _ := filepath.Glob(u.path(pattern)); len(left) > 0 {
+			t.Errorf("pip has not uninstalled %q", left)
+		}
+	}
+}
+
+// TestGitURL installs from a repository without tags, with build isolation.
+func TestGitURL(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	source := u.unpackSdist()
+	git := []string{"git", "-C", source, "-c", "user.name=test", "-c", "user.email=test@pytasks.invalid"}
+	for _, args := range [][]string{{"init"}, {"add", "--force", "."}, {"commit", "--no-gpg-sign", "-m", "all"}} {
+		u.run(append(git, args...)...)
+	}
+	u.run(u.newEnv()("git+file://" + source)...)
+	u.checkReadme()
+}
+
+// TestWithoutGo: the client alone explains itself, and uses a program that is later on the PATH.
+func TestWithoutGo(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	source, install := u.unpackSdist(), u.newEnv()
+	u = u.with("PATH=" + u.path("env/bin") + ":" + u.path("bin"))
+
+	u.write("bin/go", "#!/bin/sh\n[ $1 = version ] && echo go version go1.99.0 && exit\necho the disk is full >&2; exit 1\n")
+	harness.CheckContains(t, u.fails(install(source)...), "the disk is full", "PYTASKS_CLIENT_ONLY=1")
+
+	u.write("bin/go", "#!/bin/sh\necho go version go1.19.8 linux/amd64\n")
+	u.run(install("--editable", source)...)
+	harness.CheckContains(t, u.fails("env/bin/pytasks", "dev"), "Go 1.19.8 is too old", "To get the node")
+	harness.CheckContains(t, u.run("env/bin/python", "-c", "import pytasks; print(pytasks.__file__)"), source)
+
+	must(t, os.Remove(u.path("bin/go")))
+	u.run(install("--force-reinstall", source)...)
+	harness.CheckContains(t, u.fails("env/bin/pytasks", "dev"), "Go was not on the PATH", "make install")
+	harness.CheckContains(t, u.fails("env/bin/python", "-c", "import pytasks; pytasks.local()"), "To get the node")
+	u.want("pytasks "+client.PackageVersion()+" (the client alone)\n", "env/bin/pytasks", "--version")
+
+	must(t, os.Symlink(harness.Program(t), u.path("bin/pytasks")))
+	u.checkReadme()
+}
+
+// TestBothDistributions installs the client from a node and from a wheel, and uninstalls each in turn.
+func TestBothDistributions(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	node := harness.StartDev(t, harness.Program(t))
+	u.backend(harness.Repository(t), "wheel", ".")
+	install := map[string][]string{
+		"pytasks-cluster": u.newEnv()(u.only("*.whl")),
+		"pytasks":         {"env/bin/pip", "install", "--index-url", node.URL + "/simple", "pytasks"},
+	}
+	u = u.with("PYTASKS_ADDR=" + node.URL)
+	call := []string{"env/bin/python", "-c", "from pytasks import cluster; print(cluster.test.main.add.remote(1, 2))"}
+	u.run(install["pytasks"]...)
+	for _, names := range [][2]string{{"pytasks-cluster", "pytasks"}, {"pytasks", "pytasks-cluster"}} {
+		u.run(install[names[0]]...)
+		u.want("3\n", call...)
+		u.run("env/bin/pip", "uninstall", "--yes", names[1])
+		u.want("3\n", call...)
+	}
+	u.want("pytasks=="+client.PackageVersion()+"\n", "env/bin/pip", "freeze")
+	u.run("env/bin/pip", "uninstall", "--yes", "pytasks")
+	harness.CheckContains(t, u.fails(call...), "No module named 'pytasks'")
+}
+
+// TestPlatformTags asks pip which of the wheels of a release it would install on other machines.
+func TestPlatformTags(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.write("main.go", "package main\n\nfunc main() {}\n")
+	u.with("GOOS=darwin", "GOARCH="+runtime.GOARCH, "CGO_ENABLED=0").run("go", "build", "-o", "program", "main.go")
+	must(t, os.Mkdir(u.path("dist"), 0o755))
+	u.backend(harness.Repository(t), "wheel", "dist")
+	for _, platform := range []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64"} {
+		u.backend(harness.Repository(t), "wheel", "dist", platform, "program")
+	}
+	for platform, want := range map[string]string{
+		"manylinux2014_x86_64": "musllinux_1_1_x86_64", "musllinux_1_1_aarch64": "musllinux_1_1_aarch64",
+		"macosx_15_0_arm64": "_0_arm64", "macosx_15_0_x86_64": "_0_x86_64", "macosx_11_0_arm64": "-any", "win_amd64": "-any",
+	} {
+		u.run("python3", "-m", "pip", "download", "--no-index", "--find-links", "dist", "--only-binary", ":all:",
+			"--platform", platform, "--dest", platform, "pytasks-cluster")
+		u.only(platform + "/*" + want + ".whl")
+	}
+}
+
+// TestSameBytes: the sdist and the wheel do not depend on git, the folder or the times of files.
+func TestSameBytes(t *testing.T) {
+	t.Parallel()
+	u, other := newUser(t), newUser(t)
+	source := u.unpackSdist()
+	u.backend(harness.Repository(t), "wheel", ".")
+	u.write(filepath.Base(source)+"/cluster.secret", "not a source")
+	other.backend(source, "sdist", ".")
+	other.backend(source, "wheel", ".")
+	for _, pattern := range []string{"*.tar.gz", "*.whl"} {
+		u.run("cmp", u.only(pattern), other.only(pattern))
+	}
+}
+
+// TestMakeInstall stages the program that the tests have built, as a packager does.
+func TestMakeInstall(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	must(t, os.Symlink(harness.Program(t), u.path("pytasks")))
+	command := []string{
+		"make", "-f", filepath.Join(harness.Repository(t), "Makefile"), "--assume-old=build",
+		"DESTDIR=" + u.path("my stage"), "PREFIX=/opt/p",
+	}
+	u.run(append(command, "install")...)
+	harness.CheckContains(t, u.run("my stage/opt/p/bin/pytasks", "version"), "pytasks "+client.PackageVersion()+" ")
+	u.run(append(command, "uninstall")...)
+	if _, err := os.Stat(u.path("my stage/opt/p/bin/pytasks")); err == nil {
+		t.Error("make uninstall has left the program")
+	}
+}
