@@ -38,6 +38,7 @@ services:
     init: true # cleans up processes left behind by tasks
     read_only: true
     tmpfs: /tmp
+    shm_size: 1gb # the default of 64 MiB is too small for PyTorch's data loaders
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
 

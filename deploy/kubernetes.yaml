@@ -95,6 +95,10 @@ spec:
             - {name: PYTASKS_JOIN, value: "pytasks-nodes:7946"}
             - {name: PYTASKS_BOOTSTRAP_EXPECT, value: "3"}
             - {name: PYTASKS_DRAIN_TIMEOUT, value: 30s}
+            # The node and its tasks share the memory limit below, and Kubernetes kills them all if they
+            # exceed it. Change the three together: 2 tasks of 768 MiB leave 512 MiB to the node.
+            - {name: PYTASKS_CPUS, value: "2"}
+            - {name: PYTASKS_TASK_MAX_MEMORY, value: 768MiB}
             - {name: PYTASKS_LOG_FORMAT, value: json}
             - {name: PYTASKS_SECRET, valueFrom: {secretKeyRef: {name: pytasks, key: secret}}}
           ports:
@@ -126,9 +130,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            - {name: shm, mountPath: /dev/shm}
       volumes:
         - name: tmp
           emptyDir: {}
+        - name: shm # the default of 64 MiB is too small for PyTorch's data loaders; counts as memory
+          emptyDir: {medium: Memory, sizeLimit: 1Gi}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -11,10 +11,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the version comes from the tags
+          fetch-depth: 0 # the upgrade tests build earlier releases
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          # The newest patch release. go.mod names the oldest, which fails the check for vulnerabilities.
+          go-version: 1.26.x
+          check-latest: true
       - run: sudo .ci/install all
       - run: make test-all
       - run: make dist
