@@ -11,13 +11,21 @@ description: |
   One program per machine queues the calls, runs them on the least busy node,
   and gives the results back over REST. It needs no broker and no database.
 license: MIT
-recommends:
-  - python3 # for tasks in Python
+overrides: # useradd for the service's user, and Python with venv for tasks and their requirements
+  deb:
+    depends: [passwd]
+    recommends: [python3, python3-venv]
+  rpm:
+    depends: [/usr/sbin/useradd]
+    recommends: [python3] # includes venv
 
 contents:
   - src: ${BINARY}
     dst: /usr/bin/pytasks
     expand: true
+    file_info: {mode: 0755}
+  - src: deploy/package/pytasks-doctor
+    dst: /usr/sbin/pytasks-doctor
     file_info: {mode: 0755}
   - src: deploy/pytasks.service
     dst: /usr/lib/systemd/system/pytasks.service
