@@ -35,8 +35,12 @@ func RaceEnabled() bool {
 }
 
 // Program returns the path of the program. It has the race detector if this test does.
+// On a machine without Go, set PREBUILT_PYTASKS to the path of a program.
 func Program(t *testing.T) string {
 	t.Helper()
+	if path := os.Getenv("PREBUILT_PYTASKS"); path != "" {
+		return path
+	}
 	built.once.Do(func() {
 		if built.dir, built.err = os.MkdirTemp("", "pytasks-test-"); built.err != nil {
 			return

@@ -1,0 +1,1 @@
+go_test isolation -test.skip '/container' # the guest has no Docker
