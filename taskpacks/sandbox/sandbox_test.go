@@ -83,25 +83,22 @@ func write(t *testing.T, path string) string {
 	return path
 }
 
-// modes returns three variants of this system's sandbox: as it is, without separate users for
-// processes, and also with an old version of Landlock.
+// modes returns variants of this system's sandbox: with and without separate users for processes,
+// and also with old versions of Landlock.
 func modes(t *testing.T, cfg Config) map[string]*Sandbox {
 	t.Helper()
 	all := map[string]*Sandbox{}
-	for _, name := range []string{"default", "node's user", "Landlock 1"} {
+	for name, variant := range map[string]Config{
+		"default": {}, "Landlock 2": {MaxLandlock: 2},
+		"node's user": {SameUser: true}, "node's user, Landlock 1": {SameUser: true, MaxLandlock: 1},
+	} {
+		cfg.SameUser, cfg.MaxLandlock = variant.SameUser, variant.MaxLandlock
 		s, err := Open(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !s.Holds() {
 			t.Skip("this system has no sandbox: ", s.Gaps())
-		}
-		if name != "default" {
-			s.users.count = 0
-		}
-		if name == "Landlock 1" {
-			s.landlock.handled &^= unix.LANDLOCK_ACCESS_FS_REFER | unix.LANDLOCK_ACCESS_FS_TRUNCATE
-			s.landlock.scoped = 0
 		}
 		all[name] = s
 	}
@@ -153,7 +150,8 @@ func TestSandbox(t *testing.T) {
 		os.Remove("/dev/shm/sandbox-" + node) // the process of the previous mode had another user
 		os.Remove(own + "/new")
 		for i, got := range run(t, s, Access{Read: []string{filepath.Dir(pack)}, User: s.NewUser()}, what...) {
-			signalsAll := tests[i].what == "signal:-1" && s.landlock.scoped&unix.LANDLOCK_SCOPE_SIGNAL != 0
+			// Without the filter, the kernel reports success even if it has refused every single process.
+			signalsAll := tests[i].what == "signal:-1" && !s.tasksShareUser()
 			if (got == "ok") != tests[i].ok && !signalsAll {
 				t.Errorf("%s: %s: %s, want success %v", name, tests[i].what, got, tests[i].ok)
 			}
@@ -165,7 +163,7 @@ func TestSandbox(t *testing.T) {
 // that started it and is in the same sandbox.
 func TestThreads(t *testing.T) {
 	for name, s := range modes(t, Config{}) {
-		if name == "Landlock 1" {
+		if s.tasksShareUser() && s.landlock.scoped&unix.LANDLOCK_SCOPE_SIGNAL == 0 {
 			continue // this is one of its gaps
 		}
 		started, stop := make(chan struct{}), make(chan struct{})
