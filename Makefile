@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
+.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -47,6 +47,7 @@ demo: build ## start three nodes on this machine, run tasks and kill the leader
 
 test: test-deps check lint-scripts ## check the code and run the tests, in about ten minutes
 	@.ci/test -short -timeout 20m
+	@python3 -B .ci/pythons.py quick
 
 test-all: test test-rest ## run everything: make test, then make test-rest
 
@@ -57,6 +58,10 @@ test-rest: lint vuln ## after make test: the tests that it skipped or shortened,
 
 test-deps: ## install the Debian packages that make test needs; without root, list them
 	@.ci/install
+
+# To select: make test-pythons PYTHONS="3.8 3.14"
+test-pythons: test-deps ## run all tests of the Python client and runner on each Python from 3.8 on
+	@python3 -B .ci/pythons.py all $(PYTHONS)
 
 # To select: make test-vm GUESTS=debian13
 GUESTS ?= .
