@@ -3,6 +3,7 @@ package python
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -20,6 +21,14 @@ func TestImportErrors(t *testing.T) {
 	base, err := new(Interpreters).find(t.Context(), o.Python, o.Envs)
 	if err != nil {
 		t.Fatal(err)
+	}
+	// decorator returns where a traceback shows the decorator in a line: before Python 3.11, at its definition.
+	minor := minorVersion(t)
+	decorator := func(line int) string {
+		if minor < 11 {
+			line++
+		}
+		return fmt.Sprintf(`main.py", line %d`, line)
 	}
 	tests := []struct {
 		name, main              string
@@ -41,10 +50,10 @@ func TestImportErrors(t *testing.T) {
 		{"keys", "import typing\nfrom pytasks import task\n@task\ndef f(x: typing.Dict[int, str]): pass\n", "PackError", "the keys of JSON objects are strings", ""},
 		{"field", "from pytasks import task\nimport dataclasses, typing\n@dataclasses.dataclass\nclass C:\n x: typing.Set[complex]\n@task\ndef f(c: C): pass\n",
 			"PackError", "param c: C.x: JSON has no value for the type complex", ""},
-		{"twice", "from pytasks import task\n@task\ndef f(): pass\n@task\ndef f(): pass\n", "PackError", "two tasks are named twice.main.f", "main.py\", line 4"},
-		{"class", "from pytasks import task\n@task\nclass C: pass\n", "TypeError", "@task is for functions", `main.py", line 2`},
-		{"method", "from pytasks import task\nclass C:\n @task\n def f(self): pass\n", "TypeError", "not for the method C.f", `main.py", line 3`},
-		{"timeout", "from pytasks import task\n@task(timeout='soon')\ndef f(): pass\n", "ValueError", `task f: timeout='soon': use seconds, a timedelta or a text such as "30s"`, `main.py", line 2`},
+		{"twice", "from pytasks import task\n@task\ndef f(): pass\n@task\ndef f(): pass\n", "PackError", "two tasks are named twice.main.f", decorator(4)},
+		{"class", "from pytasks import task\n@task\nclass C: pass\n", "TypeError", "@task is for functions", decorator(2)},
+		{"method", "from pytasks import task\nclass C:\n @task\n def f(self): pass\n", "TypeError", "not for the method C.f", decorator(3)},
+		{"timeout", "from pytasks import task\n@task(timeout='soon')\ndef f(): pass\n", "ValueError", `task f: timeout='soon': use seconds, a timedelta or a text such as "30s"`, decorator(2)},
 		{"attempts", "from pytasks import task\n@task(max_attempts=0)\ndef f(): pass\n", "ValueError", "max_attempts=0: use a whole number, 1 or more", ""},
 		{"name", "from pytasks import task\n@task(name='other.pack')\ndef f(): pass\n", "ValueError", "one that begins with name.", ""},
 		{"secrets", "from pytasks import task\n@task(secrets='API_KEY')\ndef f(): pass\n", "ValueError", `secrets='API_KEY': use a list of names, such as ["API_KEY"]`, ""},

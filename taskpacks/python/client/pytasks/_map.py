@@ -3,7 +3,6 @@
 import asyncio
 import collections
 import concurrent.futures
-import copy
 import itertools
 import operator
 import os
@@ -67,7 +66,8 @@ class TaskMap:
             raise TypeError("map needs one iterable" + ("" if unpack else ", or several"))
         if type(window) is not int or window < 1:
             raise ValueError("window=%r: use a whole number, 1 or more" % (window,))
-        self.task = copy.copy(task)
+        self.task = object.__new__(type(task))  # copy.copy would import the program's copyreg.py, if it has one
+        vars(self.task).update(vars(task))
         self.task.cluster = task.cluster._chosen()  # after pytasks.local() has ended, its calls must not go elsewhere
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
         sizes = [size_of(items) for items in iterables]
