@@ -257,3 +257,14 @@ func (f writerFunc) Write(p []byte) (int, error) {
 	f(p)
 	return len(p), nil
 }
+
+// TestNoExecError checks that a task says why its program may not run, and that it can be tried on another node.
+func TestNoExecError(t *testing.T) {
+	cause := fmt.Errorf("%w: /data/tool %w", os.ErrPermission, process.ErrNoExec)
+	err := (&command{name: "tool"}).startError(&process.StartError{Program: "/data/tool", Err: cause})
+	got, ok := errors.AsType[*taskpacks.Error](err)
+	want := "tool could not start: permission denied: /data/tool is on a file system that is mounted noexec"
+	if !ok || got.Type != "StartError" || got.Message != want || taskpacks.IsPermanent(err) {
+		t.Errorf("got %#v, want %q, and not for good", err, want)
+	}
+}

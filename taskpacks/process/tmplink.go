@@ -37,30 +37,24 @@ func (h *Host) shortTmp(dir string) string {
 	l := &h.tmpLink
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	folders := []string{"/tmp"}
-	if os.Geteuid() == 0 {
-		folders = []string{"/run", "/tmp"} // a process with a user of its own has its own /tmp
+	folder := "/tmp"
+	if h.NewUser() != 0 {
+		folder = "/run" // a process with a user of its own has its own /tmp
 	}
 	sum := sha256.Sum256([]byte(h.cfg.Dir))
-	var errs []error
-	for _, folder := range folders {
-		path := filepath.Join(folder, fmt.Sprintf("%s%x", tmpLinkPrefix, sum[:6]))
-		err := keepLink(path, h.cfg.Dir)
-		if err == nil {
-			if l.path == "" {
-				removeDanglingLinks(folder)
-			}
-			l.path = path
-			return path + dir[len(h.cfg.Dir):]
+	path := filepath.Join(folder, fmt.Sprintf("%s%x", tmpLinkPrefix, sum[:6]))
+	if err := keepLink(path, h.cfg.Dir); err != nil {
+		if !l.warned {
+			l.warned = true
+			h.log.Warn("tasks may be unable to create sockets in TMPDIR; use a --data-dir with a shorter path", "err", err)
 		}
-		errs = append(errs, err)
+		return dir
 	}
-	if !l.warned {
-		l.warned = true
-		h.log.Warn("tasks may be unable to create sockets in TMPDIR; use a --data-dir with a shorter path",
-			"err", errors.Join(errs...))
+	if l.path == "" {
+		removeDanglingLinks(folder)
 	}
-	return dir
+	l.path = path
+	return path + dir[len(h.cfg.Dir):]
 }
 
 // keepLink makes sure that path is our link to target. It renews the link's time, because systems
