@@ -269,6 +269,7 @@ func (c *cli) clientFor(addrs []string) (*client.Client, error) {
 	api, err := client.New(client.Options{
 		Addrs: addrs, CA: cmp.Or(c.ca, c.getenv("PYTASKS_CA")),
 		Token: textfile.Trim(token), TokenDir: client.LocalTokenDir(c.getenv), DataDir: c.dataDir(""),
+		Getenv: c.getenv,
 	})
 	if err != nil {
 		return nil, &usageError{err}

@@ -34,8 +34,7 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
-	Env  []string // "KEY=value", added to the environment of all tasks
-	GPUs int      // how many GPUs the node gives to tasks
+	GPUs int // how many GPUs the node gives to tasks
 
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
@@ -53,7 +52,7 @@ type Runtime struct {
 }
 
 // New returns a Runtime. The caller must close it.
-func New(cfg Config) (*Runtime, error) { return NewWithEnv(cfg, cfg.Env) }
+func New(cfg Config) (*Runtime, error) { return NewWithEnv(cfg, nil) }
 
 // NewWithEnv is New for tasks that get more environment variables, as "KEY=value". They are not a
 // field of Config, because programs may compare it.

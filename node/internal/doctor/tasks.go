@@ -67,10 +67,10 @@ func (t *tasks) openRuntime() (box *sandbox.Sandbox, err error) {
 		t.say("options", Warning, "Set it for the node, or use --task-env "+name+"=VALUE.",
 			"tasks do not get %s, because the node does not have it", name)
 	}
-	t.runtime, err = packdir.New(packdir.Config{
+	t.runtime, err = packdir.NewWithEnv(packdir.Config{
 		WorkDir: work, EnvDir: envs, Python: cfg.Python, StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory,
-		Env: env, Sandbox: box, Logger: t.log,
-	})
+		GPUs: cfg.GPUs, Sandbox: box, Logger: t.log,
+	}, env)
 	return box, err
 }
 
