@@ -54,6 +54,28 @@ func TestLinkedFolders(t *testing.T) {
 	}
 }
 
+// TestClosedFolderIsReplaced checks that the node leaves the real files alone when a folder that it has
+// covered is renamed, and a new one takes its place.
+func TestClosedFolderIsReplaced(t *testing.T) {
+	needUsers(t)
+	closed := publicFolder(t) + "/closed"
+	file, link := closed+"/file", closed+"/link"
+	create := func(target string) {
+		folder(t, closed, 0o750)
+		must(t, os.WriteFile(file, []byte("precious"), 0o644))
+		must(t, os.Symlink(target, link))
+	}
+	create("/etc/passwd")
+	s := mustOpen(t, Config{Read: []string{file, link}})
+	must(t, os.Rename(closed, closed+".old"))
+	create("./file")
+	check(t, s, Access{User: s.NewUser()}, map[string]bool{"read:" + file: true, "read:" + link: true})
+	text, _ := os.ReadFile(file)
+	if target, _ := os.Readlink(link); string(text) != "precious" || target != "./file" {
+		t.Errorf("got the content %q and a link to %q, want both unchanged", text, target)
+	}
+}
+
 // TestDetour checks that replacing an allowed folder with a link does not open the data directory.
 func TestDetour(t *testing.T) {
 	dir := t.TempDir()

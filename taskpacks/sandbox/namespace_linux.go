@@ -27,7 +27,7 @@ type namespace struct {
 	mu      sync.Mutex
 	shown   map[string]shown  // what was mounted in covered folders, by path; guarded by mu
 	links   map[string]string // the symbolic links in covered folders, and their targets; guarded by mu
-	covered map[string]bool   // the closed folders; guarded by mu
+	covered map[string]uint64 // the closed folders, and the devices of their covers; guarded by mu
 	needTmp bool              // processes need something inside of /tmp; guarded by mu
 }
 
@@ -39,7 +39,7 @@ type shown struct {
 
 // open creates the namespace, or replaces it with a new one.
 func (n *namespace) open() error {
-	n.shown, n.links, n.covered, n.needTmp = map[string]shown{}, map[string]string{}, map[string]bool{}, false
+	n.shown, n.links, n.covered, n.needTmp = map[string]shown{}, map[string]string{}, map[string]uint64{}, false
 	return runOnNewThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return fmt.Errorf("create a mount namespace: %w", err)
@@ -167,7 +167,7 @@ func (n *namespace) obstacle(path string) (folder string) {
 		} else if ok {
 			folder = "" // the real folders begin again
 		}
-		if folder == "" && (n.covered[around] || !n.isOpen(around)) {
+		if _, covered := n.covered[around]; folder == "" && (covered || !n.isOpen(around)) {
 			folder = around
 		}
 	}
@@ -180,14 +180,38 @@ func (n *namespace) change(closed string, f func() error) error {
 		if err := n.enter(); err != nil {
 			return err
 		}
-		if !n.covered[closed] {
-			if err := unix.Mount("pytasks", closed, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=1m"); err != nil {
-				return err
-			}
-			n.covered[closed] = true
+		if err := n.cover(closed); err != nil {
+			return err
 		}
 		return f()
 	})
+}
+
+// cover makes sure that an empty file system covers a closed folder, so that the node does not change
+// the real files there. A cover moves away with its folder if somebody renames that. The thread is in
+// the namespace, and mu is held.
+func (n *namespace) cover(closed string) error {
+	var stat unix.Stat_t
+	if device, ok := n.covered[closed]; ok && unix.Stat(closed, &stat) == nil && uint64(stat.Dev) == device {
+		return nil
+	}
+	n.forget(closed)
+	if err := unix.Mount("pytasks", closed, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=1m"); err != nil {
+		return err
+	}
+	if err := unix.Stat(closed, &stat); err != nil {
+		return err
+	}
+	n.covered[closed] = uint64(stat.Dev)
+	return nil
+}
+
+// forget drops the records of everything inside of a folder that a new mount hides. mu is held.
+func (n *namespace) forget(folder string) {
+	inside := func(path string) bool { return path != folder && contains(folder, path) }
+	maps.DeleteFunc(n.shown, func(path string, _ shown) bool { return inside(path) })
+	maps.DeleteFunc(n.links, func(path, _ string) bool { return inside(path) })
+	maps.DeleteFunc(n.covered, func(path string, _ uint64) bool { return contains(folder, path) })
 }
 
 // showLink repeats a symbolic link in the namespace, if it is hidden. mu is held.
@@ -242,10 +266,8 @@ func (n *namespace) show(path string, final bool) error {
 		if err := unix.Mount("", path, "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 			return errors.Join(err, unix.Unmount(path, unix.MNT_DETACH))
 		}
-		// The new mount hides what was inside of it.
-		maps.DeleteFunc(n.shown, func(inner string, _ shown) bool { return contains(path, inner) })
-		maps.DeleteFunc(n.links, func(inner, _ string) bool { return contains(path, inner) })
-		maps.DeleteFunc(n.covered, func(inner string, _ bool) bool { return contains(path, inner) })
+		n.forget(path)
+		delete(n.links, path)
 		n.shown[path] = shown{info, final}
 		return nil
 	})
@@ -268,5 +290,9 @@ func makeMountPoint(path string, isDir bool) error {
 	if isDir {
 		return nil
 	}
-	return os.WriteFile(path, nil, 0o600)
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDONLY, 0o600) // never truncates
+	if err != nil {
+		return err
+	}
+	return file.Close()
 }
