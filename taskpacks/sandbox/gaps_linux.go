@@ -35,7 +35,7 @@ func (s *Sandbox) findGaps(noUsers error, noUVM bool) {
 		s.addGap("tasks can read files that all users of the machine may read, because %s", s.landlock.missing())
 	case !s.usesLandlock(true):
 		s.addGap("tasks can read files that all users of the machine may read, including the code of other packs, " +
-			"because the Landlock of this kernel would forbid renaming files between folders: " +
+			"and write where all may write, because the Landlock of this kernel would forbid renaming files between folders: " +
 			"use Linux 5.19 or later, or --isolation require to use Landlock anyway")
 	}
 	for _, file := range s.replaceable() {
@@ -45,7 +45,7 @@ func (s *Sandbox) findGaps(noUsers error, noUVM bool) {
 	if restricted && s.landlock.blocksRenames() {
 		s.addGap("tasks cannot rename or link files from one folder to another (Invalid cross-device link), " +
 			"because the Landlock of this kernel forbids it: use Linux 5.19 or later, " +
-			"or run the node as root, with neither --task-user nor --isolation require")
+			"or run the node as root, without --task-user, --task-read and --isolation require")
 	}
 	if noUVM {
 		s.addGap("tasks cannot use CUDA, because /dev/nvidia-uvm is missing and the node cannot load its module: " +

@@ -34,6 +34,7 @@ type Config struct {
 	GPUs bool
 	// Strict keeps version 1 of Landlock for processes with users of their own. Otherwise, they run
 	// without it, because it forbids renaming files from one folder to another.
+	// Read implies it, and so does a folder in Write that tasks can use only through its group.
 	Strict bool
 	// MaxLandlock is for tests. The sandbox behaves as on a kernel with at most this version of
 	// Landlock. 0 means no limit, and NoLandlock a kernel without it.

@@ -54,9 +54,12 @@ func open(cfg Config, etc, dev string) (*Sandbox, error) {
 	}
 	s.system.from = func() ([]place, []string) { return systemPlaces(etc, !s.tasksShareUser()), s.findPrivate() }
 	s.system.watch = func() []string { return changingFolders(etc) }
+	groups := len(s.users.groups)
 	if err := s.openFolders(); err != nil {
 		return nil, err
 	}
+	// Only Landlock keeps the operator's folders read-only, and tasks from the other files of their groups.
+	s.cfg.Strict = cfg.Strict || len(cfg.Read) > 0 || len(s.users.groups) > groups
 	if s.users.enabled() {
 		for _, path := range slices.Concat(programFolders(), linkedSettings(etc)) {
 			_ = s.reachForAll(path, false) // if that fails, tasks cannot use these files

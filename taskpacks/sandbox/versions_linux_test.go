@@ -104,6 +104,30 @@ func TestLandlockVersions(t *testing.T) {
 	}
 }
 
+// TestFirstVersionIsLeftOut checks when users of their own run without the Landlock that forbids renaming.
+func TestFirstVersionIsLeftOut(t *testing.T) {
+	needUsers(t)
+	dir := publicFolder(t)
+	own, dataset := folder(t, dir+"/own", 0o777|os.ModeSticky), folder(t, dir+"/dataset", 0o770)
+	must(t, os.Chown(dataset, testUID, testGID))
+
+	s := mustOpen(t, Config{Write: []string{own}, MaxLandlock: 1})
+	check(t, s, Access{User: s.NewTaskUser()}, map[string]bool{"move down:" + own + "/a": true})
+	if gaps := s.Gaps(); len(gaps) != 1 || !strings.Contains(gaps[0], "write where all may write") {
+		t.Errorf("got the gaps %q, want one about the missing Landlock", gaps)
+	}
+	for _, cfg := range []Config{{Strict: true}, {Read: []string{dataset}}} {
+		cfg.Write, cfg.MaxLandlock = []string{own}, 1
+		s = mustOpen(t, cfg)
+		check(t, s, Access{User: s.NewTaskUser()}, map[string]bool{
+			"move down:" + own + "/" + strconv.Itoa(len(cfg.Read)): false, "write:" + dataset + "/new": false,
+		})
+		if hint := s.Hint("Invalid cross-device link"); !strings.Contains(hint, "5.19") {
+			t.Errorf("got the hint %q, want one about the kernel", hint)
+		}
+	}
+}
+
 func checkVersion(t *testing.T, kind kind, version int) {
 	dir := publicFolder(t)
 	data, own := folder(t, dir+"/data", 0o700), folder(t, dir+"/own", 0o777|os.ModeSticky)
@@ -120,7 +144,7 @@ func checkVersion(t *testing.T, kind kind, version int) {
 	}
 	var (
 		shared       = isAccount || isNode
-		landlock     = version > 1 || version == 1 && (shared || cfg.Strict)
+		landlock     = version > 0 // Read keeps version 1
 		renames      = !landlock || version > 1
 		signals      = shared && (version < 6 || findLandlock(0).scoped&unix.LANDLOCK_SCOPE_SIGNAL == 0)
 		filtered     = shared && (version == 1 || version == 2)

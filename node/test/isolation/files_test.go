@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -147,6 +148,8 @@ func TestFirstLandlock(t *testing.T) {
 		t.Run(platform.name, func(t *testing.T) {
 			platform.landlock = 1
 			n := platform.newNode(t, "default")
+			read := slices.Index(n.Flags, "--task-read") // with it, a root node keeps Landlock, too
+			n.Flags = slices.Delete(n.Flags, read, read+2)
 			n.startWith("sharer")
 			n.CheckResult("sharer.main.truncate", "{}", "2")
 			if platform.ownUsers {
