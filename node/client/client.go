@@ -204,7 +204,7 @@ type request struct {
 	user         string        // log in with user and password instead of a token
 	password     string
 	token        string // replaces the client's token
-	lines        bool   // accept JSON lines
+	lines        bool   // ask for JSON lines; for do, they are empty lines and then the outcome
 	from         int64  // get the body of the response from this byte on
 }
 
@@ -242,7 +242,7 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		if body, err = io.ReadAll(resp.Body); err != nil {
 			return sendError(ctx, err)
 		}
-		if isLines(resp) {
+		if r.lines && isLines(resp) {
 			return lastLineError(base, body)
 		}
 		if c.OnStale != nil && resp.Header.Get(httpapi.StaleHeader) != "" {
