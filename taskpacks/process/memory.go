@@ -56,9 +56,12 @@ func (g *group) memoryError(traceback string) error {
 	switch why := g.overMemory.Load(); {
 	case why != nil && why.container > 0:
 		err.Type = "NodeMemory"
+		advice := "say what the task needs with memory= in @task, or give the node more memory"
+		if why.used <= g.asked {
+			advice = "that is within what it asked for, so give the node more memory, or a lower --memory"
+		}
 		err.Message = fmt.Sprintf("the node was about to reach its memory limit of %s, so it ended this task, which "+
-			"used %d MiB; say what the task needs with memory= in @task, or give the node more memory",
-			byteText(why.container), why.used>>20)
+			"used %d MiB; %s", byteText(why.container), why.used>>20, advice)
 	case g.limit.asked:
 		err.Message = fmt.Sprintf("the task used more than the %s of memory that it asked for; "+
 			"raise memory= in @task, or --memory", byteText(g.limit.bytes))

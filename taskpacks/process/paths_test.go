@@ -51,6 +51,12 @@ func TestSocketInTmp(t *testing.T) {
 	if err := os.Remove(link); err != nil { // as the system does with old files
 		t.Fatal(err)
 	}
+	if got := call(t, p, "request", nil); !strings.Contains(got, request.Tmp) {
+		t.Errorf("the next request is %s, want the same folder %s", got, request.Tmp)
+	}
+	if err := os.Remove(link); err != nil {
+		t.Fatalf("the link after another call of the same worker: %v", err)
+	}
 	if out, err := h.RunOnce(t.Context(), program(t, "once", "listen"), nil); err != nil || string(out.Stderr) != "<nil>" {
 		t.Errorf("a program: got %s, %v, want no error", out.Stderr, err)
 	}

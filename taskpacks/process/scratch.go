@@ -87,7 +87,6 @@ const timestampSlack = 2 * time.Second
 // scratch is a folder for calls. The next call can use it again if this one leaves it empty.
 type scratch struct {
 	path  string        // "" if it has not been created
-	name  string        // for the process: see shortTmp
 	empty unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
 }
 

@@ -29,7 +29,8 @@ type tmpLink struct {
 	warned bool   // guarded by mu
 }
 
-// shortTmp returns the value of TMPDIR for a folder below Config.Dir.
+// shortTmp returns the value of TMPDIR for a folder below Config.Dir. Call it for each use,
+// because the link may have been removed since the last one.
 func (h *Host) shortTmp(dir string) string {
 	if len(dir) <= maxTmpPath {
 		return dir

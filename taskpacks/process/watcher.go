@@ -70,9 +70,11 @@ func (w *memoryWatcher) run() {
 		}
 		began := time.Now()
 		room := w.killOverLimit(groups)
-		// Measuring large processes takes a while, and slows them down.
-		least := min(max(minMemoryInterval, 4*time.Since(began)), maxMemoryInterval)
-		room = min(room, w.protectNode(groups))
+		left, killed := w.protectNode(groups)
+		room, least := min(room, left), minMemoryInterval
+		if !killed { // measuring large processes takes a while, and slows them down
+			least = max(least, 4*time.Since(began))
+		}
 		pause = min(max(time.Duration(room/growthRate)*time.Millisecond, least), maxMemoryInterval)
 	}
 }
@@ -107,14 +109,17 @@ func (w *memoryWatcher) killOverLimit(groups map[int]*group) (room int64) {
 // protectNode frees memory if the node's container is nearly full: first that of idle workers, then
 // that of the call which uses the most beyond what it asked for. It returns how many bytes are left
 // until that is necessary.
-func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64) {
+//
+// Files in /dev/shm or other programs may keep the container inside the reserve for good. Small calls,
+// and those within what they asked for, must still run then. So they may use most of the reserve.
+func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed bool) {
 	if w.container == nil {
-		return plenty
+		return plenty, false
 	}
 	free, limit := w.container.Room()
-	room = free - min(max(limit/16, minReserve), maxReserve)
-	if limit == 0 || room >= 0 {
-		return min(max(0, room), plenty)
+	reserve := min(max(limit/16, minReserve), maxReserve)
+	if limit == 0 || free >= reserve {
+		return min(max(0, free-reserve), plenty), false
 	}
 	if idle := w.host.removeIdle(func(*worker) bool { return true }); len(idle) > 0 {
 		var ending []*group
@@ -123,7 +128,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64) {
 			ending = append(ending, worker.group)
 		}
 		awaitMemory(ending...)
-		return 0
+		return 0, true
 	}
 	var (
 		victim             *group
@@ -137,8 +142,14 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64) {
 			victim, used, excess = g, n, over
 		}
 	}
-	if held < -room { // something else fills the container, and no task's end would change that
-		return plenty
+	if excess < reserve {
+		reserve /= 4
+	}
+	switch {
+	case free >= reserve:
+		return free - reserve, false
+	case held < reserve-free: // something else fills the container, and no task's end would change that
+		return plenty, false
 	}
 	if w.kill(victim, &memoryKill{container: limit, used: used}) {
 		for _, pid := range processes[victim] { // some may have left the group
@@ -147,7 +158,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64) {
 		w.host.log.Warn("ended a task because the node is running out of memory", "limit", limit, "task_bytes", used)
 		awaitMemory(victim)
 	}
-	return 0
+	return 0, true
 }
 
 // kill kills a group, unless its call has ended since it was measured.

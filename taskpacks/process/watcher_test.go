@@ -72,8 +72,8 @@ func fakeContainer(t *testing.T) (proc string, use func(bytes int64)) {
 	}
 }
 
-// nearlyFull is a little more than the watcher allows in a fakeContainer.
-const nearlyFull = (1024 - 64 + 1) << 20
+// In a fakeContainer, nearlyFull is a little more than the watcher allows with large tasks, and full with any.
+const nearlyFull, full = (1024 - 64 + 1) << 20, (1024 - 16 + 1) << 20
 
 // hold starts a call that keeps some memory until it is ended, and returns where its error arrives.
 func hold(t *testing.T, p *Pool, task string, a arg, asked int64) <-chan error {
@@ -106,7 +106,7 @@ func TestFullContainer(t *testing.T) {
 	proc, use := fakeContainer(t)
 	p := openHost(t, Config{}, proc).NewPool(program(t, "worker"))
 	ended := hold(t, p, "allocate and wait", arg{"n": 32 << 20}, 0)
-	use(nearlyFull)
+	use(full)
 	wantNodeMemory(t, <-ended)
 	use(0)
 	call(t, p, "pid", nil)
@@ -117,9 +117,10 @@ func TestOrderInFullContainer(t *testing.T) {
 	h := openHost(t, Config{}, t.TempDir())
 	p, idle := h.NewPool(program(t, "worker")), h.NewPool(program(t, "worker"))
 	order := []<-chan error{
-		hold(t, p, "children allocate", arg{"n": 64 << 20, "setsid": true}, 0),
-		hold(t, p, "allocate and wait", arg{"n": 64 << 20}, 0),
-		hold(t, p, "allocate and wait", arg{"n": 160 << 20}, 1<<30), // the largest, but it has asked for that
+		hold(t, p, "children allocate", arg{"n": 96 << 20, "setsid": true}, 0),
+		hold(t, p, "allocate and wait", arg{"n": 96 << 20}, 0),
+		hold(t, p, "allocate and wait", arg{"n": 8 << 20}, 0),
+		hold(t, p, "allocate and wait", arg{"n": 256 << 20}, 1<<30), // the largest, but it has asked for that
 	}
 	proc, use := fakeContainer(t)
 	w := &memoryWatcher{host: h, container: machine.FindMemoryLimits(proc)}
@@ -161,7 +162,15 @@ func TestOrderInFullContainer(t *testing.T) {
 	wantRunning("if other programs use the memory", order)
 	for i, ended := range order {
 		measure(nearlyFull)
+		if i >= 2 {
+			wantRunning("with only small tasks and those that have asked", order[i:])
+			measure(full)
+		}
 		wantRunning("after a measurement", order[i+1:])
-		wantNodeMemory(t, <-ended)
+		err := <-ended
+		wantNodeMemory(t, err)
+		if asked := i == 3; strings.Contains(err.Error(), "memory= in @task") == asked {
+			t.Errorf("got %v, want the advice to set memory= only for tasks without it", err)
+		}
 	}
 }

@@ -168,7 +168,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 		return nil, err
 	}
 	req.Args = args
-	frame := req.frame(w.dir.path, w.tmp.name, w.files.paths())
+	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
 	a, err := w.exchange(ctx, frame)
 	var fileErr error
 	if err == nil && a.Result != nil {
@@ -285,9 +285,6 @@ func (w *worker) prepare() (err error) {
 		if s.path == "" && err == nil {
 			s.path, err = w.host.newFolder(w.base, w.user)
 		}
-	}
-	if w.tmp.name == "" {
-		w.tmp.name = w.host.shortTmp(w.tmp.path)
 	}
 	return err
 }
