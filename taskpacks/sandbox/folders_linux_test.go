@@ -228,7 +228,7 @@ func TestUVM(t *testing.T) {
 
 func TestHint(t *testing.T) {
 	root := &Sandbox{cfg: Config{Write: []string{"/shared"}}, users: users{count: 1}}
-	withAccount := &Sandbox{cfg: root.cfg, users: users{count: 1}, account: &account{}}
+	withAccount := &Sandbox{cfg: root.cfg, users: users{count: 1}, account: &account{name: "lab"}}
 	old := &Sandbox{cfg: root.cfg, landlock: landlock{version: 1}, seccomp: true}
 	for _, tt := range []struct {
 		s          *Sandbox
@@ -246,7 +246,8 @@ func TestHint(t *testing.T) {
 		{root, "permission denied for table users", ""},
 		{root, "[Errno 2] No such file or directory: '/shared/log'", ""},
 		{&Sandbox{users: users{count: 1}}, "attempt to write a readonly database", ""},
-		{withAccount, "[Errno 13] Permission denied: '/shared/log'", ""},
+		{withAccount, "[Errno 13] Permission denied: '/shared/log'", "--task-user, lab"},
+		{withAccount, "[Errno 13] Permission denied: '/etc/shadow'", ""},
 		{old, "[Errno 13] Permission denied: '/shared/log'", ""},
 		{old, "[Errno 18] Invalid cross-device link: 'a' -> 'out/a'", "Linux 5.19"},
 		{old, "os.truncate('a', 0)\nOSError: [Errno 38] Function not implemented: 'a'", "Linux 6.2"},

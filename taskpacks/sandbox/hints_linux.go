@@ -31,6 +31,9 @@ func (s *Sandbox) Hint(text string) string {
 		return "This node runs as root, so each process of a task has a user of its own, and cannot change a file " +
 			"in a --task-write folder that another user created. To run all tasks as one account, start the node " +
 			"with --task-user NAME, and give the files to that account"
+	case s.account != nil && s.deniedInShared(text):
+		return "On this node, tasks run as the account of --task-user, " + s.account.name + ". It needs rights to the " +
+			"files in a --task-write folder, and not only to the folder"
 	case s.usesLandlock(!s.tasksShareUser()) && s.landlock.blocksRenames() &&
 		(strings.Contains(lower, "cross-device link") || strings.Contains(text, "EXDEV")):
 		return "Before Linux 5.19, the sandbox cannot allow renaming or linking a file from one folder to another. " +
