@@ -3,12 +3,14 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"pytasks/node/config"
 	"pytasks/taskpacks"
@@ -28,7 +30,15 @@ type tasks struct {
 // checkTasks runs tasks as the node would, with scratch in place of its data directory.
 func (d *doctor) checkTasks(ctx context.Context, scratch string) error {
 	t := &tasks{doctor: d, scratch: scratch}
+	before := modesOf(d.Node.TaskWrite)
 	box, err := t.openRuntime()
+	for i, mode := range modesOf(d.Node.TaskWrite) {
+		if mode != before[i] {
+			d.say("folders", Warning, "To leave it as it was, undo that, and use --task-user.",
+				"%s now belongs to the group of all tasks, as after a start of the node; it had %s",
+				d.Node.TaskWrite[i], before[i])
+		}
+	}
 	if err != nil {
 		d.say("sandbox", Problem, "", "%v", err)
 		d.say("tasks", Skipped, "", "they need the sandbox")
@@ -49,6 +59,18 @@ func (d *doctor) checkTasks(ctx context.Context, scratch string) error {
 	t.checkMemory(ctx)
 	t.checkGPUs(ctx)
 	return errors.Join(t.probes.Close(), t.runtime.Close())
+}
+
+// modesOf returns the mode and the group of each path, or "" if it is missing.
+func modesOf(paths []string) []string {
+	modes := make([]string, len(paths))
+	for i, path := range paths {
+		if info, err := os.Stat(path); err == nil {
+			stat := info.Sys().(*syscall.Stat_t)
+			modes[i] = fmt.Sprintf("mode %04o and group %d", stat.Mode&0o7777, stat.Gid)
+		}
+	}
+	return modes
 }
 
 // openRuntime opens the runtime, and returns its sandbox. That is nil with --isolation off.
@@ -158,15 +180,17 @@ func (t *tasks) checkFolders(ctx context.Context) {
 		{"write", "Check its permissions, and --task-user (systemd: ReadWritePaths=).", t.Node.TaskWrite},
 	} {
 		for _, path := range shared.paths {
-			absolute, err := filepath.Abs(path)
-			if err == nil {
-				_, err = t.probes.call(ctx, taskpacks.Call{}, shared.task, args{"path": absolute})
-			}
-			if err != nil {
+			if _, err := t.probes.call(ctx, taskpacks.Call{}, shared.task, args{"path": path}); err != nil {
 				t.say("folders", Problem, shared.remedy, "tasks cannot %s %s: %v", shared.task, path, err)
 			} else {
 				t.say("folders", OK, "", "tasks can %s %s", shared.task, path)
 			}
+		}
+	}
+	for _, path := range t.Node.TaskWrite {
+		if file, _ := t.probes.call(ctx, taskpacks.Call{}, "find_read_only", args{"path": path}); file != "" {
+			t.say("folders", Warning, "Give the files in "+path+" to the account of tasks. On a root node, name it with "+
+				"--task-user.", "tasks cannot change %s", file)
 		}
 	}
 }

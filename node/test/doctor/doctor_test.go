@@ -94,6 +94,16 @@ func TestHealthyMachine(t *testing.T) {
 	}
 }
 
+func TestSharedFolderOfRoot(t *testing.T) {
+	needRoot(t)
+	harness.NeedPython(t)
+	shared := t.TempDir()
+	write(t, filepath.Join(shared, "old.db"), "")
+	r := run(t, command(t, t.TempDir(), "--task-write", shared)...)
+	r.want("folders", doctor.Warning, shared+" now belongs to the group", "it had mode 07", "and group 0")
+	r.want("folders", doctor.Warning, "cannot change "+filepath.Join(shared, "old.db"), "--task-user")
+}
+
 func TestText(t *testing.T) {
 	code, out := harness.RunProgram(t, command(t, t.TempDir(), noPython, "--min-free-disk", "1000TiB")[1:]...)
 	harness.CheckContains(t, out, "problem  data directory  ", "\n                         Make room, or lower",

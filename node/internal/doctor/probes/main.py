@@ -1,5 +1,6 @@
 """The tasks with which `pytasks doctor` looks at the sandbox from the inside."""
 import ctypes
+import itertools
 import os
 import platform
 import socket
@@ -34,6 +35,16 @@ def write(path: str) -> None:
         tempfile.NamedTemporaryFile(dir=path, prefix=".pytasks-doctor-").close()
     else:
         os.close(os.open(path, os.O_WRONLY | os.O_NONBLOCK))
+
+
+@task
+def find_read_only(path: str) -> str:
+    """Returns one of the first files in a folder that belongs to another user, and that the task cannot write to."""
+    if os.path.isdir(path):
+        for entry in itertools.islice(os.scandir(path), 1000):
+            if entry.is_file() and entry.stat().st_uid != os.getuid() and not os.access(entry.path, os.W_OK):
+                return entry.path
+    return ""
 
 
 @task
