@@ -89,7 +89,7 @@ func programEnv(env []string, node privateNode) []string {
 	if path != "" {
 		env = append(env, "PYTHONPATH="+path) // exec uses the last value
 	}
-	return append(env, "PYTASKS_ADDR="+node.URL, "PYTASKS_TOKEN="+node.Token)
+	return append(env, "PYTASKS_ADDR="+node.URL, "PYTASKS_TOKEN="+node.Token, "_PYTASKS_TEMPORARY="+node.URL)
 }
 
 // runWithSignals runs a program in this process group, so that the terminal and job control work as

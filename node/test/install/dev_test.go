@@ -52,6 +52,17 @@ sys.exit(7)
 	must(t, u.leftovers())
 }
 
+// TestDevFailure: the error of a task has its traceback, but no link to the node that has stopped.
+func TestDevFailure(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.write("fail.py", "from pytasks import task\n@task\ndef f(): return 1 / 0\nif __name__ == '__main__': f.remote()\n")
+	out, err := u.command(harness.Program(t), "dev", "fail.py").CombinedOutput()
+	if text := string(out); err == nil || !strings.Contains(text, "ZeroDivisionError") || strings.Contains(text, "http://") {
+		t.Errorf("got %v and %s, want the exception without a link", err, out)
+	}
+}
+
 func TestDevRefuses(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)

@@ -1,5 +1,6 @@
 """The exceptions that callers of tasks get."""
 
+import os
 import re
 import reprlib
 
@@ -139,8 +140,9 @@ def failure_of(task, url):
     if error.traceback:
         error.__cause__ = RemoteTraceback(error.traceback)
     # Inside a task, leave out the address: it may only work on this machine, and people read the error
-    # elsewhere.
-    if hasattr(error, "add_note") and not _runtime.current().id:
+    # elsewhere. The node of `pytasks dev FILE` is gone by then.
+    temporary = url.startswith(os.environ.get("_PYTASKS_TEMPORARY", "-") + "/")
+    if hasattr(error, "add_note") and not _runtime.current().id and not temporary:
         error.add_note("See " + url)
     return error
 
