@@ -46,7 +46,9 @@ def call(*command: Union[str, Path]) -> str:
     except (OSError, subprocess.TimeoutExpired) as err:
         raise Unavailable(str(err)) from None
     if done.returncode != 0:
-        raise Unavailable("%s failed: %s" % (Path(command[0]).name, " ".join(done.stderr.split())[-300:]))
+        lines = done.stderr.strip().splitlines() or ["exit status %d" % done.returncode]
+        why = next((line for line in lines if line.startswith("E: ")), lines[-1])  # apt's first error
+        raise Unavailable("%s failed: %s" % (Path(command[0]).name, why))
     return done.stdout
 
 
@@ -63,6 +65,7 @@ class Apt:
 
     def __init__(self, folder: Path, address: str, suite: str) -> None:
         self.folder, self.suite = folder, suite
+        folder.chmod(0o755)  # for root, apt downloads as another user
         for name in "empty", "lists/partial", "archives/partial":
             (folder / name).mkdir(parents=True)
         (folder / "status").touch()
