@@ -26,7 +26,7 @@ func minorVersion(t *testing.T) int {
 const annotationsShapes = `
 from __future__ import annotations
 from dataclasses import dataclass
-from typing import TypedDict
+from decimal import Decimal as Money
 
 @dataclass
 class Far:
@@ -35,14 +35,18 @@ class Far:
 @dataclass
 class Base:
     far: Far
+
+@dataclass
+class Priced:
+    price: Money
 `
 
 const annotationsPrelude = `
-import functools
+import decimal, functools
 from dataclasses import dataclass
 from typing import *
 from pytasks import task
-from .shapes import Base
+from .shapes import Base, Priced
 
 if TYPE_CHECKING:
     from . import shapes
@@ -109,6 +113,16 @@ var lateCases = []annotationCase{
 // plainCases work with any way to evaluate annotations.
 var plainCases = []annotationCase{
 	{annotation: "List['Hidden']", arg: `[{"x":1}]`, want: "[Far(x=1.0)]"},
+	// A type without a form in JSON stops a pack only if plain evaluation finds it. Installed packs must still open.
+	{annotation: "Tuple['decimal.Decimal', 'Hidden']", arg: `["1",{"x":1}]`, want: "('1', Far(x=1.0))", warning: "Decimal"},
+	{annotation: "Dict['Hidden', P]", arg: `{"a":{"x":1}}`, want: "{'a': P(x=1.0)}", warning: "keys of JSON objects"},
+	{define: "K = TypeVar('K', int, str)", annotation: "Dict[K, int]", arg: `{"a":1}`, want: "{'a': 1}", warning: "keys of"},
+	{annotation: "'Dict[str]'", arg: `{"a":1}`, want: "{'a': 1}", warning: "cannot be read"},
+	{define: "class Cost(TypedDict):\n    a: 'decimal.Decimal'\n    b: 'Hidden'", annotation: "Cost",
+		arg: `{"a":"1","b":{"x":1}}`, want: "{'a': '1', 'b': Far(x=1.0)}", warning: "Decimal"},
+	{define: "@dataclass\nclass Item(Priced):\n    b: 'Hidden'", annotation: "Item",
+		arg: `{"price":"1","b":{"x":1}}`, want: "Item(price='1', b=Far(x=1.0))", warning: "Decimal"},
+
 	{annotation: "List", arg: `[{"x":1}]`, want: "[{'x': 1}]"},
 	{annotation: "List[P] = None", arg: `null`, want: "None"},
 	{define: "@dataclass\nclass Sub(Base):\n    p: P", annotation: "Sub", arg: `{"far":{"x":1},"p":{"x":2}}`,

@@ -530,7 +530,7 @@ def hint_in(fn, annotation):
         return annotation
     from pytasks._hints import Scope
 
-    return Scope(fn).hint(annotation)
+    return Scope(fn).top(annotation)
 
 
 class Recursion(dict):
@@ -563,6 +563,7 @@ class TypeReader:
         self.strict = strict
         self.unfinished = []  # the classes and aliases that are being read, because they may contain themselves
         self.unread = []  # why parts of the hint became "any"
+        self.lenient = 0  # how many lenient hints were read
 
     def read(self, hint):
         if hint is None or type(hint) is type and hint in SIMPLE_TYPES:
@@ -589,8 +590,12 @@ class TypeReader:
             return {"kind": "any"}, None
         if isinstance(hint, _hints.Lenient):
             strict, self.strict = self.strict, False
+            self.lenient += 1
             try:
                 return self.read(hint.hint)
+            except Exception as err:  # such as "Dict[str]", which Python has not checked
+                self.unread.append("its type cannot be read (%s)" % message_of(err))
+                return {"kind": "any"}, None
             finally:
                 self.strict = strict
         if isinstance(hint, _hints.Text):
@@ -736,8 +741,12 @@ class TypeReader:
     def read_mapping(self, args):
         if not args:
             return {"kind": "dict"}, None
-        if self.read(args[0])[0]["kind"] not in ("str", "any") or self.read(args[0])[1] is not None:
-            raise TypeError("the keys of JSON objects are strings: use dict[str, ...]")
+        lenient = self.lenient
+        key, convert_key = self.read(args[0])
+        if key["kind"] not in ("str", "any") or convert_key is not None:
+            if self.lenient == lenient:
+                raise TypeError("the keys of JSON objects are strings: use dict[str, ...]")
+            self.unread.append("the keys of JSON objects are strings")
         of, convert = self.read(args[1])
         kind = {"kind": "dict"} if is_any(of) else {"kind": "dict", "of": of}
         return kind, convert and (lambda values: {key: convert(value) for key, value in values.items()})

@@ -74,15 +74,19 @@ class Scope:
         self.locals = {variable.__name__: variable for variable in declared}
         self.variables = bind(declared if is_alias(owner) else getattr(owner, "__parameters__", ()), args)
 
+    def top(self, annotation: Any) -> Any:
+        """Returns the hint for a whole annotation. Only here is text as strict as a plain type."""
+        return Text(annotation, self) if isinstance(annotation, str) else self.hint(annotation)
+
     def hint(self, annotation: Any) -> Any:
         if isinstance(annotation, (Applied, Text, Lenient, Unknown)):
             return annotation
         if annotation is None:
             return type(None)
         if isinstance(annotation, str):
-            return Text(annotation, self)
+            return Lenient(Text(annotation, self))
         if isinstance(annotation, typing.ForwardRef):
-            return Text(annotation.__forward_arg__, self.of_reference(annotation))
+            return Lenient(Text(annotation.__forward_arg__, self.of_reference(annotation)))
         if isinstance(annotation, typing.TypeVar):
             return self.variables[annotation][0] if annotation in self.variables else self.unbound(annotation)
         if hasattr(annotation, "__metadata__") and not isinstance(annotation, type):  # Annotated
@@ -120,8 +124,7 @@ class Scope:
         """Returns the hint for a type variable that has no argument."""
         try:
             if variable.__bound__ is not None:
-                bound = self.hint(variable.__bound__)
-                return Lenient(bound) if isinstance(bound, Text) else bound
+                return self.hint(variable.__bound__)
             if variable.__constraints__:
                 return Lenient(self.apply(typing.Union, variable.__constraints__))
             if getattr(variable, "has_default", bool)() and not isinstance(self.owner, types.FunctionType):
@@ -148,9 +151,10 @@ class Scope:
         except (SyntaxError, ValueError):
             return Unknown("%r is not a type" % text)
         try:
-            return self.hint(self.value(node, imports=False))
+            hint = self.hint(self.value(node, imports=False))
         except Exception:
             return lenient(self.hint(self.piecewise(node, imports)))
+        return lenient(hint) if loaded_names(node) - self.globals.keys() - vars(builtins).keys() else hint
 
     def value(self, node: ast.expr, imports: bool) -> Any:
         names = dict(self.locals)
@@ -235,7 +239,7 @@ def fields_of(cls: type, args: Tuple[Any, ...]) -> Dict[str, Tuple[Any, Any]]:
         else:
             for name, field in vars(scope.owner).get("__dataclass_fields__", {}).items():
                 if name not in fields and own.get(name) is field:
-                    fields[name] = field.type, scope.hint(field.type)
+                    fields[name] = field.type, (scope.top if scope.owner is cls else scope.hint)(field.type)
     return {name: fields[name] for name in annotations_of(cls)} if issubclass(cls, dict) and own is None else fields
 
 
@@ -251,6 +255,7 @@ def lineage(cls: type, args: Tuple[Any, ...]) -> Iterator[Scope]:
 
 def wrappers_of(hint: Any, names: Tuple[str, ...], imports: bool) -> List[str]:
     """Returns which of the forms with these names, such as NotRequired, are around a hint."""
+    hint = hint.hint if isinstance(hint, Lenient) else hint
     if isinstance(hint, Text):
         hint = hint.scope.evaluate(hint.text, imports)
     origin, args = split(hint.hint if isinstance(hint, Lenient) else hint)
