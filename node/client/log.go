@@ -27,11 +27,12 @@ var (
 // responds for RetryFor.
 func (c *Client) Log(ctx context.Context, id string, follow bool, w io.Writer) error {
 	if !follow {
-		return c.logAsText(ctx, id, false, w)
+		return c.logAsText(ctx, id, false, &logCopy{w: w})
 	}
-	f := &logFollower{c: c, id: id, w: w}
+	f := &logFollower{c: c, id: id, log: &logCopy{w: w}}
+	next := f.follow
 	for giveUp := time.Now(); ; {
-		err := f.follow(ctx)
+		err := next(ctx)
 		if f.alive && !f.ended {
 			giveUp = time.Now().Add(c.RetryFor)
 			c.preferred.Store((c.preferred.Load() + 1) % int32(len(c.Addrs))) // this one may be cut off
@@ -42,8 +43,9 @@ func (c *Client) Log(ctx context.Context, id string, follow bool, w io.Writer) e
 			return err
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case errors.Is(err, errLogText) && f.after == "":
-			return c.logAsText(ctx, id, true, w)
+		case errors.Is(err, errLogText):
+			next = f.followText
+			continue
 		case errors.Is(err, errSilent) && f.after == "": // an older node responds only when the task prints
 		case time.Now().After(giveUp):
 			return fmt.Errorf("read the log of task %s: %w", id, err)
@@ -54,14 +56,14 @@ func (c *Client) Log(ctx context.Context, id string, follow bool, w io.Writer) e
 	}
 }
 
-// logFollower copies a log from responses with JSON lines.
+// logFollower copies a log from responses with JSON lines, or with text if only older nodes respond.
 type logFollower struct {
 	c     *Client
 	id    string
-	w     io.Writer
+	log   *logCopy
 	after string // the position after what was copied
-	alive bool   // the last response had at least one line
-	ended bool   // the log is complete, or w has failed
+	alive bool   // the last response had at least one line, or has lasted
+	ended bool   // the log is complete, or its writer has failed
 }
 
 // follow copies what one response has.
@@ -72,6 +74,7 @@ func (f *logFollower) follow(ctx context.Context) error {
 		r.query.Set("after", f.after)
 	}
 	var broken error // of a response that has begun
+	var older error  // errLogText or errSilent, if any node has behaved like one of an older release
 	err := f.c.tryNodes(ctx, r, func(base string) error {
 		defer f.c.keepRenewing(ctx, base)()
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -79,24 +82,51 @@ func (f *logFollower) follow(ctx context.Context) error {
 		silence := time.AfterFunc(logSilence, func() { cancel(errSilent) })
 		defer silence.Stop()
 		resp, err := f.c.open(ctx, base, r)
-		if err != nil {
+		refused, _ := errors.AsType[*APIError](err)
+		switch {
+		case f.after != "" && refused != nil && refused.Status == http.StatusBadRequest: // it does not know ?after=
+			older = errLogText
+			return older
+		case f.after == "" && errors.Is(err, errSilent):
+			older = errSilent
+			return err
+		case err != nil:
 			return err
 		}
 		defer resp.Body.Close()
 		if broken = errLogText; isLines(resp) {
 			broken = f.copy(readerFunc(func(p []byte) (int, error) {
 				silence.Reset(logSilence)
-				defer silence.Stop() // w may take any time, for example if it leads to a pager
+				defer silence.Stop() // the writer may take any time, for example if it leads to a pager
 				n, err := resp.Body.Read(p)
 				return n, sendError(ctx, err)
 			}))
 		}
 		return nil
 	})
-	if err != nil {
-		return err
+	switch {
+	case err == nil:
+		return broken
+	case older != nil && isUnavailable(err):
+		return older
 	}
-	return broken
+	return err
+}
+
+// isUnavailable reports whether tryNodes has found no node that could answer.
+func isUnavailable(err error) bool {
+	refused, ok := errors.AsType[*APIError](err)
+	return !ok || refused.fromProxy() || refused.Status == http.StatusServiceUnavailable
+}
+
+// followText is follow for text, which nodes of all releases send. It leaves out what was copied before.
+func (f *logFollower) followText(ctx context.Context) error {
+	f.log.began = time.Time{}
+	at := f.log.at
+	err := f.c.logAsText(ctx, f.id, true, f.log)
+	f.alive = f.log.at != at || !f.log.began.IsZero() && time.Since(f.log.began) >= slowFailure
+	f.ended = err == nil || f.log.failed
+	return err
 }
 
 func (f *logFollower) copy(body io.Reader) error {
@@ -117,7 +147,7 @@ func (f *logFollower) copy(body io.Reader) error {
 			}
 		}
 		if line.After != "" {
-			if _, err := f.w.Write(append(line.Base64, line.Text...)); err != nil {
+			if _, err := f.log.Write(append(line.Base64, line.Text...)); err != nil {
 				f.ended = true
 				return err
 			}
@@ -130,8 +160,7 @@ func (f *logFollower) copy(body io.Reader) error {
 }
 
 // logAsText is Log for a response without positions.
-func (c *Client) logAsText(ctx context.Context, id string, follow bool, w io.Writer) error {
-	log := &logCopy{w: w}
+func (c *Client) logAsText(ctx context.Context, id string, follow bool, log *logCopy) error {
 	next := func() (request, error) {
 		r := request{method: http.MethodGet, path: taskPath(id) + "/logs"}
 		if log.at > 0 {
@@ -146,7 +175,7 @@ func (c *Client) logAsText(ctx context.Context, id string, follow bool, w io.Wri
 		return r, nil
 	}
 	err := c.readStream(ctx, next, log.copy)
-	if _, refused := errors.AsType[*APIError](err); err != nil && !refused && log.tail != nil {
+	if _, refused := errors.AsType[*APIError](err); err != nil && !refused && !follow && log.tail != nil {
 		return fmt.Errorf("read the log of task %s: %w", id, err)
 	}
 	return err
@@ -158,13 +187,15 @@ const logTail = 512
 // logCopy copies a log from several responses, each of which starts at the beginning.
 type logCopy struct {
 	w        io.Writer
-	at       int    // how much of the last response was copied
-	tail     []byte // the last bytes that were copied
-	repeated int    // about how much of the next response is old output
+	at       int       // how much of the last response was copied
+	tail     []byte    // the last bytes that were copied
+	repeated int       // about how much of the next response is old output
+	began    time.Time // when the last response began
+	failed   bool      // w has returned an error
 }
 
 func (l *logCopy) copy(body io.Reader) error {
-	if l.at > 0 {
+	if l.began = time.Now(); l.at > 0 {
 		old, err := io.ReadAll(io.LimitReader(body, int64(l.repeated)))
 		if err != nil {
 			return err
@@ -185,6 +216,7 @@ func (l *logCopy) continueIn(log []byte) error {
 		if l.at = found + len(l.tail); found < 0 {
 			l.at = 0
 			if _, err := io.WriteString(l.w, "\n--- the connection was renewed; the log starts again ---\n"); err != nil {
+				l.failed = true
 				return err
 			}
 		}
@@ -198,5 +230,7 @@ func (l *logCopy) Write(part []byte) (int, error) {
 	l.at += len(part)
 	l.tail = append(l.tail, part...)
 	l.tail = l.tail[max(0, len(l.tail)-logTail):]
-	return l.w.Write(part)
+	n, err := l.w.Write(part)
+	l.failed = err != nil
+	return n, err
 }
