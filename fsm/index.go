@@ -150,10 +150,14 @@ type index struct {
 	// Equal tasks, see cache.go.
 	calls      map[string]*call     // by waitKey
 	unanswered *btree.BTreeG[*call] // those with waiting tasks, but none that runs
+
+	packChanges *packChanges // see WatchPacks
 }
 
 func newIndex() *index {
 	return &index{
+		packChanges: newPackChanges(),
+
 		tasks:      map[Key]*unfinishedTask{},
 		packs:      map[string]*packTasks{},
 		types:      map[typeKey]*internedType{},

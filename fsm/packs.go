@@ -83,6 +83,7 @@ func (p *Pack) chooseCurrent() {
 // putPack stores the record of a pack, or deletes it if the pack has no releases.
 func (a *applier) putPack(p *Pack) {
 	a.changes.Packs = true
+	a.notePackChange(p.Name)
 	if len(p.Releases) == 0 {
 		delete(a.packs, p.Name)
 		a.active.packs[p.Name] = nil

@@ -111,7 +111,7 @@ func (n *Node) openAPI() error {
 	cfg := &n.cfg
 	n.installer = packs.NewInstaller(packs.InstallerConfig{
 		Node: cfg.Name, Queue: n.queue, Indexes: cfg.Indexes, MaxSize: cfg.MaxPack, CatchUp: n.link.CatchUp,
-		Level: n.state.Level,
+		Level: n.state.Level, WatchPacks: n.state.WatchPacks,
 		Fetch: fetch.New(fetch.Config{
 			AllowPrivate: cfg.AllowPrivate, MaxBytes: cfg.MaxPack, UserAgent: "pytasks/" + buildVersion(),
 		}),

@@ -32,6 +32,8 @@ type harness struct {
 
 	mu        sync.Mutex
 	packs     []*fsm.Pack // the state
+	changed   []string    // the pack of each change of the state
+	actor     *fsm.Actor  // of the last PackPut
 	pinned    int         // blobs
 	proposed  []*fsm.PackPut
 	events    []string // releases that were opened ("open KEY") and closed ("close KEY")
@@ -61,7 +63,7 @@ func newHarness(t *testing.T) *harness {
 	})
 	h.Installer = NewInstaller(InstallerConfig{
 		Queue: h, Fetch: fetch.New(fetch.Config{}), MaxSize: 1 << 20, CatchUp: func(context.Context) error { return nil },
-		Level: func() uint32 { return fsm.MaxLevel },
+		Level: func() uint32 { return fsm.MaxLevel }, WatchPacks: h.watchPacks,
 	}, loader)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -181,6 +183,17 @@ func (h *harness) Pack(name string) *fsm.Pack {
 	return nil
 }
 
+func (h *harness) watchPacks() func(string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	since := len(h.changed)
+	return func(name string) bool {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		return slices.Contains(h.changed[since:], name)
+	}
+}
+
 func (h *harness) PackTasks(string) int { return 0 }
 
 func (h *harness) Nodes() []*fsm.Node {
@@ -193,7 +206,7 @@ func (h *harness) Nodes() []*fsm.Node {
 
 // PackPut, PackUse and PackRemove implement Queue. They change the state at once.
 
-func (h *harness) PackPut(_ context.Context, c *fsm.PackPut) error {
+func (h *harness) PackPut(ctx context.Context, c *fsm.PackPut) error {
 	defer h.loader.Observe()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -204,6 +217,7 @@ func (h *harness) PackPut(_ context.Context, c *fsm.PackPut) error {
 	if h.otherInfo != nil {
 		c.Info = h.otherInfo
 	}
+	h.changed, h.actor = append(h.changed, c.Name), fsm.ActorFrom(ctx)
 	h.packs = []*fsm.Pack{{Name: c.Name, Current: c.Release, Releases: []*fsm.PackRelease{
 		{Release: c.Release, Version: c.Version, Digest: c.Digest, Size: c.Size, Kind: c.Kind, Info: c.Info},
 	}}}
@@ -212,14 +226,14 @@ func (h *harness) PackPut(_ context.Context, c *fsm.PackPut) error {
 
 func (h *harness) PackUse(context.Context, *fsm.PackUse) (*fsm.Outcome, error) { return nil, nil }
 
-func (h *harness) PackRemove(context.Context, *fsm.PackRemove) (*fsm.Outcome, error) {
+func (h *harness) PackRemove(_ context.Context, c *fsm.PackRemove) (*fsm.Outcome, error) {
 	defer h.loader.Observe()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.busy != nil {
 		return h.busy, fsm.ErrPackBusy
 	}
-	h.packs = nil
+	h.packs, h.changed = nil, append(h.changed, c.Name)
 	return &fsm.Outcome{}, nil
 }
 

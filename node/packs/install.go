@@ -30,7 +30,7 @@ const (
 	maxInfo = 1 << 20
 )
 
-// InstallerConfig configures an Installer. All fields are required, except Fault.
+// InstallerConfig configures an Installer. All fields are required, except Fault and WatchPacks.
 type InstallerConfig struct {
 	Node       string // name of this node, for errors
 	Queue      Queue
@@ -42,6 +42,8 @@ type InstallerConfig struct {
 	Registered func() bool                 // reports whether the cluster has registered this node
 	Level      func() uint32               // returns the cluster level
 	Fault      fsm.Fault                   // injects faults in tests
+	// WatchPacks is fsm.State.WatchPacks. Without it, an installation is dropped if no request waits for it.
+	WatchPacks func() (changed func(name string) bool)
 }
 
 // Queue writes changes of packs to the log.
@@ -142,10 +144,11 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	}
 	commit, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	if err := i.checkStillWanted(commit, job, r.pack); err != nil {
+	actor, err := i.checkStillWanted(commit, job, r.pack)
+	if err != nil {
 		return httpapi.PackView{}, err
 	}
-	err = i.cfg.Queue.PackPut(commit, &fsm.PackPut{
+	err = i.cfg.Queue.PackPut(fsm.WithActor(commit, actor), &fsm.PackPut{
 		Name: r.pack, Release: r.id, Version: info.Version, Digest: digest[:], Size: size, Kind: info.Kind, Info: infoJSON,
 		Script: taskpacks.IsScript(r.id),
 	})

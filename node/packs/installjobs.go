@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,12 +25,14 @@ const (
 )
 
 // errSuperseded ends an installation that would undo a later change of its pack.
-var errSuperseded = errors.New("the pack was changed after the request for this installation had ended")
+var errSuperseded = errors.New("no request waits for this installation, and the pack may have changed since the last one")
 
 // jobs are the downloads and installations that are under way.
 type jobs struct {
 	mu            sync.Mutex
 	installations map[packArchive]*installation
+	downloads     map[httpapi.PackSource]*download // the keys have no Archive
+	requests      uint64                           // how many have arrived
 	cancels       map[*context.CancelFunc]struct{} // one for each job
 	closed        bool
 	running       sync.WaitGroup
@@ -41,14 +45,50 @@ type packArchive struct {
 	name   string // overrides the name in the archive, unless empty
 }
 
+// request is a call of Install. It waits until its job is done, or ctx ends.
+type request struct {
+	ctx     context.Context
+	number  uint64                 // higher for one that arrived later
+	changed func(pack string) bool // reports whether a pack may have changed since the request arrived
+}
+
+// demand is the requests that share a job. It is guarded by jobs.mu.
+type demand struct {
+	latest  *request
+	waiting []*request // some may have ended
+}
+
+func (d *demand) add(r *request) {
+	if d.latest == nil || r.number > d.latest.number {
+		d.latest = r
+	}
+	d.waiting = append(d.waiting, r)
+	d.dropEnded()
+}
+
+func (d *demand) dropEnded() {
+	d.waiting = slices.DeleteFunc(d.waiting, func(r *request) bool { return r.ctx.Err() != nil })
+}
+
+func (d *demand) awaited() bool {
+	d.dropEnded()
+	return len(d.waiting) > 0
+}
+
+// download is the work that all requests for the same URL or name in an index share until the archive is here. Later
+// requests download it again, because its author may have replaced it.
+type download struct {
+	outcome
+	demand
+	next *installation // set before done is closed, unless the download has failed
+}
+
 // installation is the work that all requests for the same archive share.
 type installation struct {
 	packArchive
 	outcome
-
-	// Guarded by jobs.mu:
-	waiting int               // number of requests
-	before  map[string]string // the current release of each pack when the last request arrived
+	demand
+	fault *httpapi.PackError // guarded by jobs.mu; set if it has failed because of the pack
 }
 
 // outcome is the result of a job. The other fields are set before done is closed.
@@ -67,44 +107,99 @@ func (o *outcome) await(ctx context.Context) (httpapi.PackView, error) {
 	}
 }
 
-// Install installs a pack on the whole cluster; see httpapi.Packs. If this node is installing the same
-// archive already, Install waits for that.
-func (i *Installer) Install(request context.Context, from httpapi.PackSource) (httpapi.PackView, error) {
-	before := map[string]string{}
-	for _, p := range i.loader.cfg.State.Packs() {
-		before[p.Name] = p.Current
+// Install installs a pack on the whole cluster; see httpapi.Packs. If this node is downloading from the same
+// source or installing the same archive already, Install waits for that.
+func (i *Installer) Install(ctx context.Context, from httpapi.PackSource) (httpapi.PackView, error) {
+	r := &request{ctx: ctx, changed: func(string) bool { return true }}
+	if i.cfg.WatchPacks != nil {
+		r.changed = i.cfg.WatchPacks()
 	}
-	receiveAndJoin := func(ctx context.Context) (httpapi.PackView, error) {
-		digest, size, err := i.receive(ctx, &from)
-		if err != nil {
-			return httpapi.PackView{}, err
-		}
-		return i.join(request, packArchive{digest, size, from.Name}, before)
-	}
-	if from.Archive != nil {
-		return receiveAndJoin(request)
-	}
-	download := &outcome{done: make(chan struct{})}
 	i.jobs.mu.Lock()
-	err := i.jobs.start(request, download, receiveAndJoin)
+	i.jobs.requests++
+	r.number = i.jobs.requests
 	i.jobs.mu.Unlock()
+
+	begin := i.afterUpload
+	if from.Archive == nil {
+		begin = i.afterDownload
+	}
+	job, err := begin(r, from)
 	if err != nil {
 		return httpapi.PackView{}, err
 	}
-	return download.await(request)
+	return job.await(ctx)
 }
 
-// join starts the installation of an archive unless it is under way, and waits for it until request ends.
-func (i *Installer) join(request context.Context, a packArchive, before map[string]string) (httpapi.PackView, error) {
+// afterUpload receives the archive of a request, and returns its installation.
+func (i *Installer) afterUpload(r *request, from httpapi.PackSource) (*installation, error) {
+	digest, size, err := i.receive(r.ctx, &from)
+	if err != nil {
+		return nil, err
+	}
+	i.jobs.mu.Lock()
+	defer i.jobs.mu.Unlock()
+	return i.join(packArchive{digest, size, from.Name}, demand{latest: r})
+}
+
+// afterDownload starts a download unless it is under way, waits for it, and returns the archive's installation.
+func (i *Installer) afterDownload(r *request, from httpapi.PackSource) (*installation, error) {
 	j := &i.jobs
 	j.mu.Lock()
+	d := j.downloads[from]
+	if d == nil {
+		d = &download{outcome: outcome{done: make(chan struct{})}}
+		earlier := maps.Clone(j.installations)
+		err := j.start(r.ctx, &d.outcome, func(ctx context.Context) (httpapi.PackView, error) {
+			return httpapi.PackView{}, i.runDownload(ctx, d, from, earlier)
+		})
+		if err != nil {
+			j.mu.Unlock()
+			return nil, err
+		}
+		j.downloads[from] = d
+	}
+	d.add(r)
+	j.mu.Unlock()
+	if _, err := d.await(r.ctx); err != nil {
+		return nil, err
+	}
+	return d.next, nil
+}
+
+// runDownload gets an archive, and passes the requests on to its installation. earlier are the installations that
+// were under way when the download began.
+func (i *Installer) runDownload(
+	ctx context.Context, d *download, source httpapi.PackSource, earlier map[packArchive]*installation,
+) error {
+	from := source
+	digest, size, err := i.receive(ctx, &from)
+	a := packArchive{digest, size, from.Name}
+	i.jobs.mu.Lock()
+	defer i.jobs.mu.Unlock()
+	delete(i.jobs.downloads, source)
+	if err == nil {
+		if job := earlier[a]; job != nil && job.fault != nil {
+			return job.fault // the outcome that the requests came for; another try may again outlast them
+		}
+		d.next, err = i.join(a, d.demand)
+	}
+	if err != nil && !d.awaited() {
+		i.loader.log.Warn("could not download a pack whose request had ended", "err", err)
+	}
+	return err
+}
+
+// join starts the installation of an archive unless it is under way, and adds requests to it. mu is held.
+func (i *Installer) join(a packArchive, requests demand) (*installation, error) {
+	j := &i.jobs
 	job := j.installations[a]
 	if job == nil {
 		job = &installation{packArchive: a, outcome: outcome{done: make(chan struct{})}}
-		err := j.start(request, &job.outcome, func(ctx context.Context) (httpapi.PackView, error) {
+		err := j.start(requests.latest.ctx, &job.outcome, func(ctx context.Context) (httpapi.PackView, error) {
 			pack, err := i.install(ctx, job)
 			j.mu.Lock()
-			unseen := job.waiting == 0
+			unseen := !job.awaited()
+			job.fault, _ = errors.AsType[*httpapi.PackError](err)
 			j.forget(job)
 			j.mu.Unlock()
 			if err != nil && unseen {
@@ -113,42 +208,35 @@ func (i *Installer) join(request context.Context, a packArchive, before map[stri
 			return pack, err
 		})
 		if err != nil {
-			j.mu.Unlock()
-			return httpapi.PackView{}, err
+			return nil, err
 		}
 		j.installations[a] = job
 	}
-	job.waiting++
-	job.before = before
-	j.mu.Unlock()
-	defer func() {
-		j.mu.Lock()
-		defer j.mu.Unlock()
-		job.waiting--
-	}()
-	return job.await(request)
+	job.waiting = append(job.waiting, requests.waiting...)
+	job.add(requests.latest)
+	return job, nil
 }
 
-// checkStillWanted returns errSuperseded if no request waits for an installation, and its pack has changed since
-// the last one arrived. Its author may have given up on a slow release, and installed a better one.
-func (i *Installer) checkStillWanted(ctx context.Context, job *installation, pack string) error {
+// checkStillWanted returns the actor of the latest request for an installation. It returns errSuperseded if no request
+// waits, and the pack may have changed since that one arrived. Its author may have given up on a slow release and
+// installed a better one, or installed it at another node and taken it back.
+func (i *Installer) checkStillWanted(ctx context.Context, job *installation, pack string) (*fsm.Actor, error) {
 	i.jobs.mu.Lock()
-	awaited := job.waiting > 0
+	awaited, latest := job.awaited(), job.latest
 	i.jobs.mu.Unlock()
 	if awaited {
-		return nil
+		return fsm.ActorFrom(latest.ctx), nil
 	}
 	if err := i.cfg.CatchUp(ctx); err != nil {
-		return err
+		return nil, err
 	}
-	current := i.loader.cfg.State.Pack(pack).GetCurrent()
 	i.jobs.mu.Lock()
 	defer i.jobs.mu.Unlock()
-	if job.waiting > 0 || job.before[pack] == current {
-		return nil
+	if job.awaited() || !job.latest.changed(pack) {
+		return fsm.ActorFrom(job.latest.ctx), nil
 	}
 	i.jobs.forget(job) // a request that arrives from here on must not get this error
-	return errSuperseded
+	return nil, errSuperseded
 }
 
 // forget makes later requests start a new installation. mu is held.
@@ -169,6 +257,7 @@ func (j *jobs) start(
 		return tooManyJobs{}
 	case j.cancels == nil:
 		j.cancels, j.installations = map[*context.CancelFunc]struct{}{}, map[packArchive]*installation{}
+		j.downloads = map[httpapi.PackSource]*download{}
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), jobTimeout)
 	j.cancels[&cancel] = struct{}{}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/taskpacks/packdir"
 )
@@ -100,6 +101,57 @@ func TestAbandonedInstallYields(t *testing.T) {
 			t.Errorf("the current release is %s, %v; want %s", got, err, later.Release)
 		}
 	})
+}
+
+// TestAbandonedInstallUndoesNothing: it also yields to changes after which the current release is as before.
+func TestAbandonedInstallUndoesNothing(t *testing.T) {
+	put := func(s *slowInstall, release string) {
+		if err := s.PackPut(s.t.Context(), &fsm.PackPut{Name: "hello", Release: release}); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	for what, tt := range map[string]struct {
+		current string
+		change  func(s *slowInstall)
+	}{
+		"rollback":     {"0", func(s *slowInstall) { put(s, "2"); put(s, "0") }},
+		"same release": {"0", func(s *slowInstall) { put(s, "0") }},
+		"removal":      {"", func(s *slowInstall) { put(s, "2"); _ = s.Remove(s.t.Context(), "hello", "", false) }},
+	} {
+		withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+			if tt.current != "" {
+				put(s, tt.current)
+			}
+			s.abandon()
+			tt.change(s)
+			close(s.finish)
+			s.jobs.running.Wait()
+			if got := s.Pack("hello").GetCurrent(); got != tt.current {
+				t.Errorf("%s: the current release is %q, want %q", what, got, tt.current)
+			}
+		})
+	}
+}
+
+// TestInstallHasLatestActor: the audit log names who has kept an installation alive, whether they still wait or not.
+func TestInstallHasLatestActor(t *testing.T) {
+	for _, waits := range []bool{true, false} {
+		withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+			for _, user := range []string{"first", "latest"} {
+				ctx, cancel := context.WithCancel(fsm.WithActor(t.Context(), &fsm.Actor{User: user}))
+				defer cancel()
+				if s.request(ctx); user == "first" || !waits {
+					cancel()
+					synctest.Wait()
+				}
+			}
+			close(s.finish)
+			s.jobs.running.Wait()
+			if got := s.actor.GetUser(); got != "latest" {
+				t.Errorf("the actor is %q, want the latest", got)
+			}
+		})
+	}
 }
 
 // TestCloseEndsInstalls: a node that stops does not blame the pack, so that the client tries another node.
