@@ -20,8 +20,11 @@ func (m mixedNodes) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errors.New("connection refused")
 	}
 	status, contentType, body := node(r)
+	if err := r.Context().Err(); err != nil {
+		return nil, err
+	}
 	header := http.Header{"Content-Type": {contentType}}
-	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(body), Request: r}, r.Context().Err()
+	return &http.Response{StatusCode: status, Header: header, Body: io.NopCloser(body), Request: r}, nil
 }
 
 func (m mixedNodes) wantLog(t *testing.T, want string, addrs ...string) {

@@ -25,7 +25,7 @@ const (
 )
 
 // errSuperseded ends an installation that would undo a later change of its pack.
-var errSuperseded = errors.New("no request waits for this installation, and the pack may have changed since the last one")
+var errSuperseded = errors.New("the pack may have changed since the last request for this installation")
 
 // jobs are the downloads and installations that are under way.
 type jobs struct {
