@@ -100,9 +100,10 @@ def relocate(root: Path, python: Path) -> None:
     call(*patchelf, "--force-rpath", "--set-rpath", loader.parent, python)
     call(*patchelf, "--set-interpreter", loader, python)
     library, wheels = root / "usr/lib" / python.name, "/usr/share/python-wheels/"  # venv takes pip from there
+    moved = (root / wheels[1:]).rename(library / "python-wheels")  # a sandbox that has the library has them, too
     for path in library.glob("_sysconfigdata*.py"):
         if not path.is_symlink():
-            path.write_text(path.read_text().replace(repr(wheels), repr(str(root) + wheels)))
+            path.write_text(path.read_text().replace(repr(wheels), repr(str(moved))))
     (library / "sitecustomize.py").unlink(missing_ok=True)  # a link to the machine's /etc
     call(python, "-I", "-m", "compileall", "-q", library)
     call(python, "-I", "-c", "import asyncio, ctypes, ensurepip, sqlite3, ssl, zlib; ensurepip.version()")
@@ -140,7 +141,7 @@ def fetch(cache: Path, is_missing: Callable[[int], bool]) -> List[str]:
                     try:
                         install(apt, minor, cache)
                         broken.pop(minor, None)
-                    except Unavailable as err:
+                    except (Unavailable, OSError) as err:
                         broken[minor] = "Python 3.%d from Debian %s: %s" % (minor, suite, err)
     return problems + list(broken.values())
 
