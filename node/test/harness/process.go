@@ -253,7 +253,7 @@ func (p *Process) WaitReady() {
 // RunProgram runs the program to its end, and returns its exit status and what it printed.
 func RunProgram(t *testing.T, args ...string) (code int, out string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute) // pip takes minutes on an emulated CPU
 	defer cancel()
 	cmd := exec.CommandContext(ctx, Program(t), args...)
 	var buf bytes.Buffer

@@ -119,8 +119,10 @@ expect_file() {
 # go_test runs the compiled tests of a Go package, and prints how many passed and which were skipped.
 go_test() {
 	cd "/payload/$1"
-	if ! PREBUILT_PYTASKS=/usr/bin/pytasks ./test -test.v -test.timeout 18m "${@:2}" >/run/test.log 2>&1; then
-		grep -v -e '^=== ' -e '--- PASS' /run/test.log | tail -n 150
+	# A service such as the guest agent has a keyring of its own, which tests would take for the sandbox's work.
+	if ! systemd-run --quiet --wait --pipe --collect --same-dir -p KeyringMode=inherit -E HOME -E LANG \
+		-E PREBUILT_PYTASKS=/usr/bin/pytasks "$PWD/test" -test.v -test.timeout 18m "${@:2}" >/run/test.log 2>&1; then
+		grep -v -e '^=== ' -e '--- PASS' -e 'level=INFO' /run/test.log | tail -n 150
 		return 1
 	fi
 	grep -q -e '--- PASS' /run/test.log || fail 'no test has run'
