@@ -7,13 +7,14 @@ has_systemd() { [ -d /run/systemd/system ]; }
 
 # A unit with DynamicUser=yes keeps its data here, behind a link.
 private=/var/lib/private/pytasks
-restart=try-restart
-if has_systemd && ! grep -q '^pytasks:' /etc/passwd; then
-	# While such a unit runs, its user has the name that we need.
+# Exists while the node is stopped by this script, so that a second attempt starts it, too.
+stopped=/run/pytasks-stopped-for-upgrade
+if has_systemd && [ -L /var/lib/pytasks ]; then
+	# While such a unit runs, its user has the name that we need, and writes files.
 	case $(systemctl is-active pytasks.service) in
 	active | activating | reloading)
-		systemctl stop pytasks.service
-		restart=start
+		touch $stopped
+		systemctl --quiet stop pytasks.service
 		;;
 	esac
 fi
@@ -21,7 +22,7 @@ fi
 getent passwd pytasks >/dev/null ||
 	useradd --system --user-group --no-create-home --home-dir /var/lib/pytasks --shell /usr/sbin/nologin pytasks
 
-if [ -L /var/lib/pytasks ] && [ -d $private ] && [ "$(stat -c %U $private)" != pytasks ]; then
+if [ -L /var/lib/pytasks ] && [ -d $private ]; then
 	# systemd moves the folder back when the node starts. But if the files belong to nobody, as in
 	# systemd 257, it leaves them so, and goes on mounting them with noexec.
 	chown -R -h pytasks: $private
@@ -34,5 +35,10 @@ fi
 
 if has_systemd; then
 	systemctl daemon-reload
-	systemctl $restart pytasks.service
+	if [ -e $stopped ]; then
+		systemctl restart pytasks.service
+		rm $stopped
+	else
+		systemctl try-restart pytasks.service
+	fi
 fi

@@ -5,6 +5,7 @@ rm -rf /var/lib/pytasks /var/lib/private/pytasks /etc/pytasks
 install_node /payload/release.deb
 expect "$(readlink /var/lib/pytasks)" private/pytasks
 owner=$(stat -c %u /var/lib/private/pytasks)
+mount=$(findmnt --task "$(systemctl show --value -p MainPID pytasks)" --noheadings -o VFS-OPTIONS /var/lib/private/pytasks)
 pytasks pack install /payload/report
 pytasks pack install /payload/probe.py
 finished=$(pytasks run probe.main.allocate megabytes=7)
@@ -13,7 +14,12 @@ pytasks limit pause report.main.user
 queued=$(pytasks run report.main.user)
 
 # The configuration was edited, so dpkg would ask about it if the package had changed it, too.
-apt-get install -qq -o Dpkg::Options::=--force-confold /payload/pytasks.deb
+upgrade() { apt-get install -qq -o Dpkg::Options::=--force-confold "$@" /payload/pytasks.deb; }
+# The first attempt fails after it has stopped the node.
+mkdir -p broken
+ln -sf /bin/false broken/useradd
+! upgrade -o "DPkg::Path=$PWD/broken:$PATH" || fail 'the upgrade has not noticed that useradd failed'
+upgrade
 wait_ready
 expect "$(systemctl show --value -p DynamicUser pytasks)" no
 expect "$(find /var/lib/pytasks ! -user pytasks)" ''
@@ -24,4 +30,4 @@ expect "$(api "/task/$queued")" '*"result":"pytasks"*'
 pytasks run probe.main.write_file text=hello >file.id
 pytasks task watch "$(cat file.id)"
 expect_file
-echo "from 2257499 (data in /var/lib/private, owner $owner): token, packs, finished and queued tasks are intact"
+echo "from 2257499 (owner $owner, mounted $mount): token, packs, finished and queued tasks are intact"
