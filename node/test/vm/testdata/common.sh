@@ -119,10 +119,15 @@ expect_file() {
 # go_test runs the compiled tests of a Go package, and prints how many passed and which were skipped.
 go_test() {
 	cd "/payload/$1"
+	# Nodes would create RSA keys, which can take a minute on an emulated CPU.
+	local -x JWT_PRIVATE_PEM JWT_PUBLIC_PEM
+	JWT_PRIVATE_PEM=$(openssl genpkey -algorithm ed25519)
+	JWT_PUBLIC_PEM=$(openssl pkey -pubout <<<"$JWT_PRIVATE_PEM")
 	# A service such as the guest agent has a keyring of its own, which tests would take for the sandbox's work.
 	if ! systemd-run --quiet --wait --pipe --collect --same-dir -p KeyringMode=inherit -E HOME -E LANG \
+		-E JWT_PRIVATE_PEM -E JWT_PUBLIC_PEM \
 		-E PREBUILT_PYTASKS=/usr/bin/pytasks "$PWD/test" -test.v -test.timeout 18m "${@:2}" >/run/test.log 2>&1; then
-		grep -v -e '^=== ' -e '--- PASS' -e 'level=INFO' /run/test.log | tail -n 150
+		grep -v -e '^=== ' -e '--- PASS' -e level=INFO -e level=DEBUG /run/test.log | tail -n 150
 		return 1
 	fi
 	grep -q -e '--- PASS' /run/test.log || fail 'no test has run'

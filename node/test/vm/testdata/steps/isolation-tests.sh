@@ -1,3 +1,2 @@
-# The guest has no Docker, and a real Landlock instead of an imitated one. The other tests cover
-# --task-user; each platform of TestIsolation takes minutes here.
-go_test isolation -test.skip 'TestIsolation/(container|Landlock|account)'
+# The tests that depend on the kernel and its cgroups. The others imitate a kernel or need Docker.
+go_test isolation -test.run 'TestIsolation/^(root|user)$|TestTaskUser|TestNodeIsKilled'
