@@ -105,7 +105,8 @@ func (p pair) checkLeftover(t *testing.T) {
 	isRunning := func(n *node, pid json.RawMessage) bool {
 		return string(n.run("visitor.steps.is_running", fmt.Sprintf(`{"pid":%s}`, pid))) == "true"
 	}
-	if !isRunning(p.open, p.open.run("visitor.steps.leave_process", "{}")) {
+	hasCgroups := strings.Contains(p.open.Log(), "by=cgroup") // they end all processes, even without isolation
+	if !hasCgroups && !isRunning(p.open, p.open.run("visitor.steps.leave_process", "{}")) {
 		t.Error("the process is gone, even without isolation, so this test proves nothing")
 	}
 	pid := p.isolated.run("visitor.steps.leave_process", "{}")

@@ -81,6 +81,9 @@ var unscoped = []string{
 
 // isGap reports whether SECURITY.md says that an attack on a target works on this platform.
 func (p platform) isGap(attack, target string) bool {
+	if attack == "attack_sharing.connect_to_abstract_socket" && !p.scopesSignals() {
+		return true // these sockets have no owner, so other users do not help
+	}
 	if p.ownUsers || p.account && !strings.Contains(target, "the neighbor") || p.account && target == "the neighbor's code" {
 		return false
 	}
@@ -208,7 +211,10 @@ func (n *node) onThisMachine(t *testing.T, uid int) {
 			cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(uid)}
 		}
 		if n.cgroup != "" {
-			dir, err := os.Open(n.cgroup)
+			dir, err := os.Open(n.cgroup + "/pytasks-node") // after an earlier start, its parent takes no processes
+			if err != nil {
+				dir, err = os.Open(n.cgroup)
+			}
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -247,7 +253,13 @@ func (n *node) makeCgroup(t *testing.T, uid int) {
 		kill := filepath.Join(dir, "cgroup.kill")
 		t.Cleanup(func() {
 			_ = os.WriteFile(kill, []byte("1"), 0)
-			harness.Eventually(t, 10*time.Second, "the cgroup is empty", func() error { return os.Remove(dir) })
+			harness.Eventually(t, 10*time.Second, "the cgroup is empty", func() error {
+				below, _ := filepath.Glob(dir + "/pytasks-*") // of a node that has the memory controller
+				for _, path := range below {
+					_ = os.Remove(path)
+				}
+				return os.Remove(dir)
+			})
 		})
 		if err := errors.Join(os.Chmod(dir, 0o755), os.Chown(kill, uid, uid)); err != nil {
 			t.Fatal(err)
