@@ -59,9 +59,12 @@ export async function text(path, query, options) {
 }
 
 // chunks yields an answer as it arrives, as pieces of text. It ends when the answer is complete, and
-// throws an Unreachable when the connection breaks. The option method replaces GET.
+// throws an Unreachable when the connection breaks. The option method replaces GET, and onType gets the
+// answer's Content-Type.
 async function* chunks(path, query, options) {
-  const reader = (await request(options?.method || "GET", path, query, options)).body.pipeThrough(new TextDecoderStream()).getReader();
+  const answer = await request(options?.method || "GET", path, query, options);
+  options?.onType?.(answer.headers.get("Content-Type") || "");
+  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   try {
     for (;;) {
       const { done, value } = await reader.read();
@@ -75,14 +78,21 @@ async function* chunks(path, query, options) {
   }
 }
 
-// lines yields an answer of JSON lines as objects.
+// lines yields an answer of JSON lines as objects. With the option orText, an answer that is plain text
+// yields its pieces as { plain }, and then { end: true }.
 export async function* lines(path, query, options) {
-  let rest = "";
-  for await (const chunk of chunks(path, query, { ...options, accept: "application/x-ndjson" })) {
+  let rest = "", isText = false;
+  const onType = (type) => (isText = options?.orText && type.startsWith("text/plain"));
+  for await (const chunk of chunks(path, query, { ...options, accept: "application/x-ndjson", onType })) {
+    if (isText) {
+      yield { plain: chunk };
+      continue;
+    }
     const parts = (rest + chunk).split("\n");
     rest = parts.pop();
     for (const line of parts) if (line) yield options?.exact ? json.parse(line) : JSON.parse(line);
   }
+  if (isText) yield { end: true };
 }
 
 // postSlow is post for a request that can take minutes, and that continues on the node if a proxy ends it. It

@@ -18,9 +18,7 @@ export const log = (page, id, { hideEmpty } = {}) =>
   h("div", { key: page, created: (element) => followLog(page, id, element, hideEmpty) });
 
 async function followLog(page, id, element, hideEmpty) {
-  const terminal = new Terminal(maxLines);
-  const decoder = new TextDecoder(); // a character can be split between two parts
-  let after, ended;
+  let terminal = new Terminal(maxLines), decoder, after, ended;
   const draw = () => {
     const view = element.querySelector(".log");
     const atEnd = !view || view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
@@ -36,12 +34,21 @@ async function followLog(page, id, element, hideEmpty) {
   const drawSoon = soon(draw);
   await follow(page, element, async (signal) => {
     draw();
-    for await (const line of lines(`task/${id}/logs`, { follow: 1, after }, { signal })) {
-      if (line.end) ended = true;
-      if (!line.after) continue;
-      terminal.write(decoder.decode(bytesOf(line), { stream: true }));
-      after = line.after;
-      drawSoon();
+    // A node of an older release sends text, and refuses a position. Without one, the log begins again.
+    const next = after ? terminal : new Terminal(maxLines);
+    if (!after) decoder = new TextDecoder(); // a character can be split between two parts
+    try {
+      for await (const line of lines(`task/${id}/logs`, { follow: 1, after }, { signal, orText: true })) {
+        if (line.end) ended = true;
+        if (!line.after && !line.plain) continue;
+        terminal = next;
+        terminal.write(line.plain ?? decoder.decode(bytesOf(line), { stream: true }));
+        after = line.after;
+        drawSoon();
+      }
+    } catch (err) {
+      if (err.status !== 400 || !after) throw err;
+      after = undefined;
     }
     if (!ended) throw new Unreachable(true);
     terminal.write(decoder.decode());
