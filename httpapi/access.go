@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // permission is what a caller needs to use a route: one of these constants, or a scope of package
@@ -71,7 +72,7 @@ func (c *call) authorize(needed permission) *problem {
 		return nil
 	}
 	if p := c.identify(needed); p != nil {
-		if needed == anyone && p.code == codeForbidden { // a page of another site sent the request
+		if needed == anyone && p.code == wire.CodeForbidden { // a page of another site sent the request
 			return nil
 		}
 		// The Python implementation ignores the Authorization header if a route needs no token,
@@ -135,7 +136,7 @@ func lacksScope(scope string) *problem {
 }
 
 func forbidden(message string) *problem {
-	return &problem{code: codeForbidden, message: message}
+	return &problem{code: wire.CodeForbidden, message: message}
 }
 
 // identify sets c.caller from the token or the password in the request, or to the anonymous caller.
@@ -168,7 +169,7 @@ func (c *call) identify(needed permission) *problem {
 	if err != nil {
 		c.api.Logger.Warn("could not look up the user of a token", "request", c.requestID(), "err", err)
 		return &problem{
-			code:    codeTimeout,
+			code:    wire.CodeTimeout,
 			message: "This node cannot look up the user of the token right now. Try again.",
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
 )
 
@@ -59,7 +60,7 @@ type SecretError struct{ Message string }
 func (e *SecretError) Error() string { return e.Message }
 
 // Code returns the code for programs.
-func (e *SecretError) Code() string { return codeInvalid }
+func (e *SecretError) Code() string { return wire.CodeInvalid }
 
 // Audit is the audit log.
 type Audit interface {
@@ -200,7 +201,7 @@ func (c *call) audit() {
 	for _, line := range lines {
 		text, err := json.Marshal(line)
 		if err != nil {
-			c.fail(codeInternal, err)
+			c.fail(wire.CodeInternal, err)
 			return
 		}
 		b = append(append(b, text...), '\n')

@@ -20,6 +20,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -336,7 +337,7 @@ func (a *api) limitRate(next http.Handler) http.Handler {
 				c := &call{api: a, w: w, r: r}
 				c.retryAfter(int(wait/time.Second) + 1)
 				c.refuse(&problem{
-					code: codeTooMany,
+					code: wire.CodeTooMany,
 					message: fmt.Sprintf("Your address sends more than %d requests per second, "+
 						"the limit of this node (--rate-limit).", a.RateLimit),
 				})

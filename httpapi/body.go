@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/textfile"
 )
@@ -130,7 +131,7 @@ func missing(field, need string) *problem {
 
 // invalid returns the problem for a body with an invalid field.
 func invalid(field, text string) *problem {
-	return &problem{code: codeBadRequest, message: "Input payload validation failed", field: field, text: text}
+	return &problem{code: wire.CodeBadRequest, message: "Input payload validation failed", field: field, text: text}
 }
 
 // readBody reads the body up to the limit.
@@ -165,7 +166,7 @@ func (c *call) readBody() ([]byte, *problem) {
 	return c.readLargeBody(buf, limit)
 }
 
-var bodyIncomplete = &problem{code: codeBadRequest, message: "The connection ended before the whole body arrived."}
+var bodyIncomplete = &problem{code: wire.CodeBadRequest, message: "The connection ended before the whole body arrived."}
 
 // readLargeBody receives a body in a file, waits for free memory, and then reads the file. first is
 // the part that has been read already.
@@ -239,7 +240,7 @@ func (c *call) cannotStore(err error) *problem {
 	}
 	p := c.tooManyLarge()
 	if errors.Is(err, fsm.ErrDiskFull) {
-		p.code = codeDiskFull
+		p.code = wire.CodeDiskFull
 		p.message = "This node is short of disk space. Nothing was queued; free some space there, or use another node."
 	}
 	return p
@@ -267,14 +268,14 @@ func (c *call) releaseBody() {
 
 func (c *call) tooManyLarge() *problem {
 	return &problem{
-		code:    codeBusy,
+		code:    wire.CodeBusy,
 		message: "This node is handling too many large requests. Nothing was queued; try again, or send smaller parts.",
 	}
 }
 
 func bodyTooLarge(limit int64) *problem {
 	return &problem{
-		code:    codeTooLarge,
+		code:    wire.CodeTooLarge,
 		message: fmt.Sprintf("The body is too large. The limit is %d bytes.", limit),
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 )
 
 // POST /tasks/retry, /tasks/cancel and /tasks/delete do the same as POST /task/:id/retry, POST
@@ -70,7 +71,7 @@ func (c *call) retryMany() {
 		case err != nil:
 			c.failRead(err)
 			return
-		case p != nil && (p.err != nil || errorAnswers[p.code].retry):
+		case p != nil && (p.err != nil || mayRetry(p.code)):
 			c.refuse(p)
 			return
 		case p != nil:
@@ -161,7 +162,7 @@ func (c *call) changeMany(
 		switch code := codeOf(err); {
 		case err == nil:
 			r.changed++
-		case code == codeFinished || code == codeNotFound || code == "conflict":
+		case code == wire.CodeFinished || code == wire.CodeNotFound || code == "conflict":
 			r.skipped = append(r.skipped, skippedTask{tasks[i].ID(), textOf(err)})
 		case inDoubt(err):
 			c.failUnknown(repeatIt)
@@ -180,7 +181,7 @@ const repeatIt = "Send the same request again: nothing happens twice."
 // inDoubt reports whether a write that failed with err may still have happened.
 func inDoubt(err error) bool {
 	code := codeOf(err)
-	return code == codeUnknown || code == codeTimeout
+	return code == wire.CodeUnknown || code == wire.CodeTimeout
 }
 
 // pageToChange returns the next tasks that match the request's filter and have one of these

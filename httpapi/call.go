@@ -17,6 +17,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
 )
 
@@ -136,7 +137,7 @@ func (a *api) handlePanic(w http.ResponseWriter, r *http.Request, v any) {
 	c := &call{api: a, w: w, r: r}
 	a.Logger.Error("request handler panicked",
 		"method", r.Method, "path", r.URL.Path, "request", c.requestID(), "panic", v, "stack", string(debug.Stack()))
-	c.refuse(&problem{code: codeInternal, message: "Internal Server Error"})
+	c.refuse(&problem{code: wire.CodeInternal, message: "Internal Server Error"})
 }
 
 // extendDeadline lets a slow request exceed the server's write timeout. work is how long the
@@ -157,7 +158,7 @@ func (c *call) readQuery(rt *route) *problem {
 		return nil
 	}
 	bad := func(format string, args ...any) *problem {
-		return &problem{code: codeBadRequest, message: fmt.Sprintf(format, args...)}
+		return &problem{code: wire.CodeBadRequest, message: fmt.Sprintf(format, args...)}
 	}
 	query, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {
@@ -267,7 +268,7 @@ var (
 func (c *call) sendView(v any) {
 	text, err := json.Marshal(v)
 	if err != nil {
-		c.fail(codeInternal, err)
+		c.fail(wire.CodeInternal, err)
 		return
 	}
 	c.buf = append(c.buf[:0], text...)

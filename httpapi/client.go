@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/python/client"
 )
@@ -151,7 +152,7 @@ func (c *call) packageIndex() {
 	}
 	versions, err := c.api.clients.offered(types)
 	if err != nil {
-		c.fail(codeInternal, err)
+		c.fail(wire.CodeInternal, err)
 		return
 	}
 	links := make([]string, len(versions))
@@ -178,7 +179,7 @@ func (c *call) packageFile() {
 	}
 	switch {
 	case err != nil:
-		c.fail(codeInternal, err)
+		c.fail(wire.CodeInternal, err)
 	case f != nil:
 		c.w.Header().Add("Vary", "Authorization")
 		c.sendFile(f)
@@ -186,7 +187,7 @@ func (c *call) packageFile() {
 		c.refuse(refused)
 	default:
 		c.refuse(&problem{
-			code:    codeNotFound,
+			code:    wire.CodeNotFound,
 			message: "There is no file " + clipped([]byte(name)) + ". GET /simple/pytasks/ has a link to the current one.",
 		})
 	}

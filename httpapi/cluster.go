@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -273,7 +274,7 @@ func (c *call) labelNode() {
 		}
 	}
 	if invalid != "" || len(labels) == 0 && !forget {
-		c.refuse(&problem{code: codeInvalid, message: fmt.Sprintf(
+		c.refuse(&problem{code: wire.CodeInvalid, message: fmt.Sprintf(
 			`write labels as {"zone": "eu"}: keys and values have 1 to 63 characters of A-Z a-z 0-9 . _ / -, `+
 				`and null removes a label; got %.100q`, invalid)})
 		return
@@ -290,11 +291,11 @@ func (c *call) changeNode(status string, change func(ctx context.Context, name s
 	defer cancel()
 	err := change(c.withActor(ctx), name)
 	switch codeOf(err) {
-	case codeNotFound:
-		c.refuse(&problem{code: codeNotFound, message: "No node has the name or id " + name + "."})
+	case wire.CodeNotFound:
+		c.refuse(&problem{code: wire.CodeNotFound, message: "No node has the name or id " + name + "."})
 	case "misfit":
 		c.refuse(&problem{
-			code: codeInvalid, message: fmt.Sprintf("A node can have at most %d labels.", fsm.MaxLabels),
+			code: wire.CodeInvalid, message: fmt.Sprintf("A node can have at most %d labels.", fsm.MaxLabels),
 		})
 	default:
 		if err != nil {
@@ -325,7 +326,7 @@ func (c *call) stepDown() {
 
 // failCluster answers a failed change of the cluster or a node.
 func (c *call) failCluster(err error) {
-	if code := codeOf(err); code == codeUnknown || code == codeTimeout {
+	if code := codeOf(err); code == wire.CodeUnknown || code == wire.CodeTimeout {
 		c.failUnknown("Ask GET /nodes, or try again.")
 		return
 	}

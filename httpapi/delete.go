@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 // deletedView is the answer to DELETE /task/:id and DELETE /workflows/:id.
@@ -85,11 +86,11 @@ func (c *call) deleteWorkflow() {
 			return c.api.Do(c.withActor(ctx), command)
 		})
 	switch code := codeOf(err); {
-	case err == nil, code == codeNotFound: // another request or a purge was faster
+	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
 		c.sendView(deletedView{id, "DELETED"})
-	case code == codeUnfinished, errors.Is(err, fsm.ErrConflict):
+	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
 		c.refuse(&problem{code: "conflict", message: "The workflow was run again during this request."})
-	case code == codeUnknown, code == codeTimeout:
+	case code == wire.CodeUnknown, code == wire.CodeTimeout:
 		c.failUnknown("Some of its tasks may be gone. Send the request again to delete the rest.")
 	default:
 		c.failWrite(err)

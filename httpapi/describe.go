@@ -12,6 +12,7 @@ import (
 
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -59,7 +60,7 @@ func (c *call) swagger() { c.sendDocument(true) }
 func (c *call) sendDocument(swagger bool) {
 	f, err := c.api.describer.document(documentKind{types: c.authorize(tokenOrSubmit) == nil, swagger: swagger})
 	if err != nil {
-		c.fail(codeInternal, err)
+		c.fail(wire.CodeInternal, err)
 		return
 	}
 	h := c.w.Header()
@@ -280,9 +281,9 @@ func (rt *route) errorAnswer(status int, schemas *openapi.Schemas) (a openapi.An
 	var list []string
 	retry := false
 	for _, code := range rt.allErrors() {
-		if a := errorAnswers[code]; a.status == status {
+		if a, _ := wire.LookupError(code); a.Status == status {
 			list = append(list, code)
-			retry = retry || a.retry
+			retry = retry || a.Retry
 		}
 	}
 	if list == nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 )
 
 // TestMain fails if a request or an answer in any test of this package did not match the OpenAPI
@@ -171,11 +172,11 @@ func check(r *http.Request, body []byte, w *watched) {
 		var refusal struct{ Code string }
 		json.Unmarshal(w.body.Bytes(), &refusal)
 		code := refusal.Code
-		a, _ := answerOf(code)
+		a, _ := wire.LookupError(code)
 		if strings.HasPrefix(code, "token_") {
-			code = tokenCodes
+			code = wire.CodeToken
 		}
-		if code != "" && (!slices.Contains(testedDoc.found.allErrors(), code) || a.status != w.status) {
+		if code != "" && (!slices.Contains(testedDoc.found.allErrors(), code) || a.Status != w.status) {
 			report(r, "the answer has the status %d and the code %s, which %s does not list", w.status, code, testedDoc.found.id)
 		}
 	}

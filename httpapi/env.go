@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -76,7 +77,7 @@ func (c *call) setEnv() {
 		return
 	}
 	if err := change.check(); err != nil {
-		c.refuse(&problem{code: codeInvalid, message: err.Error()})
+		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
 		return
 	}
 	ctx, cancel := c.context()
@@ -102,21 +103,21 @@ func (c *call) removeEnv() {
 
 func (c *call) failEnv(err error, name, pack string) {
 	switch code := codeOf(err); code {
-	case codeNotFound:
+	case wire.CodeNotFound:
 		of := ""
 		if pack != "" {
 			of = " for the pack " + pack
 		}
 		c.refuse(&problem{
-			code:    codeNotFound,
+			code:    wire.CodeNotFound,
 			message: "There is no variable " + name + of + ". GET /env lists the variables.",
 		})
 	case fsm.ErrInvalid.Code(): // everything else was checked before
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables),
 		})
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("Repeating the request is safe.")
 	default:
 		c.failWrite(err)

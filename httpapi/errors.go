@@ -6,129 +6,53 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
-	"net/http"
 	"strconv"
-	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 )
 
-// The codes of errors that the API itself detects. errorAnswers also has the codes of errors from
-// package fsm and the node.
+// Short names for the codes with which submissions are refused.
 const (
-	codeBadRequest  = "bad_request"
-	codeTooLarge    = "too_large"
-	codeUnknownType = "unknown_type"
-	// codeUnknownRelease means that a task names a release that is not installed (any more). If the
-	// release is a script, the client then sends the script again.
-	codeUnknownRelease = "unknown_release"
-	codeInvalid        = "invalid_task" // also for invalid users, labels, secrets and variables
-	codeNoPath         = "no_such_path"
-	codeMethod         = "method_not_allowed"
-	codeInternal       = "internal"
-	codeUnknown        = "unknown"
-	codeFinished       = "finished"
-	codeUnfinished     = "unfinished"
-	codeNotFound       = "not_found"
-	codeNoItems        = "no_items"
-	codeNotRunning     = "not_running"
-	codeNoStack        = "no_stack"
-	codeTimeout        = "timeout"
-	codeDiskFull       = "disk_full"
-	codeBusy           = "busy"
-	codeBadPack        = "bad_pack"
-	codeForbidden      = "forbidden"
-	codeCredentials    = "invalid_credentials"
-	codeTooMany        = "too_many_requests"
+	codeInvalid        = wire.CodeInvalid
+	codeNotFound       = wire.CodeNotFound
+	codeTooLarge       = wire.CodeTooLarge
+	codeUnfinished     = wire.CodeUnfinished
+	codeUnknownRelease = wire.CodeUnknownRelease
+	codeUnknownType    = wire.CodeUnknownType
 )
 
-// errorAnswer is how the API answers a request that fails with a certain error code.
-type errorAnswer struct {
-	status  int
-	retry   bool   // trying again may help, so the answer has Retry-After
-	message string // empty means the text of the error
-}
-
-// errorAnswers maps error codes to answers. Any other error is a bug in this program: the answer is
-// a 500, and the log has the details.
-var errorAnswers = map[string]errorAnswer{
-	codeBadRequest:     {status: http.StatusBadRequest},
-	"bad_cursor":       {status: http.StatusBadRequest},
-	tokenCodes:         {status: http.StatusUnauthorized},
-	codeCredentials:    {status: http.StatusUnauthorized},
-	codeForbidden:      {status: http.StatusForbidden},
-	codeNotFound:       {status: http.StatusNotFound},
-	codeUnknownType:    {status: http.StatusNotFound},
-	codeUnknownRelease: {status: http.StatusNotFound},
-	codeNoPath:         {status: http.StatusNotFound},
-	codeMethod:         {status: http.StatusMethodNotAllowed},
-	codeFinished:       {status: http.StatusConflict},
-	codeUnfinished:     {status: http.StatusConflict},
-	codeNoItems:        {status: http.StatusConflict},
-	codeNotRunning:     {status: http.StatusConflict},
-	codeNoStack:        {status: http.StatusConflict},
-	"id_taken":         {status: http.StatusConflict},
-	"unsafe":           {status: http.StatusConflict},
-	"pack_busy":        {status: http.StatusConflict},
-	"node_alive":       {status: http.StatusConflict},
-	"no_successor":     {status: http.StatusConflict},
-	"last_node":        {status: http.StatusConflict},
-	"last_admin":       {status: http.StatusConflict},
-	"conflict":         {status: http.StatusConflict},
-	"name_reserved": {status: http.StatusConflict, message: "This name is reserved for a removed user, whose " +
-		"tasks remain. Choose another name. To add the same person again, run `pytasks user add NAME --restore`, or " +
-		"send `\"restore\": true`."},
-	"upgrade_needed": {status: http.StatusConflict},
-	"events_gone":    {status: http.StatusGone},
-	codeTooLarge:     {status: http.StatusRequestEntityTooLarge},
-	codeUploadQuota:  {status: http.StatusRequestEntityTooLarge},
-	codeInvalid:      {status: http.StatusUnprocessableEntity},
-	codeBadPack:      {status: http.StatusUnprocessableEntity},
-	codeNoFile:       {status: http.StatusUnprocessableEntity},
-	"key_reused":     {status: http.StatusUnprocessableEntity},
-	codeTooMany:      {status: http.StatusTooManyRequests, retry: true},
-	"queue_full":     {status: http.StatusTooManyRequests, retry: true},
-	codeInternal:     {status: http.StatusInternalServerError, message: "Internal Server Error"},
-	"no_blob":        {status: http.StatusServiceUnavailable, retry: true},
-	"copying":        {status: http.StatusServiceUnavailable, retry: true},
-	"no_keys":        {status: http.StatusServiceUnavailable, retry: true},
-	codeDiskFull:     {status: http.StatusServiceUnavailable, retry: true},
-	codeBusy:         {status: http.StatusServiceUnavailable, retry: true},
-	"no_pack": {status: http.StatusServiceUnavailable, retry: true,
-		message: "The pack changed during this request. Nothing was queued; try again."},
-	"no_leader": {status: http.StatusServiceUnavailable, retry: true,
-		message: "The cluster has no leader right now. Nothing was queued or changed; try again. " +
-			"If this lasts, `pytasks cluster status` says what to do."},
-	codeTimeout: {status: http.StatusServiceUnavailable, retry: true,
-		message: "The cluster did not answer in time. Try again."},
-	codeUnknown: {status: http.StatusServiceUnavailable, retry: true,
-		message: maybeDone + "Check with GET /task/<id>, or send the request again with the same id or Idempotency-Key."},
+// fixedMessages replace the texts of errors with these codes.
+var fixedMessages = map[string]string{
+	wire.CodeNameReserved: "This name is reserved for a removed user, whose tasks remain. Choose another name. " +
+		"To add the same person again, run `pytasks user add NAME --restore`, or send `\"restore\": true`.",
+	wire.CodeInternal: "Internal Server Error",
+	wire.CodeNoPack:   "The pack changed during this request. Nothing was queued; try again.",
+	wire.CodeNoLeader: "The cluster has no leader right now. Nothing was queued or changed; try again. " +
+		"If this lasts, `pytasks cluster status` says what to do.",
+	wire.CodeTimeout: "The cluster did not answer in time. Try again.",
+	wire.CodeUnknown: maybeDone +
+		"Check with GET /task/<id>, or send the request again with the same id or Idempotency-Key.",
 }
 
 // maybeDone begins the message about a change of which the outcome is unknown.
 const maybeDone = "The cluster did not confirm this, so it may or may not have been done. "
 
-// tokenCodes stands for all codes of token errors, which are in package auth.
-const tokenCodes = "token_*"
-
-// answerOf returns the answer for an error code. ok is false if the code is unknown.
-func answerOf(code string) (a errorAnswer, ok bool) {
-	if strings.HasPrefix(code, "token_") {
-		code = tokenCodes
-	}
-	a, ok = errorAnswers[code]
-	return a, ok
+// mayRetry reports whether trying again may help after an error with this code.
+func mayRetry(code string) bool {
+	e, _ := wire.LookupError(code)
+	return e.Retry
 }
 
 // codeAliases maps codes of package cluster to the codes that callers get for them.
 var codeAliases = map[string]string{
-	"outcome_unknown": codeUnknown,
-	"not_leader":      "no_leader",
-	"unreachable":     "no_leader",
-	"refused":         "no_leader",
-	"unknown_member":  codeNotFound,
+	"outcome_unknown": wire.CodeUnknown,
+	"not_leader":      wire.CodeNoLeader,
+	"unreachable":     wire.CodeNoLeader,
+	"refused":         wire.CodeNoLeader,
+	"unknown_member":  wire.CodeNotFound,
 }
 
 // codedError is an error with a code for programs.
@@ -147,7 +71,7 @@ func codeOf(err error) string {
 		return code
 	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return codeTimeout
+		return wire.CodeTimeout
 	}
 	return ""
 }
@@ -155,8 +79,8 @@ func codeOf(err error) string {
 // failRead answers a read that failed with err.
 func (c *call) failRead(err error) {
 	code := codeOf(err)
-	if code == codeUnknown { // the connection to the leader broke, but repeating a read is safe
-		code = codeTimeout
+	if code == wire.CodeUnknown { // the connection to the leader broke, but repeating a read is safe
+		code = wire.CodeTimeout
 	}
 	c.fail(code, err)
 }
@@ -164,8 +88,8 @@ func (c *call) failRead(err error) {
 // failWrite answers a write that failed with err. A write that timed out may still have happened.
 func (c *call) failWrite(err error, ids ...string) {
 	code := codeOf(err)
-	if code == codeTimeout {
-		code = codeUnknown
+	if code == wire.CodeTimeout {
+		code = wire.CodeUnknown
 	}
 	c.fail(code, err, ids...)
 }
@@ -173,14 +97,13 @@ func (c *call) failWrite(err error, ids ...string) {
 // fail answers a request that failed with err. code determines the status. ids are the tasks that
 // the error is about: the answer has one as "id", several as "ids".
 func (c *call) fail(code string, err error, ids ...string) {
-	a, known := answerOf(code)
-	if !known || code == codeInternal {
+	// An unknown code is a bug in this program: the answer is a 500, and the log has the details.
+	if _, known := wire.LookupError(code); !known || code == wire.CodeInternal {
 		c.api.Logger.Error("request failed",
 			"method", c.r.Method, "path", c.r.URL.Path, "request", c.requestID(), "err", err)
-		code = codeInternal
-		a = errorAnswers[code]
+		code = wire.CodeInternal
 	}
-	message := a.message
+	message := fixedMessages[code]
 	if message == "" && textOf(err) == fsm.ErrQueueFull.Error() { // a leader of an earlier release gives no reason
 		message = "The queue is full. Try again later."
 	} else if message == "" {
@@ -198,7 +121,7 @@ func (c *call) fail(code string, err error, ids ...string) {
 // failUnknown answers a request for a change that may or may not have happened. advice tells the
 // caller how to go on.
 func (c *call) failUnknown(advice string) {
-	c.refuse(&problem{code: codeUnknown, message: maybeDone + advice})
+	c.refuse(&problem{code: wire.CodeUnknown, message: maybeDone + advice})
 }
 
 // retryAfter tells the client to wait for some seconds before it tries again.
@@ -218,8 +141,8 @@ type errorBody struct {
 
 // sendError sends an error with the status of its code.
 func (c *call) sendError(body errorBody) {
-	a, _ := answerOf(body.Code)
-	if a.retry && c.w.Header()["Retry-After"] == nil {
+	a, _ := wire.LookupError(body.Code)
+	if a.Retry && c.w.Header()["Retry-After"] == nil {
 		c.retryAfter(1)
 	}
 	body.RequestID = c.requestID()
@@ -227,7 +150,7 @@ func (c *call) sendError(body errorBody) {
 	enc := json.NewEncoder(&text)
 	enc.SetEscapeHTML(false) // messages have parts such as <id>
 	_ = enc.Encode(body)     // cannot fail for these types
-	c.send(a.status, typeJSON, text.Bytes())
+	c.send(a.Status, typeJSON, text.Bytes())
 }
 
 // maxRequestID is the longest request id that a client can choose.
@@ -314,15 +237,15 @@ func (c *call) refuse(p *problem) {
 }
 
 func (c *call) badQuery(message string) {
-	c.refuse(&problem{code: codeBadRequest, message: message})
+	c.refuse(&problem{code: wire.CodeBadRequest, message: message})
 }
 
 func (c *call) noSuchPath() {
 	c.refuse(&problem{
-		code: codeNoPath, message: "There is nothing at this path. GET /docs shows the documentation of the API.",
+		code: wire.CodeNoPath, message: "There is nothing at this path. GET /docs shows the documentation of the API.",
 	})
 }
 
 func (c *call) wrongMethod() {
-	c.refuse(&problem{code: codeMethod, message: "The method is not allowed for the requested URL."})
+	c.refuse(&problem{code: wire.CodeMethod, message: "The method is not allowed for the requested URL."})
 }

@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/event"
+	"pytasks/httpapi/wire"
 )
 
 // This file sends events, which are the changes of tasks and workflows. An answer is a stream of
@@ -220,7 +221,7 @@ func (c *call) taskEvents() {
 			}
 			t, err = c.api.Tasks.Task(c.r.Context(), id, Stale)
 			if err != nil { // a user may have deleted the task
-				return nil, codeOf(err) == codeNotFound, ignoreNotFound(err)
+				return nil, codeOf(err) == wire.CodeNotFound, ignoreNotFound(err)
 			}
 		}
 	}
@@ -252,7 +253,7 @@ func (c *call) watchTask(task fsm.Key, after fsm.EventID) (wait func(context.Con
 }
 
 func ignoreNotFound(err error) error {
-	if codeOf(err) == codeNotFound {
+	if codeOf(err) == wire.CodeNotFound {
 		return nil
 	}
 	return err

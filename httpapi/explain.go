@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 // explanationView is the answer to GET /task/:id/explain.
@@ -85,12 +86,12 @@ func (c *call) taskStack() {
 		c.sendError(errorBody{
 			Message: "This is a step with parts, which are tasks of their own. GET /task?workflow=" +
 				fsm.Key(t.Step.Workflow).String() + "&step=" + c.stepName(t.Step) + " lists them.",
-			Code: codeNotRunning, ID: id, Status: t.Status.String(),
+			Code: wire.CodeNotRunning, ID: id, Status: t.Status.String(),
 		})
 	case t.Status != fsm.Status_STARTED:
 		c.sendError(errorBody{
 			Message: fmt.Sprintf("This task is not running: it is %s.", t.Status),
-			Code:    codeNotRunning, ID: id, Status: t.Status.String(),
+			Code:    wire.CodeNotRunning, ID: id, Status: t.Status.String(),
 		})
 	default:
 		c.send(http.StatusOK, typeText, stack)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -29,8 +30,6 @@ type Files interface {
 }
 
 const (
-	codeNoFile      = "no_file"
-	codeUploadQuota = "upload_quota"
 	// uploadIdleTimeout is how long a client may take to send the next part of a file.
 	uploadIdleTimeout = time.Minute
 	// maxDiscard is how long a node receives the rest of a refused upload.
@@ -54,7 +53,7 @@ func (c *call) upload() {
 	case err == nil:
 		mediaType := taskpacks.CleanMediaType(c.r.Header.Get("Content-Type"), name)
 		c.sendView(newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}))
-	case code == codeUnknown || code == codeTimeout:
+	case code == wire.CodeUnknown || code == wire.CodeTimeout:
 		c.failUnknown("Send the file again: repeating the request is safe.")
 	default:
 		c.failWrite(err)
@@ -91,7 +90,7 @@ var errUploadCut = (*cutError)(nil)
 
 type cutError struct{}
 
-func (*cutError) Code() string  { return codeBadRequest }
+func (*cutError) Code() string  { return wire.CodeBadRequest }
 func (*cutError) Error() string { return bodyIncomplete.message }
 
 // fileView is a file in the form in which args and results refer to it: see taskpacks.File.
@@ -112,7 +111,7 @@ func (c *call) file() {
 	digest, _ := ref.SHA256()
 	size, p := c.findFile(c.r.Context(), digest)
 	if p != nil {
-		p.code = codeNotFound
+		p.code = wire.CodeNotFound
 		c.refuse(p)
 		return
 	}
@@ -175,7 +174,7 @@ func (c *call) taskFile() {
 	name := c.params.ByName("name")
 	f := findFile(slices.Concat(result, t.Files), name)
 	if f == nil {
-		c.refuse(&problem{code: codeNotFound, message: "The task has no file " + name + ". GET /task/" + t.ID() +
+		c.refuse(&problem{code: wire.CodeNotFound, message: "The task has no file " + name + ". GET /task/" + t.ID() +
 			"/files lists its files."})
 		return
 	}

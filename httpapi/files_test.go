@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -113,7 +114,7 @@ func TestFileOfOthers(t *testing.T) {
 		if w := s.do("GET", link, "", "Authorization", who); w.Code != 404 {
 			t.Errorf("another caller reads the file: %d %s", w.Code, w.Body)
 		}
-		if w := s.do("POST", "/task", body, "Authorization", who); w.Code != 422 || decode(t, w).Code != codeNoFile {
+		if w := s.do("POST", "/task", body, "Authorization", who); w.Code != 422 || decode(t, w).Code != wire.CodeNoFile {
 			t.Errorf("another caller's task refers to the file: %d %s", w.Code, w.Body)
 		}
 	}
@@ -229,13 +230,13 @@ func TestUploadFails(t *testing.T) {
 	files := newFiles()
 	s := newSetup(withFiles(files))
 	files.err = fsm.ErrDiskFull
-	if w := s.do("POST", "/files?name=a", "x"); w.Code != 503 || decode(t, w).Code != codeDiskFull {
+	if w := s.do("POST", "/files?name=a", "x"); w.Code != 503 || decode(t, w).Code != wire.CodeDiskFull {
 		t.Errorf("with a full disk: %d %s", w.Code, w.Body)
 	}
 	r := httptest.NewRequest("POST", "/files?name=a", io.MultiReader(bytes.NewReader([]byte("x")), brokenReader{}))
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
-	if w.Code != 400 || decode(t, w).Code != codeBadRequest {
+	if w.Code != 400 || decode(t, w).Code != wire.CodeBadRequest {
 		t.Errorf("with a broken connection: %d %s", w.Code, w.Body)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // This file sends what a task prints and yields, also while the task runs.
@@ -107,7 +108,7 @@ func (c *call) taskItems() {
 		})
 		if errors.Is(err, ErrNoItems) {
 			p := &problem{
-				code: codeNoItems, message: "This task did not return a list. GET /task/" + id + " has its result.",
+				code: wire.CodeNoItems, message: "This task did not return a list. GET /task/" + id + " has its result.",
 			}
 			if c.status == 0 {
 				c.refuse(p)

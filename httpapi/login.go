@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -126,7 +127,7 @@ func (c *call) login(name, password, challenge string) (*fsm.User, *problem) {
 		return nil, hashProblem(err)
 	case !right:
 		c.api.logins.WithLabelValues(loginWrong).Inc()
-		return nil, &problem{code: codeCredentials, message: "Your credentials are invalid.", challenge: challenge}
+		return nil, &problem{code: wire.CodeCredentials, message: "Your credentials are invalid.", challenge: challenge}
 	}
 	c.api.logins.WithLabelValues(loginOK).Inc()
 	c.api.throttle.Succeeded(name, clientIP(c.r))
@@ -143,7 +144,7 @@ func (c *call) countLogin(name string) *problem {
 	seconds := int(math.Ceil(wait.Seconds()))
 	c.retryAfter(seconds)
 	return &problem{
-		code:    codeTooMany,
+		code:    wire.CodeTooMany,
 		message: "There were too many login attempts. Try again in " + strconv.Itoa(seconds) + " seconds.",
 	}
 }

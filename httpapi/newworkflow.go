@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/fsm/refs"
+	"pytasks/httpapi/wire"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
@@ -57,7 +58,7 @@ func (c *call) startWorkflow() {
 	out, err := c.api.Workflows.StartWorkflow(c.withActor(ctx), w)
 	c.releaseBody() // now, because waiting for the result may take long
 	switch code := codeOf(err); {
-	case code == codeUnknown || code == codeTimeout:
+	case code == wire.CodeUnknown || code == wire.CodeTimeout:
 		c.failUnknown("GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
 		return
 	case err != nil:
@@ -100,7 +101,7 @@ func (c *call) sendStarted(id string, state fsm.Status, wait time.Duration) {
 // without a key. If there is a problem, it lists what is wrong with all steps.
 func (s *submitter) newWorkflow(ctx context.Context, object []byte) (*fsm.WorkflowStart, *problem) {
 	definition, faults := workflow.Parse(object, fsm.MaxSteps)
-	refused := &problem{code: codeInvalid}
+	refused := &problem{code: wire.CodeInvalid}
 	w := &fsm.WorkflowStart{Name: definition.Name}
 	for _, step := range definition.Steps {
 		n, cache, p := s.newStepTask(ctx, step)
@@ -161,7 +162,7 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 		return nil, nil, p
 	}
 	if p != nil {
-		if p.code == codeUnknownType {
+		if p.code == wire.CodeUnknownType {
 			s.suggestType(p, request.taskType)
 		}
 		faults = append(faults, p.asFaults()...)
@@ -196,7 +197,7 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 	case faults == nil:
 		return n, request.stepCache, nil
 	case p == nil:
-		p = &problem{code: codeInvalid}
+		p = &problem{code: wire.CodeInvalid}
 	}
 	p.message, p.faults = faults[0].Message, faults
 	return nil, nil, p

@@ -4,6 +4,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"pytasks/httpapi/wire"
 )
 
 // smallFiles refuses files of more than 10 bytes by their size.
@@ -11,7 +13,7 @@ type smallFiles struct{ Files }
 
 type fileSizeError struct{}
 
-func (fileSizeError) Code() string  { return codeTooLarge }
+func (fileSizeError) Code() string  { return wire.CodeTooLarge }
 func (fileSizeError) Error() string { return "the limit is 10 bytes" }
 
 func (smallFiles) CheckSize(size int64) error {

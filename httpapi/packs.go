@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -64,7 +65,7 @@ type PackError struct {
 func (e *PackError) Error() string { return e.Message }
 
 // Code returns the code for programs.
-func (e *PackError) Code() string { return codeBadPack }
+func (e *PackError) Code() string { return wire.CodeBadPack }
 
 // PackView is what the API shows of a pack.
 type PackView struct {
@@ -199,7 +200,7 @@ func (c *call) noSuchPack(name, release string) {
 				"Its releases are " + strings.Join(names, ", ") + "."
 		}
 	}
-	c.refuse(&problem{code: codeNotFound, message: message})
+	c.refuse(&problem{code: wire.CodeNotFound, message: message})
 }
 
 // installPack is POST /packs.
@@ -211,7 +212,7 @@ func (c *call) installPack() {
 	if isArchive(c.r.Header.Get("Content-Type")) {
 		err := http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(packUploadTimeout))
 		if err != nil && !errors.Is(err, http.ErrNotSupported) {
-			c.fail(codeInternal, err)
+			c.fail(wire.CodeInternal, err)
 			return
 		}
 		from.Archive = endReader{http.MaxBytesReader(c.w, c.r.Body, c.api.MaxPack), bodyEnded}
@@ -308,20 +309,20 @@ func (c *call) removePack() {
 func (c *call) failPack(err error, name, release string) {
 	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		c.refuse(&problem{
-			code: codeTooLarge,
+			code: wire.CodeTooLarge,
 			message: fmt.Sprintf(
 				"The archive is larger than %d bytes, the limit of this node (--max-pack).", large.Limit),
 		})
 		return
 	}
 	if broken, ok := errors.AsType[*PackError](err); ok {
-		c.refuse(&problem{code: codeBadPack, message: broken.Message, detail: broken.Traceback})
+		c.refuse(&problem{code: wire.CodeBadPack, message: broken.Message, detail: broken.Traceback})
 		return
 	}
 	switch codeOf(err) {
-	case codeNotFound:
+	case wire.CodeNotFound:
 		c.noSuchPack(name, release)
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("Ask GET /packs, or try again: repeating the request is safe.")
 	default:
 		c.failWrite(err)

@@ -11,6 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
 	"pytasks/taskpacks/rawjson"
@@ -103,7 +104,7 @@ func (p *Planner) Start(s *fsm.Schedule, f *fsm.ScheduleFire, now time.Time) err
 	switch {
 	case problem == nil:
 		return nil
-	case problem.code == codeForbidden && f.Task != nil:
+	case problem.code == wire.CodeForbidden && f.Task != nil:
 		return fmt.Errorf("%s may not run %s any more; to change that, run `pytasks user allow %[1]s %[2]s`",
 			s.Owner, f.Task.Type)
 	}
@@ -116,7 +117,7 @@ func (s *submitter) startPlan(
 	ctx context.Context, plan *fsm.SchedulePlan, f *fsm.ScheduleFire, now time.Time,
 ) (p *problem) {
 	if taskpacks.HasFiles(plan.Task) || taskpacks.HasFiles(plan.Workflow) {
-		return &problem{code: codeInvalid,
+		return &problem{code: wire.CodeInvalid,
 			message: "A schedule cannot send files, because uploads are deleted after an hour. Put them into the pack."}
 	}
 	if len(plan.Workflow) > 0 {
@@ -136,7 +137,7 @@ func (s *submitter) startPlan(
 	}
 	for _, name := range []string{"id", "delay", "eta"} {
 		if isSet(*r.field(name)) {
-			return &problem{code: codeInvalid, message: "The task of a schedule cannot have the option " + name + "."}
+			return &problem{code: wire.CodeInvalid, message: "The task of a schedule cannot have the option " + name + "."}
 		}
 	}
 	return s.newTask(ctx, &r, f.Task)

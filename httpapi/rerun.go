@@ -9,6 +9,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/refs"
 	"pytasks/fsm/results"
+	"pytasks/httpapi/wire"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 )
@@ -56,7 +57,7 @@ func (c *call) rerunWorkflow() {
 	}
 	if w.Reruns >= maxReruns {
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("This workflow was already run again %d times. Start a new one.", w.Reruns),
 		})
 		return
@@ -123,7 +124,10 @@ func (r *rerun) choose() *problem {
 	if body.From != "" {
 		i := slices.IndexFunc(r.w.Steps, func(s *fsm.Step) bool { return s.Name == body.From })
 		if i < 0 {
-			return &problem{code: codeInvalid, message: refs.UnknownStep(body.From, stepNames(r.w.Workflow)).Error()}
+			return &problem{
+				code:    wire.CodeInvalid,
+				message: refs.UnknownStep(body.From, stepNames(r.w.Workflow)).Error(),
+			}
 		}
 		r.again[i] = true
 	}
@@ -150,7 +154,7 @@ func (r *rerun) choose() *problem {
 	}
 	text := "the step " + unknown[0] + " is no longer kept, so it cannot run again even if it needs to"
 	if !slices.Contains(r.again, true) {
-		return &problem{code: codeInvalid, message: text + "; start a new workflow"}
+		return &problem{code: wire.CodeInvalid, message: text + "; start a new workflow"}
 	}
 	r.warn(text)
 	return nil
@@ -214,7 +218,7 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem) {
 		command.Steps = append(command.Steps, step)
 	}
 	if faults != nil {
-		refused := &problem{code: codeInvalid}
+		refused := &problem{code: wire.CodeInvalid}
 		refused.setStepFaults(faults)
 		return nil, refused
 	}
@@ -223,7 +227,7 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem) {
 
 // checkStep checks that a step can run again, and sets its release and its cache.
 func (r *rerun) checkStep(step *fsm.RerunStep) *problem {
-	refuse := func(text string) *problem { return &problem{code: codeInvalid, message: text} }
+	refuse := func(text string) *problem { return &problem{code: wire.CodeInvalid, message: text} }
 	i := step.Step
 	t := r.w.States[i].Task
 	if t == nil {
@@ -262,7 +266,10 @@ func (r *rerun) checkStep(step *fsm.RerunStep) *problem {
 	}
 	if p == nil {
 		if err := spec.CheckOpen(args, refs.IsRef); err != nil {
-			p = &problem{code: codeInvalid, message: "its args do not fit the current release of its pack: " + err.Error()}
+			p = &problem{
+				code:    wire.CodeInvalid,
+				message: "its args do not fit the current release of its pack: " + err.Error(),
+			}
 		}
 	}
 	return p
@@ -312,7 +319,7 @@ func (r *rerun) keepParts(step *fsm.RerunStep) *problem {
 	for _, run := range append(slices.Clip(s.Reuse), t.Key) {
 		switch err := results.EachSucceeded(r.api.State, fsm.Key(run), nil); {
 		case errors.Is(err, results.ErrPartsGone):
-			return &problem{code: codeInvalid, message: err.Error()}
+			return &problem{code: wire.CodeInvalid, message: err.Error()}
 		case err != nil:
 			return &problem{err: err}
 		}

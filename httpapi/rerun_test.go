@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -68,7 +69,7 @@ func TestRerun(t *testing.T) {
 		{"name":"map","type":"test.main.echo","each":{"$from":"load"},"args":{"value":{"$item":""}}},
 		{"name":"join","type":"test.main.hypot","args":{"x":{"$from":"map"},"y":1}},
 		{"name":"other","type":"test.main.none"}]}`)
-	if w := s.do("POST", "/workflows/"+id+"/rerun", ""); w.Code != 409 || decode(t, w).Code != codeUnfinished {
+	if w := s.do("POST", "/workflows/"+id+"/rerun", ""); w.Code != 409 || decode(t, w).Code != wire.CodeUnfinished {
 		t.Errorf("rerun of a running workflow: got %d, %s", w.Code, w.Body)
 	}
 	m.run(id, 0, `[1,2]`)

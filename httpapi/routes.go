@@ -5,6 +5,7 @@ import (
 
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 )
 
 // route is one operation of the API: how to serve it, and how to describe it in the OpenAPI
@@ -47,7 +48,7 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/ui/:version/*file", needs: public, handle: (*call).dashboardFile,
 			id: "dashboardFile", summary: "Get a file of the dashboard", answer: anyFile,
-			otherAnswers: notModified, errors: codes(codeNoPath),
+			otherAnswers: notModified, errors: codes(wire.CodeNoPath),
 		},
 		{
 			method: "GET", pattern: "/docs", needs: public, handle: (*call).docsPage,
@@ -56,7 +57,7 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/docs/:file", needs: public, handle: (*call).docsFile,
 			id: "docsFile", summary: "Get a file of this page", answer: anyFile,
-			otherAnswers: notModified, errors: codes(codeNoPath),
+			otherAnswers: notModified, errors: codes(wire.CodeNoPath),
 		},
 		{
 			method: "GET", pattern: "/openapi.json", needs: public, handle: (*call).openAPI,
@@ -86,7 +87,7 @@ func (a *api) routes() []route {
 			id: "getPackageFile", summary: "Download the Python client",
 			doc:    "`" + latestWheel + "` is the newest package, and `" + latestStubs + "` describes the task types.",
 			answer: anyFile, otherAnswers: notModified,
-			errors: codes(tokenCodes, "no_keys", codeForbidden, codeTimeout, codeNotFound),
+			errors: codes(wire.CodeToken, "no_keys", wire.CodeForbidden, wire.CodeTimeout, wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/ping", needs: public, handle: (*call).ping,
@@ -102,13 +103,14 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/task", needs: tokenOrRead, handle: (*call).list,
 			id: "listTasks", summary: "List tasks, newest first",
-			params: listParams, answer: taskListShape{}, errors: codes(readErrors, codeNotFound, "bad_cursor", "no_blob"),
+			params: listParams, answer: taskListShape{},
+			errors: codes(readErrors, wire.CodeNotFound, "bad_cursor", "no_blob"),
 		},
 		{
 			method: "GET", pattern: "/tasks/count", needs: tokenOrRead, handle: (*call).count,
 			id: "countTasks", summary: "Count tasks by status",
 			params: append(slices.Clip(filterParams), consistencyParam), answer: countView{},
-			errors: codes(readErrors, codeNotFound),
+			errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/tasks/failures", needs: tokenOrRead, handle: (*call).listFailures,
@@ -121,17 +123,17 @@ func (a *api) routes() []route {
 			method: "GET", pattern: "/task/:id", needs: tokenOrSubmit, handle: (*call).getTask,
 			id: "getTask", summary: "Get the status and the result of a task; ?wait= waits for the result",
 			params: []openapi.Param{waitParam, consistencyParam, omitArgsParam}, answer: taskShape{}, or202: true,
-			errors: codes(readErrors, codeNotFound, "no_blob"),
+			errors: codes(readErrors, wire.CodeNotFound, "no_blob"),
 		},
 		{
 			method: "DELETE", pattern: "/task/:id", needs: tokenOrSubmit, handle: (*call).deleteTask,
 			id: "deleteTask", summary: "Delete a finished task with its result, its log and its files", answer: deletedView{},
-			errors: codes(readErrors, writeErrors, codeNotFound, codeUnfinished, "conflict", "upgrade_needed"),
+			errors: codes(readErrors, writeErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "upgrade_needed"),
 		},
 		{
 			method: "POST", pattern: "/task/:id/cancel", needs: tokenOrSubmit, handle: (*call).cancel,
 			id: "cancelTask", summary: "Cancel an unfinished task", answer: revokedView{},
-			errors: codes(readErrors, writeErrors, codeNotFound, codeFinished),
+			errors: codes(readErrors, writeErrors, wire.CodeNotFound, wire.CodeFinished),
 		},
 		{
 			method: "POST", pattern: "/task/:id/retry", needs: tokenOrSubmit, handle: (*call).retry,
@@ -139,12 +141,12 @@ func (a *api) routes() []route {
 			doc: "A task has one retry: repeating the request returns the same new task. " +
 				"To run it once more, retry the new id.",
 			params: []openapi.Param{waitParam, retryReleaseParam, idempotencyParam}, answer: taskShape{}, or202: true,
-			errors: codes(submitErrors, readErrors, codeNotFound, codeUnfinished, "conflict", "no_blob"),
+			errors: codes(submitErrors, readErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
 		},
 		{
 			method: "GET", pattern: "/task/:id/explain", needs: tokenOrSubmit, handle: (*call).explain,
 			id: "explainTask", summary: "Find out why a task has not started yet",
-			answer: explanationView{}, errors: codes(readErrors, codeNotFound),
+			answer: explanationView{}, errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/task/:id/logs", needs: tokenOrSubmit, handle: (*call).taskLog,
@@ -154,7 +156,7 @@ func (a *api) routes() []route {
 			params: []openapi.Param{
 				followParam, inQuery("after", "For JSON lines: continue after the line that had this `after`.", anyString),
 			},
-			answer: plainText, orLines: true, errors: codes(readErrors, codeNotFound),
+			answer: plainText, orLines: true, errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/task/:id/events", needs: tokenOrSubmit, handle: (*call).taskEvents,
@@ -162,7 +164,7 @@ func (a *api) routes() []route {
 			doc:    eventsDoc,
 			params: []openapi.Param{lastEventParam, afterParam, eventWaitParam},
 			answer: eventPageShape{}, streams: true, otherAnswers: noMoreEvents,
-			errors: codes(readErrors, codeNotFound, "upgrade_needed"),
+			errors: codes(readErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 		{
 			method: "GET", pattern: "/task/:id/stack", needs: tokenOrSubmit, handle: (*call).taskStack,
@@ -170,7 +172,7 @@ func (a *api) routes() []route {
 			doc: "It looks like a Python traceback. This works for tasks in Python, and for the Go tasks that are part of " +
 				"pytasks. The task keeps running.",
 			answer: plainText,
-			errors: codes(readErrors, codeNotFound, codeNotRunning, codeNoStack, codeBusy, "upgrade_needed"),
+			errors: codes(readErrors, wire.CodeNotFound, wire.CodeNotRunning, wire.CodeNoStack, wire.CodeBusy, "upgrade_needed"),
 		},
 		{
 			method: "GET", pattern: "/task/:id/items", needs: tokenOrSubmit, handle: (*call).taskItems,
@@ -179,17 +181,18 @@ func (a *api) routes() []route {
 				"has started again, so discard the items before it. A line with `status` is the last one. " +
 				"An empty line shows that the connection works.",
 			params: []openapi.Param{followParam}, answer: jsonLines,
-			errors: codes(readErrors, codeNotFound, codeNoItems, "no_blob"),
+			errors: codes(readErrors, wire.CodeNotFound, wire.CodeNoItems, "no_blob"),
 		},
 		{
 			method: "GET", pattern: "/task/:id/files", needs: tokenOrSubmit, handle: (*call).taskFiles,
 			id: "listTaskFiles", summary: "List the files that a task takes and returns",
-			answer: taskFileListView{}, errors: codes(readErrors, codeNotFound),
+			answer: taskFileListView{}, errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/task/:id/files/:name", needs: tokenOrSubmit, handle: (*call).taskFile,
 			id: "getTaskFile", summary: "Download a file of a task, by its name or its SHA-256",
-			answer: anyFile, otherAnswers: partOfFile, errors: codes(readErrors, codeNotFound, "no_blob", codeDiskFull),
+			answer: anyFile, otherAnswers: partOfFile,
+			errors: codes(readErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
 		},
 		{
 			method: "POST", pattern: "/files", needs: tokenOrSubmit, handle: (*call).upload,
@@ -197,12 +200,13 @@ func (a *api) routes() []route {
 			doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +
 				"deleted after an hour. Otherwise, it is kept as long as the task.",
 			params: []openapi.Param{fileNameParam}, body: anyFile, answer: fileView{},
-			errors: codes(bodyErrors, writeErrors, codeUploadQuota, codeDiskFull, "upgrade_needed"),
+			errors: codes(bodyErrors, writeErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed"),
 		},
 		{
 			method: "GET", pattern: "/files/:sha256", needs: tokenOrSubmit, handle: (*call).file,
 			id: "getFile", summary: "Download a file that you have uploaded, or that a task of yours refers to",
-			answer: anyFile, otherAnswers: partOfFile, errors: codes(readErrors, codeNotFound, "no_blob", codeDiskFull),
+			answer: anyFile, otherAnswers: partOfFile,
+			errors: codes(readErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
 		},
 		{
 			method: "GET", pattern: "/tasks", needs: tokenOrSubmit, handle: (*call).listTypes,
@@ -226,13 +230,13 @@ func (a *api) routes() []route {
 			doc: "Without `status`, this also retries tasks that succeeded. " + bulkDoc +
 				" A task has one retry, so repeating a request runs nothing twice.",
 			params: append(slices.Clip(bulkParams), retryReleaseParam), answer: retriedView{},
-			errors: codes(submitErrors, readErrors, codeNotFound, "bad_cursor"),
+			errors: codes(submitErrors, readErrors, wire.CodeNotFound, "bad_cursor"),
 		},
 		{
 			method: "POST", pattern: "/tasks/cancel", needs: tokenOrSubmit, handle: (*call).cancelMany,
 			id: "cancelTasks", summary: "Cancel all unfinished tasks that match a filter, newest first",
 			doc: bulkDoc, params: bulkParams, answer: cancelledView{},
-			errors: codes(readErrors, writeErrors, codeNotFound, "bad_cursor"),
+			errors: codes(readErrors, writeErrors, wire.CodeNotFound, "bad_cursor"),
 		},
 		{
 			method: "POST", pattern: "/tasks/delete", needs: tokenOrSubmit, handle: (*call).deleteMany,
@@ -251,7 +255,7 @@ func (a *api) routes() []route {
 				"`unfinished` means that the time in `?timeout=` is over, and `no_leader` that you should send the " +
 				"remaining ids again, to another node if possible.",
 			params: []openapi.Param{waitTimeoutParam}, body: waitShape{}, answer: jsonLines,
-			errors: codes(bodyErrors, readErrors, codeBusy),
+			errors: codes(bodyErrors, readErrors, wire.CodeBusy),
 		},
 
 		{
@@ -268,7 +272,7 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/schedules/:name", needs: tokenOrSubmit, handle: (*call).schedule, catchUp: true,
 			id: "getSchedule", summary: "Get a schedule with its next and its last runs", answer: ScheduleView{},
-			errors: codes(codeNotFound),
+			errors: codes(wire.CodeNotFound),
 		},
 		{
 			method: "DELETE", pattern: "/schedules/:name", needs: tokenOrSubmit, handle: (*call).removeSchedule,
@@ -287,7 +291,7 @@ func (a *api) routes() []route {
 			method: "POST", pattern: "/schedules/:name/run", needs: tokenOrSubmit, handle: (*call).runSchedule,
 			id: "runSchedule", summary: "Run the task of a schedule now; ?wait= waits for its result",
 			params: []openapi.Param{waitParam}, answer: taskShape{}, or202: true,
-			errors: codes(scheduleErrors, "queue_full", codeTooLarge, codeDiskFull, "no_pack"),
+			errors: codes(scheduleErrors, "queue_full", wire.CodeTooLarge, wire.CodeDiskFull, "no_pack"),
 		},
 
 		{
@@ -304,7 +308,7 @@ func (a *api) routes() []route {
 		},
 		{
 			method: "GET", pattern: "/webhooks/:name", needs: auth.Admin, handle: (*call).webhook, catchUp: true,
-			id: "getWebhook", summary: "Get a webhook", answer: WebhookView{}, errors: codes(codeNotFound),
+			id: "getWebhook", summary: "Get a webhook", answer: WebhookView{}, errors: codes(wire.CodeNotFound),
 		},
 		{
 			method: "PUT", pattern: "/webhooks/:name", needs: auth.Admin, handle: (*call).putWebhook,
@@ -312,18 +316,18 @@ func (a *api) routes() []route {
 			doc: "Creates the webhook, or replaces it. Each event is sent again until the webhook answers with a status from " +
 				"200 to 299, for up to a day. By default, a webhook gets an event when a task or a workflow finishes.",
 			body: webhookChange{}, answer: WebhookView{},
-			errors: codes(bodyErrors, writeErrors, codeInvalid, codeNotFound, "conflict", "upgrade_needed"),
+			errors: codes(bodyErrors, writeErrors, wire.CodeInvalid, wire.CodeNotFound, "conflict", "upgrade_needed"),
 		},
 		{
 			method: "DELETE", pattern: "/webhooks/:name", needs: auth.Admin, handle: (*call).removeWebhook,
 			id: "removeWebhook", summary: "Remove a webhook", answer: doneView{},
-			errors: codes(writeErrors, codeNotFound, "upgrade_needed"),
+			errors: codes(writeErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 		{
 			method: "POST", pattern: "/webhooks/:name/test", needs: auth.Admin, handle: (*call).testWebhook,
 			id: "testWebhook", summary: "Send a message of the type test to a webhook, and get its answer",
 			doc:    "If the webhook was disabled and accepts the message, it gets events again.",
-			answer: webhookTestView{}, errors: codes(writeErrors, codeNotFound, "conflict"),
+			answer: webhookTestView{}, errors: codes(writeErrors, wire.CodeNotFound, "conflict"),
 		},
 
 		{
@@ -343,7 +347,7 @@ func (a *api) routes() []route {
 			method: "GET", pattern: "/packs/:name", needs: tokenOrSubmit, handle: (*call).pack,
 			id: "getPack", summary: "Get a pack and the JSON Schema of its task types",
 			doc:    "Callers who may read everything also see its releases and nodes.",
-			params: []openapi.Param{releaseParam}, answer: PackView{}, errors: codes(codeNotFound),
+			params: []openapi.Param{releaseParam}, answer: PackView{}, errors: codes(wire.CodeNotFound),
 		},
 		{
 			method: "DELETE", pattern: "/packs/:name", needs: auth.PacksWrite, handle: (*call).removePack,
@@ -364,13 +368,13 @@ func (a *api) routes() []route {
 			method: "POST", pattern: "/env", needs: auth.PacksWrite, handle: (*call).setEnv,
 			id: "setEnv", summary: "Set an environment variable for the tasks of a pack that declare it",
 			body: envChange{}, answer: doneView{},
-			errors: codes(bodyErrors, writeErrors, codeInvalid, "upgrade_needed"),
+			errors: codes(bodyErrors, writeErrors, wire.CodeInvalid, "upgrade_needed"),
 		},
 		{
 			method: "DELETE", pattern: "/env/:name", needs: auth.PacksWrite, handle: (*call).removeEnv,
 			id: "removeEnv", summary: "Remove an environment variable for tasks",
 			params: []openapi.Param{envPackParam}, answer: doneView{},
-			errors: codes(writeErrors, codeNotFound, "upgrade_needed"),
+			errors: codes(writeErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 		{
 			method: "GET", pattern: "/limits", needs: auth.TasksRead, handle: (*call).limits, catchUp: true,
@@ -381,12 +385,12 @@ func (a *api) routes() []route {
 			method: "PUT", pattern: "/limits/:type", needs: auth.NodesWrite, handle: (*call).setLimit,
 			id: "setLimit", summary: "Limit how many tasks of a type run at once or start in a period, or pause the type",
 			body: limitChange{}, answer: doneView{},
-			errors: codes(bodyErrors, writeErrors, codeInvalid, "upgrade_needed"),
+			errors: codes(bodyErrors, writeErrors, wire.CodeInvalid, "upgrade_needed"),
 		},
 		{
 			method: "DELETE", pattern: "/limits/:type", needs: auth.NodesWrite, handle: (*call).removeLimit,
 			id: "removeLimit", summary: "Remove the limit of a task type",
-			answer: doneView{}, errors: codes(writeErrors, codeNotFound, "upgrade_needed"),
+			answer: doneView{}, errors: codes(writeErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 
 		{
@@ -400,7 +404,8 @@ func (a *api) routes() []route {
 			id: "makeToken", summary: "Get a token for a user and a password",
 			doc: "You can use HTTP Basic instead of the body. Without a body, the header `Authorization: Bearer TOKEN` " +
 				"renews a token until 24 hours after its login.",
-			body: credentialsShape{}, answer: tokenView{}, errors: codes(loginErrors, tokenCodes, codeForbidden),
+			body: credentialsShape{}, answer: tokenView{},
+			errors: codes(loginErrors, wire.CodeToken, wire.CodeForbidden),
 		},
 		{
 			method: "POST", pattern: "/token/code", needs: anyToken, handle: (*call).makeLoginCode,
@@ -413,7 +418,7 @@ func (a *api) routes() []route {
 			method: "GET", pattern: "/token/code", needs: public, handle: (*call).loginCode,
 			id: "getLoginCode", summary: "Check that nobody has used a code yet",
 			doc:    "Send the code as the header `Authorization: Bearer CODE`.",
-			answer: codeView{}, errors: codes(codeNotFound),
+			answer: codeView{}, errors: codes(wire.CodeNotFound),
 		},
 		{
 			method: "GET", pattern: "/whoami", needs: anyone, handle: (*call).whoami,
@@ -448,7 +453,7 @@ func (a *api) routes() []route {
 		},
 		{
 			method: "GET", pattern: "/users/:name", needs: auth.UsersWrite, handle: (*call).user, catchUp: true,
-			id: "getUser", summary: "Get a user", answer: userView{}, errors: codes(readErrors, codeNotFound),
+			id: "getUser", summary: "Get a user", answer: userView{}, errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "DELETE", pattern: "/users/:name", needs: auth.UsersWrite, handle: (*call).removeUser,
@@ -460,7 +465,7 @@ func (a *api) routes() []route {
 			method: "POST", pattern: "/users/:name/password", needs: anyToken, handle: (*call).changePassword,
 			id: "changePassword", summary: "Change a password and revoke the user's older tokens",
 			doc:  "You can change your own password. For another user's password, you need the `users:write` scope.",
-			body: passwordChange{}, answer: doneView{}, errors: codes(changeErrors, codeCredentials),
+			body: passwordChange{}, answer: doneView{}, errors: codes(changeErrors, wire.CodeCredentials),
 		},
 		{
 			method: "GET", pattern: "/audit", needs: auth.AuditRead, handle: (*call).audit, catchUp: true,
@@ -498,7 +503,7 @@ func (a *api) routes() []route {
 		{
 			method: "GET", pattern: "/snapshot", needs: auth.Admin, handle: (*call).snapshot,
 			id: "getSnapshot", summary: "Download a snapshot of the whole cluster", answer: anyFile,
-			errors: codes(readErrors, codeBusy, codeDiskFull),
+			errors: codes(readErrors, wire.CodeBusy, wire.CodeDiskFull),
 		},
 		{
 			method: "GET", pattern: "/nodes", needs: auth.TasksRead, handle: (*call).nodes, catchUp: true,
@@ -508,24 +513,24 @@ func (a *api) routes() []route {
 			method: "POST", pattern: "/nodes/:name/drain", needs: auth.NodesWrite, handle: (*call).drainNode,
 			id: "drainNode", summary: "Stop giving tasks to a node until it is resumed",
 			params: drainParams, answer: doneView{},
-			errors: codes(writeErrors, codeNotFound, "last_node", "no_successor"),
+			errors: codes(writeErrors, wire.CodeNotFound, "last_node", "no_successor"),
 		},
 		{
 			method: "DELETE", pattern: "/nodes/:name/drain", needs: auth.NodesWrite, handle: (*call).resumeNode,
 			id: "resumeNode", summary: "Give tasks to a drained node again",
-			answer: doneView{}, errors: codes(writeErrors, codeNotFound),
+			answer: doneView{}, errors: codes(writeErrors, wire.CodeNotFound),
 		},
 		{
 			method: "POST", pattern: "/nodes/:name/labels", needs: auth.NodesWrite, handle: (*call).labelNode,
 			id: "labelNode", summary: "Change the labels of a node",
 			params: []openapi.Param{forgetParam}, body: labelChangeShape{}, answer: doneView{},
-			errors: codes(writeErrors, bodyErrors, codeInvalid, codeNotFound),
+			errors: codes(writeErrors, bodyErrors, wire.CodeInvalid, wire.CodeNotFound),
 		},
 		{
 			method: "DELETE", pattern: "/nodes/:name", needs: auth.NodesWrite, handle: (*call).removeNode,
 			id: "removeNode", summary: "Remove a node that will not come back; ?force=true also removes a running node",
 			params: []openapi.Param{evictParam}, answer: doneView{},
-			errors: codes(writeErrors, codeNotFound, "unsafe", "copying", "node_alive"),
+			errors: codes(writeErrors, wire.CodeNotFound, "unsafe", "copying", "node_alive"),
 		},
 
 		{
@@ -541,27 +546,28 @@ func (a *api) routes() []route {
 			method: "GET", pattern: "/metrics", needs: auth.MetricsRead,
 			handle: func(c *call) { metrics.ServeHTTP(c, c.r) },
 			id:     "metrics", summary: "Get metrics for Prometheus, which may use HTTP Basic instead of a token",
-			params: metricsParams, answer: plainText, errors: codes(readErrors, codeCredentials),
+			params: metricsParams, answer: plainText, errors: codes(readErrors, wire.CodeCredentials),
 		},
 	})
 }
 
 // Error codes that several routes share.
 var (
-	readErrors   = []string{"no_leader", codeTimeout}
-	writeErrors  = []string{"no_leader", codeUnknown}
-	bodyErrors   = []string{codeBadRequest, codeTooLarge}
+	readErrors   = []string{"no_leader", wire.CodeTimeout}
+	writeErrors  = []string{"no_leader", wire.CodeUnknown}
+	bodyErrors   = []string{wire.CodeBadRequest, wire.CodeTooLarge}
 	submitErrors = slices.Concat(bodyErrors, writeErrors, []string{
-		codeUnknownType, codeUnknownRelease, codeInvalid, codeNoFile, "id_taken", "key_reused", "queue_full", codeDiskFull,
-		"no_pack", codeBusy, "upgrade_needed",
+		wire.CodeUnknownType, wire.CodeUnknownRelease, wire.CodeInvalid, wire.CodeNoFile,
+		"id_taken", "key_reused", "queue_full", wire.CodeDiskFull,
+		"no_pack", wire.CodeBusy, "upgrade_needed",
 	})
-	scheduleErrors = codes(writeErrors, codeNotFound, codeInvalid, "conflict", "upgrade_needed")
-	loginErrors    = slices.Concat(bodyErrors, readErrors, []string{codeCredentials, "no_keys"})
+	scheduleErrors = codes(writeErrors, wire.CodeNotFound, wire.CodeInvalid, "conflict", "upgrade_needed")
+	loginErrors    = slices.Concat(bodyErrors, readErrors, []string{wire.CodeCredentials, "no_keys"})
 	changeErrors   = slices.Concat(bodyErrors, readErrors, writeErrors, []string{
-		codeInvalid, codeNotFound, "last_admin", "conflict",
+		wire.CodeInvalid, wire.CodeNotFound, "last_admin", "conflict",
 	})
 	packErrors = slices.Concat(bodyErrors, readErrors, writeErrors, []string{
-		codeNotFound, codeBadPack, "pack_busy", codeDiskFull, "conflict", "upgrade_needed",
+		wire.CodeNotFound, wire.CodeBadPack, "pack_busy", wire.CodeDiskFull, "conflict", "upgrade_needed",
 	})
 )
 
@@ -580,9 +586,9 @@ func codes(lists ...any) (all []string) {
 
 // allErrors returns all error codes that a route can return, sorted.
 func (rt *route) allErrors() []string {
-	all := slices.Concat(rt.errors, []string{codeInternal, codeTooMany})
+	all := slices.Concat(rt.errors, []string{wire.CodeInternal, wire.CodeTooMany})
 	if rt.needs != public {
-		all = append(all, tokenCodes, "no_keys", codeForbidden, codeTimeout, codeBadRequest)
+		all = append(all, wire.CodeToken, "no_keys", wire.CodeForbidden, wire.CodeTimeout, wire.CodeBadRequest)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -12,6 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
 )
@@ -160,7 +161,7 @@ func (c *call) findSchedule() (s *fsm.Schedule, ok bool) {
 		c.refuse(c.tokenProblem)
 	} else {
 		c.refuse(&problem{
-			code: codeNotFound, message: "There is no schedule " + name + ". GET /schedules lists the schedules.",
+			code: wire.CodeNotFound, message: "There is no schedule " + name + ". GET /schedules lists the schedules.",
 		})
 	}
 	return nil, false
@@ -268,7 +269,7 @@ func (c *call) putSchedule() {
 	}
 	plan, faults := change.plan(c.api.Now())
 	if faults != nil {
-		c.refuse(&problem{code: codeInvalid, message: faults[0].Message, faults: faults})
+		c.refuse(&problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults})
 		return
 	}
 	if p := c.startPlan(c.r.Context(), plan, new(fsm.ScheduleFire), c.api.Now()); p != nil {
@@ -287,7 +288,7 @@ func (c *call) putSchedule() {
 		}
 		put.Version, put.Paused = old.Version, old.Paused
 	} else if !c.caller.May(auth.TasksWrite) && c.ownSchedules() >= maxOwnSchedules {
-		c.refuse(&problem{code: codeInvalid, message: fmt.Sprintf(
+		c.refuse(&problem{code: wire.CodeInvalid, message: fmt.Sprintf(
 			"You already have %d schedules. Remove those that you do not need. With the scope `%s`, you can have more.",
 			maxOwnSchedules, auth.TasksWrite)})
 		return
@@ -349,13 +350,16 @@ func (c *call) doSchedule(name string, cmd *fsm.Command) (out *fsm.Outcome, ok b
 
 func (c *call) failSchedule(err error, name string) {
 	switch code := codeOf(err); code {
-	case codeNotFound:
-		c.refuse(&problem{code: codeNotFound, message: "There is no schedule " + name + " any more."})
+	case wire.CodeNotFound:
+		c.refuse(&problem{code: wire.CodeNotFound, message: "There is no schedule " + name + " any more."})
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		c.refuse(&problem{code: codeInvalid, message: fmt.Sprintf("There are already %d schedules.", fsm.MaxSchedules)})
+		c.refuse(&problem{
+			code:    wire.CodeInvalid,
+			message: fmt.Sprintf("There are already %d schedules.", fsm.MaxSchedules),
+		})
 	case "conflict", fsm.ErrStale.Code():
 		c.refuse(&problem{code: "conflict", message: "The schedule " + name + " was changed during this request. Try again."})
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("GET /schedules/" + name + " shows the schedule.")
 	default:
 		c.failWrite(err)
@@ -406,7 +410,7 @@ func (c *call) runSchedule() {
 	}
 	fire := &fsm.ScheduleFire{Name: s.Name, Version: s.Version}
 	if err := c.api.Planner.Start(s, fire, c.api.Now()); err != nil {
-		c.refuse(&problem{code: codeInvalid, message: "The schedule cannot run: " + err.Error()})
+		c.refuse(&problem{code: wire.CodeInvalid, message: "The schedule cannot run: " + err.Error()})
 		return
 	}
 	// The owner may run these tasks, but perhaps not the caller: another user, or a token with

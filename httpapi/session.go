@@ -11,6 +11,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // This file keeps people signed in, mostly in the dashboard. POST /token with a token and no body
@@ -111,7 +112,7 @@ func (c *call) makeLoginCode() {
 	now := c.api.Now()
 	code := c.api.codes.add(loginCode{c.caller, c.claims, now.Add(lifetime)}, now)
 	if code == "" {
-		c.refuse(&problem{code: codeTooMany, message: "You have too many unused login codes. Try again later."})
+		c.refuse(&problem{code: wire.CodeTooMany, message: "You have too many unused login codes. Try again later."})
 		return
 	}
 	c.w.Header()["Cache-Control"] = []string{"no-store"}
@@ -123,7 +124,7 @@ func (c *call) makeLoginCode() {
 func (c *call) loginCode() {
 	code := bearer(c.r)
 	if !c.api.codes.valid(code, c.api.Now()) {
-		c.refuse(&problem{code: codeNotFound, message: "This code was already used, or has expired."})
+		c.refuse(&problem{code: wire.CodeNotFound, message: "This code was already used, or has expired."})
 		return
 	}
 	c.sendView(codeView{code})
@@ -151,7 +152,7 @@ func (c *call) renew() {
 		from, ok := c.api.codes.take(code, c.api.Now())
 		if !ok {
 			c.refuse(&problem{
-				code: codeCredentials, challenge: "Bearer",
+				code: wire.CodeCredentials, challenge: "Bearer",
 				message: "This link was already used, or has expired. Run `pytasks dashboard` to get a new one.",
 			})
 			return

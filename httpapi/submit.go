@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -179,7 +180,7 @@ func (c *call) checkBatch(list []byte, other *taskRequest) (count int, p *proble
 		return 0, invalid("tasks", needTasks+" of at least one task")
 	case count > maxBatch:
 		return 0, &problem{
-			code:    codeTooLarge,
+			code:    wire.CodeTooLarge,
 			message: fmt.Sprintf("The batch has more than %d tasks. Send it in several requests.", maxBatch),
 		}
 	}
@@ -200,7 +201,7 @@ func (c *call) checkTopLevel(other *taskRequest) *problem {
 	if faults == nil {
 		return nil
 	}
-	return &problem{code: codeInvalid, message: faults[0].Message, faults: faults}
+	return &problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults}
 }
 
 // batchProblem is the reason why one task of a batch is refused.
@@ -293,7 +294,7 @@ func (c *call) idempotencyKey(content ...[]byte) (k idempotencyKey, ok bool) {
 	}
 	if !valid {
 		c.refuse(&problem{
-			code: codeBadRequest,
+			code: wire.CodeBadRequest,
 			message: fmt.Sprintf(
 				"Send one Idempotency-Key header of 1 to %d printable ASCII characters.", maxIdempotencyKey),
 		})
@@ -330,9 +331,9 @@ func (c *call) commit(s *fsm.Submit) (*fsm.Outcome, error) {
 // failSubmit answers a submission that failed with err.
 func (c *call) failSubmit(s *fsm.Submit, out *fsm.Outcome, err error) {
 	switch code := codeOf(err); {
-	case code == codeUnknown || code == codeTimeout:
+	case code == wire.CodeUnknown || code == wire.CodeTimeout:
 		c.failWrite(err, idsOf(s.Tasks)...)
-	case code == codeDiskFull && out.GetNode() != 0:
+	case code == wire.CodeDiskFull && out.GetNode() != 0:
 		c.failWrite(fsm.ErrDiskFull.WithMessage("The disk of node " + c.api.Tasks.NodeName(out.GetNode()) +
 			" is nearly full. Nothing was queued; free or add some space there, then try again."))
 	default:

@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -85,8 +86,8 @@ func (s *submitter) findFile(ctx context.Context, digest [32]byte) (size int64, 
 		return s.caller.Owns(owner) || s.caller.May(auth.TasksRead)
 	})
 	switch {
-	case codeOf(err) == codeNotFound:
-		return 0, &problem{code: codeNoFile, message: fmt.Sprintf(
+	case codeOf(err) == wire.CodeNotFound:
+		return 0, &problem{code: wire.CodeNoFile, message: fmt.Sprintf(
 			"There is no file %x that you may use. Upload it with POST /files; unused files are deleted after an hour.",
 			digest)}
 	case err != nil:
@@ -119,7 +120,7 @@ func (s *submitter) filesIn(ctx context.Context, args []byte) (files []*fsm.File
 			return nil, nil
 		}
 		if files = append(files, f); len(files) > fsm.MaxFiles {
-			p = &problem{code: codeInvalid, message: fmt.Sprintf(
+			p = &problem{code: wire.CodeInvalid, message: fmt.Sprintf(
 				"The args refer to more than %d files. Put them into an archive.", fsm.MaxFiles)}
 			return nil, errRefused
 		}

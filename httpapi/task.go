@@ -9,6 +9,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 const (
@@ -94,7 +95,7 @@ func (c *call) failTask(err error, id string) { c.failFind(err, noSuchTask(id)) 
 // failFind answers a failed read of one record. notFound is the answer if there is no such record.
 func (c *call) failFind(err error, notFound *problem) {
 	switch {
-	case codeOf(err) != codeNotFound:
+	case codeOf(err) != wire.CodeNotFound:
 		c.failRead(err)
 	case c.tokenProblem != nil: // with a valid token, the caller might see the record
 		c.refuse(c.tokenProblem)
@@ -104,7 +105,7 @@ func (c *call) failFind(err error, notFound *problem) {
 }
 
 func noSuchTask(id string) *problem {
-	return &problem{code: codeNotFound, message: "There is no task with the id " + id + "."}
+	return &problem{code: wire.CodeNotFound, message: "There is no task with the id " + id + "."}
 }
 
 // revokedView is the answer to POST /task/:id/cancel.
@@ -125,7 +126,7 @@ func (c *call) cancel() {
 	out, err := c.api.Tasks.Cancel(c.withActor(ctx), id)
 	status := fsm.Status_REVOKED
 	switch code := codeOf(err); {
-	case code == codeFinished:
+	case code == wire.CodeFinished:
 		if status = out.GetStatus(); !status.Final() {
 			t, err := c.api.Tasks.Task(ctx, id, Default)
 			if err != nil {
@@ -134,7 +135,7 @@ func (c *call) cancel() {
 			}
 			status = t.Status
 		}
-	case code == codeNotFound:
+	case code == wire.CodeNotFound:
 		c.failTask(err, id)
 		return
 	case err != nil:
@@ -143,7 +144,7 @@ func (c *call) cancel() {
 	}
 	if status != fsm.Status_REVOKED {
 		c.sendError(errorBody{
-			Message: "The task has already finished.", Code: codeFinished, ID: id, Status: status.String(),
+			Message: "The task has already finished.", Code: wire.CodeFinished, ID: id, Status: status.String(),
 		})
 		return
 	}

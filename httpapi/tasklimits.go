@@ -13,6 +13,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -233,15 +234,15 @@ func (c *call) setLimit() {
 	put, faults := change.command(taskType)
 	switch {
 	case auth.CheckAllowed([]string{taskType}) != nil:
-		c.refuse(&problem{code: codeInvalid, message: taskType + " is not a task type. " +
+		c.refuse(&problem{code: wire.CodeInvalid, message: taskType + " is not a task type. " +
 			"Limit a type such as pack.main.task, pack.* for all tasks of a pack together, or * for all tasks."})
 		return
 	case faults != nil:
-		c.refuse(&problem{code: codeInvalid, message: faults[0].Message, faults: faults})
+		c.refuse(&problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults})
 		return
 	case put.KeepRunning && put.KeepRate && put.KeepPaused:
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: `The body changes nothing. Send {"running": 5}, {"rate": "100/m"} or {"paused": true}.`,
 		})
 		return
@@ -269,16 +270,16 @@ func (c *call) removeLimit() {
 
 func (c *call) failLimit(err error, taskType string) {
 	switch codeOf(err) {
-	case codeNotFound:
+	case wire.CodeNotFound:
 		c.refuse(&problem{
-			code: codeNotFound, message: "There is no limit for " + taskType + ". GET /limits lists the limits.",
+			code: wire.CodeNotFound, message: "There is no limit for " + taskType + ". GET /limits lists the limits.",
 		})
 	case fsm.ErrInvalid.Code(): // everything else was checked before
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits),
 		})
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("Repeating the request is safe.")
 	default:
 		c.failWrite(err)

@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // Users are the users of the cluster. Errors carry the codes of package fsm.
@@ -79,7 +80,7 @@ func (c *call) findUser(ctx context.Context, name string) (u *fsm.User, ok bool)
 
 func (c *call) noSuchUser() {
 	c.refuse(&problem{
-		code:    codeNotFound,
+		code:    wire.CodeNotFound,
 		message: "There is no user " + c.params.ByName("name") + ". GET /users lists the users.",
 	})
 }
@@ -144,7 +145,7 @@ func (c *call) hash(ctx context.Context, password string) (text string, ok bool)
 // hashProblem says why a password could not be hashed.
 func hashProblem(err error) *problem {
 	if errors.Is(err, auth.ErrBusy) {
-		return &problem{code: codeTooMany, message: err.Error()}
+		return &problem{code: wire.CodeTooMany, message: err.Error()}
 	}
 	return &problem{err: err}
 }
@@ -185,7 +186,7 @@ func (u *userChange) command(old *fsm.User) (*fsm.UserPut, *problem) {
 		}
 	}
 	if faults != nil {
-		return nil, &problem{code: codeInvalid, message: strings.Join(faults, "; ")}
+		return nil, &problem{code: wire.CodeInvalid, message: strings.Join(faults, "; ")}
 	}
 	if u.Create && old != nil {
 		return nil, &problem{code: "conflict", message: "The user " + u.Name + " already exists."}
@@ -253,9 +254,9 @@ func (c *call) removeUser() {
 
 func (c *call) failUser(err error) {
 	switch code := codeOf(err); code {
-	case codeNotFound:
+	case wire.CodeNotFound:
 		c.noSuchUser()
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("Ask GET /users, or try again.")
 	default:
 		c.failWrite(err)
@@ -286,7 +287,7 @@ func (c *call) changePassword() {
 		return
 	}
 	if err := auth.CheckPassword(*change.New); err != nil {
-		c.refuse(&problem{code: codeInvalid, message: err.Error()})
+		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
 		return
 	}
 	ctx, cancel := c.context()

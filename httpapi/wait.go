@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 const (
@@ -35,7 +36,7 @@ func (c *call) waitTasks() {
 	c.releaseBody() // now, because waiting may take long
 	if len(body.IDs) > maxWaitIDs {
 		c.refuse(&problem{
-			code:    codeTooLarge,
+			code:    wire.CodeTooLarge,
 			message: fmt.Sprintf("One request can wait for up to %d tasks. Send several requests.", maxWaitIDs),
 		})
 		return
@@ -53,7 +54,8 @@ func (c *call) waitTasks() {
 	}
 	if !c.api.watched.TryAcquire(int64(len(body.IDs))) {
 		c.refuse(&problem{
-			code: codeBusy, message: "Too many clients wait for tasks at this node. Try again later, or use another node.",
+			code:    wire.CodeBusy,
+			message: "Too many clients wait for tasks at this node. Try again later, or use another node.",
 		})
 		return
 	}
@@ -71,7 +73,7 @@ func (c *call) waitTasks() {
 		panic(http.ErrAbortHandler)
 	case c.r.Context().Err() != nil: // the client has gone, or its token has ended
 	case errors.Is(err, context.DeadlineExceeded):
-		out.end(codeUnfinished, "The other tasks did not finish within the timeout.")
+		out.end(wire.CodeUnfinished, "The other tasks did not finish within the timeout.")
 	case c.status == 0:
 		c.failRead(err)
 	case errors.Is(err, fsm.ErrNoLeader):

@@ -14,6 +14,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/httpapi/wire"
 )
 
 // Webhooks are the webhooks of the cluster. Errors carry the codes of package fsm.
@@ -154,7 +155,7 @@ func (c *call) findWebhook() (w *fsm.Webhook, ok bool) {
 }
 
 func noSuchWebhook(name string) *problem {
-	return &problem{code: codeNotFound, message: "There is no webhook " + name + ". GET /webhooks lists them."}
+	return &problem{code: wire.CodeNotFound, message: "There is no webhook " + name + ". GET /webhooks lists them."}
 }
 
 // webhookChange is the body of PUT /webhooks/:name.
@@ -211,7 +212,7 @@ func (c *call) putWebhook() {
 	name := c.params.ByName("name")
 	if !webhookName.MatchString(name) {
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: "The name of a webhook can have up to 64 letters, digits, dots, hyphens and underscores.",
 		})
 		return
@@ -226,7 +227,7 @@ func (c *call) putWebhook() {
 		key, err = change.key(c.api.Webhooks.Webhook(name) != nil)
 	}
 	if err != nil {
-		c.refuse(&problem{code: codeInvalid, message: err.Error()})
+		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
 		return
 	}
 	ctx, cancel := c.context()
@@ -260,14 +261,14 @@ func (c *call) removeWebhook() {
 
 func (c *call) failWebhook(err error, name string) {
 	switch codeOf(err) {
-	case codeNotFound:
+	case wire.CodeNotFound:
 		c.refuse(noSuchWebhook(name))
 	case fsm.ErrInvalid.Code(): // everything else was checked before
 		c.refuse(&problem{
-			code:    codeInvalid,
+			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks),
 		})
-	case codeUnknown, codeTimeout:
+	case wire.CodeUnknown, wire.CodeTimeout:
 		c.failUnknown("Repeating the request is safe.")
 	default:
 		c.failWrite(err)

@@ -7,6 +7,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 )
 
 // workflowRoutes returns the operations on workflows.
@@ -30,18 +31,18 @@ func workflowRoutes() []route {
 			id:      "getWorkflow",
 			summary: "Get the state and the results of all steps of a workflow; ?wait= waits until it is finished",
 			params:  []openapi.Param{waitParam, consistencyParam, resultsParam}, answer: workflowShape{}, or202: true,
-			errors: codes(readErrors, codeNotFound),
+			errors: codes(readErrors, wire.CodeNotFound),
 		},
 		{
 			method: "DELETE", pattern: "/workflows/:id", needs: tokenOrSubmit, handle: (*call).deleteWorkflow,
 			id: "deleteWorkflow", summary: "Delete a finished workflow with the results, logs and files of its tasks",
 			answer: deletedView{},
-			errors: codes(readErrors, writeErrors, codeNotFound, codeUnfinished, "conflict", "upgrade_needed"),
+			errors: codes(readErrors, writeErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "upgrade_needed"),
 		},
 		{
 			method: "POST", pattern: "/workflows/:id/cancel", needs: tokenOrSubmit, handle: (*call).cancelWorkflow,
 			id: "cancelWorkflow", summary: "Cancel the unfinished steps of a workflow", answer: revokedView{},
-			errors: codes(readErrors, writeErrors, codeNotFound, codeFinished, "upgrade_needed"),
+			errors: codes(readErrors, writeErrors, wire.CodeNotFound, wire.CodeFinished, "upgrade_needed"),
 		},
 		{
 			method: "POST", pattern: "/workflows/:id/rerun", needs: tokenOrSubmit, handle: (*call).rerunWorkflow,
@@ -50,7 +51,7 @@ func workflowRoutes() []route {
 				"The steps run on the current release of their pack. For a script, that is the newest version that the owner " +
 				"of the workflow has run. All other steps keep their results.",
 			body: rerunRequest{}, optionalBody: true, answer: rerunView{},
-			errors: codes(submitErrors, readErrors, codeNotFound, codeUnfinished, "conflict", "no_blob"),
+			errors: codes(submitErrors, readErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
 		},
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/refs"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // Workflows starts workflows and reads their state. Its errors carry the codes of package fsm.
@@ -171,9 +172,9 @@ func (c *call) cancelWorkflow() {
 	out, err := c.api.Workflows.CancelWorkflow(c.withActor(ctx), id)
 	status := fsm.Status_REVOKED
 	switch code := codeOf(err); {
-	case code == codeFinished:
+	case code == wire.CodeFinished:
 		status = cmp.Or(out.GetStatus(), w.Status)
-	case code == codeNotFound:
+	case code == wire.CodeNotFound:
 		c.failWorkflow(err, id)
 		return
 	case err != nil:
@@ -182,7 +183,7 @@ func (c *call) cancelWorkflow() {
 	}
 	if status != fsm.Status_REVOKED {
 		c.sendError(errorBody{
-			Message: "The workflow has already finished.", Code: codeFinished, ID: id, Status: status.String(),
+			Message: "The workflow has already finished.", Code: wire.CodeFinished, ID: id, Status: status.String(),
 		})
 		return
 	}
@@ -212,13 +213,13 @@ func (c *call) refuseUnfinished(w *fsm.Workflow) {
 	c.sendError(errorBody{
 		Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
 			"/cancel or `pytasks workflow cancel`.",
-		Code: codeUnfinished, ID: id, Status: w.Status.String(),
+		Code: wire.CodeUnfinished, ID: id, Status: w.Status.String(),
 	})
 }
 
 // failWorkflowWrite answers a change of a workflow that failed with err.
 func (c *call) failWorkflowWrite(err error, id string) {
-	if code := codeOf(err); code == codeUnknown || code == codeTimeout {
+	if code := codeOf(err); code == wire.CodeUnknown || code == wire.CodeTimeout {
 		c.failUnknown("GET /workflows/" + id + " shows its state.")
 		return
 	}
@@ -229,7 +230,7 @@ func (c *call) failWorkflowWrite(err error, id string) {
 // workflow must also have a step with this name.
 func (c *call) checkStep(id, name string) *problem {
 	w, err := c.api.Workflows.Workflow(id)
-	if codeOf(err) == codeNotFound { // another node may have started it a moment ago
+	if codeOf(err) == wire.CodeNotFound { // another node may have started it a moment ago
 		ctx, cancel := c.context()
 		defer cancel()
 		var state *fsm.WorkflowState
@@ -238,7 +239,7 @@ func (c *call) checkStep(id, name string) *problem {
 		}
 	}
 	switch {
-	case err != nil && codeOf(err) != codeNotFound:
+	case err != nil && codeOf(err) != wire.CodeNotFound:
 		return &problem{err: err}
 	case err != nil || !c.maySeeWorkflow(w):
 		return noSuchWorkflow(id)
@@ -249,7 +250,7 @@ func (c *call) checkStep(id, name string) *problem {
 	if slices.Contains(names, name) {
 		return nil
 	}
-	return &problem{code: codeBadRequest, message: refs.UnknownStep(name, names).Error()}
+	return &problem{code: wire.CodeBadRequest, message: refs.UnknownStep(name, names).Error()}
 }
 
 func stepNames(w *fsm.Workflow) []string {
@@ -262,7 +263,7 @@ func stepNames(w *fsm.Workflow) []string {
 
 func noSuchWorkflow(id string) *problem {
 	return &problem{
-		code: codeNotFound,
+		code: wire.CodeNotFound,
 		message: "There is no workflow with the id " + id +
 			". To find one by its name, use GET /workflows?name=NAME.",
 	}
