@@ -146,8 +146,8 @@ func (c *cli) bench(ctx context.Context, o bench.Options) error {
 
 func (c *cli) printReport(r *bench.Report) error {
 	t := c.table()
-	rate := func(name string, perSecond float64) { t.row(name, thousands(int64(perSecond))+"/s") }
-	t.row("tasks", fmt.Sprintf("%s of %s, %d connections, %d per request, %s",
+	rate := func(name string, perSecond float64) { t.Row(name, thousands(int64(perSecond))+"/s") }
+	t.Row("tasks", fmt.Sprintf("%s of %s, %d connections, %d per request, %s",
 		thousands(int64(r.Tasks)), r.Type, r.Connections, r.Batch, r.Mode))
 	if r.Mode == "get" {
 		rate("read", r.GetPerS)
@@ -157,22 +157,22 @@ func (c *cli) printReport(r *bench.Report) error {
 	}
 	l := r.Latency
 	if r.Mode == "wait" {
-		t.row("first", fmt.Sprintf("%.2f ms", l.First))
+		t.Row("first", fmt.Sprintf("%.2f ms", l.First))
 	}
-	t.row("latency", fmt.Sprintf("p50 %.2f ms, p90 %.2f ms, p99 %.2f ms, max %.2f ms", l.P50, l.P90, l.P99, l.Max))
-	t.row("time", fmt.Sprintf("%.2f s", r.Seconds))
-	t.row("failed", fmt.Sprintf("%d (%s checked)", r.Failed, thousands(int64(r.Verified))))
+	t.Row("latency", fmt.Sprintf("p50 %.2f ms, p90 %.2f ms, p99 %.2f ms, max %.2f ms", l.P50, l.P90, l.P99, l.Max))
+	t.Row("time", fmt.Sprintf("%.2f s", r.Seconds))
+	t.Row("failed", fmt.Sprintf("%d (%s checked)", r.Failed, thousands(int64(r.Verified))))
 	if r.Retries > 0 {
-		t.row("retries", thousands(int64(r.Retries)))
+		t.Row("retries", thousands(int64(r.Retries)))
 	}
-	return t.flush()
+	return t.Flush()
 }
 
 // showBenchProgress shows the progress until ctx ends: in a progress bar, or without a terminal as
 // a line every two seconds.
 func (c *cli) showBenchProgress(ctx context.Context, load *bench.Load) {
 	b := c.progressBar("connecting")
-	defer b.close()
+	defer b.Close()
 	interval := 2 * time.Second
 	if b != nil {
 		interval = 250 * time.Millisecond
@@ -184,7 +184,7 @@ func (c *cli) showBenchProgress(ctx context.Context, load *bench.Load) {
 			line += fmt.Sprintf(", %s/s", thousands(int64(float64(done-last)/interval.Seconds())))
 		}
 		last = done
-		b.update(float64(done)/float64(max(total, 1)), line)
+		b.Update(float64(done)/float64(max(total, 1)), line)
 		if b == nil {
 			fmt.Fprintln(c.err, line)
 		}

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/auth"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/taskpacks/textfile"
@@ -100,7 +100,7 @@ func (c *cli) execute(ctx context.Context, args []string) int {
 	if err == nil {
 		return ExitOK
 	}
-	fmt.Fprintf(c.err, "pytasks: %s\n", printableLines(err.Error())) // the text may come from a task
+	fmt.Fprintf(c.err, "pytasks: %s\n", term.PrintableLines(err.Error())) // the text may come from a task
 	var usage *usageError
 	var unreachable *client.UnreachableError
 	var refused *client.APIError
@@ -288,33 +288,6 @@ func (c *cli) dataDir(flag string) string {
 		return dir
 	}
 	return config.DefaultDataDir(os.Geteuid(), c.getenv)
-}
-
-// warnings returns a logger that prints warnings and errors, but nothing else, to standard error.
-func (c *cli) warnings() *slog.Logger {
-	return slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: slog.LevelWarn}))
-}
-
-// printJSON prints v as JSON, followed by a newline. It does not reformat raw JSON.
-func (c *cli) printJSON(v any) error {
-	raw, ok := v.(json.RawMessage)
-	if !ok {
-		var err error
-		if raw, err = json.Marshal(v); err != nil {
-			return fmt.Errorf("write JSON: %w", err)
-		}
-	}
-	_, err := fmt.Fprintln(c.out, strings.TrimSpace(string(raw)))
-	return err
-}
-
-// printEither prints v as JSON with --json, and the text without.
-func (c *cli) printEither(v any, format string, args ...any) error {
-	if c.json {
-		return c.printJSON(v)
-	}
-	_, err := fmt.Fprintf(c.out, format, args...)
-	return err
 }
 
 func (c *cli) versionCommand() *cobra.Command {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -51,9 +52,9 @@ func (c *cli) clusterStatus(ctx context.Context, api *client.Client) error {
 		info += note + "\n"
 	}
 	for _, problem := range view.Health.Problems {
-		colour := yellow
+		colour := term.Yellow
 		if !problem.IsWarning() {
-			colour = red
+			colour = term.Red
 			failures++
 		}
 		problems += c.paint(colour, "! "+problem.String()) + "\n"

@@ -3,13 +3,12 @@ package cli
 import (
 	"bufio"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"pytasks/cluster"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/datadir"
 )
 
@@ -83,18 +82,18 @@ This node is now the only node of the new cluster %s. Next:
 
 // explainRecovery prints the state of the node, what recovering does, and what may be lost.
 func (c *cli) explainRecovery(r *datadir.Recovery, f *cluster.OfflineState) {
-	t := newTable(c.out)
-	t.row("cluster", f.Cluster)
-	t.row("this node", r.Dir.ID)
-	t.row("last entry", fmt.Sprintf("index %d of term %d", f.LastIndex, f.LastTerm))
-	t.row("snapshot", fmt.Sprintf("index %d", f.SnapshotIndex))
+	t := term.NewTable(c.out)
+	t.Row("cluster", f.Cluster)
+	t.Row("this node", r.Dir.ID)
+	t.Row("last entry", fmt.Sprintf("index %d of term %d", f.LastIndex, f.LastTerm))
+	t.Row("snapshot", fmt.Sprintf("index %d", f.SnapshotIndex))
 	for _, p := range f.Voters {
-		t.row("voter", describePeer(p, r.Dir.ID))
+		t.Row("voter", describePeer(p, r.Dir.ID))
 	}
 	for _, p := range f.Nonvoters {
-		t.row("non-voter", describePeer(p, r.Dir.ID))
+		t.Row("non-voter", describePeer(p, r.Dir.ID))
 	}
-	_ = t.flush()
+	_ = t.Flush()
 	n := len(f.Voters)
 	fmt.Fprintf(c.out, `
 Recovering turns this node into the only node of a NEW cluster, with all data from its log.
@@ -129,8 +128,8 @@ func describePeer(p cluster.Peer, self string) string {
 // confirmed asks the user to type the beginning of the cluster id. Without a terminal, it returns
 // false.
 func (c *cli) confirmed(cluster string) bool {
-	terminal, _ := c.in.(*os.File)
-	if c.json || terminal == nil || !term.IsTerminal(int(terminal.Fd())) {
+	terminal := term.Of(c.in)
+	if c.json || terminal == nil {
 		return false
 	}
 	fmt.Fprintf(c.out, "\nTo recover, type the first 8 characters of the cluster id (%.8s): ", cluster)

@@ -98,7 +98,7 @@ func (b *bundle) collect(ctx context.Context, c *cli, api *client.Client) error 
 	fmt.Fprintf(&b.about, "created    %s\nclient     %s %s %s/%s\n",
 		time.Now().UTC().Format(time.RFC3339), c.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 	bar := c.progressBar("contacting the nodes")
-	defer bar.close()
+	defer bar.Close()
 	waiting, seen, reached := append([]string{}, api.Addrs...), map[string]bool{}, map[string]bool{}
 	var last error
 	for done := 0; len(waiting) > 0; done++ {
@@ -108,7 +108,7 @@ func (b *bundle) collect(ctx context.Context, c *cli, api *client.Client) error 
 			continue
 		}
 		seen[base] = true
-		bar.update(float64(done)/float64(done+len(waiting)+1), "contacting "+redacted(base))
+		bar.Update(float64(done)/float64(done+len(waiting)+1), "contacting "+redacted(base))
 		fmt.Fprintf(&b.about, "\nnode at    %s\n", redacted(base))
 		node, err := c.clientFor([]string{withLogin(base, c.addrs())})
 		if err != nil {
@@ -267,9 +267,9 @@ func (c *cli) writeBundle(file string, b *bundle) error {
 	}
 	table := c.table()
 	for _, part := range b.files {
-		table.row("  "+part.name, thousands(int64(len(part.body)))+" bytes")
+		table.Row("  "+part.name, thousands(int64(len(part.body)))+" bytes")
 	}
-	if err := table.flush(); err != nil {
+	if err := table.Flush(); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(c.out, "Wrote %s to %s. Check them before you share them: "+

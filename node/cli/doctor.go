@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/internal/doctor"
@@ -70,9 +71,9 @@ of pytasks start. The exit status is 0 if the node can work, also if there are w
 // printFinding prints a finding in three columns, and its remedy below.
 func (c *cli) printFinding(f doctor.Finding) {
 	const statusWidth, checkWidth = 9, 16
-	colour := map[doctor.Status]style{doctor.OK: green, doctor.Warning: yellow, doctor.Problem: red}[f.Status]
+	colour := map[doctor.Status]term.Style{doctor.OK: term.Green, doctor.Warning: term.Yellow, doctor.Problem: term.Red}[f.Status]
 	text := strings.TrimSpace(f.Text + "\n" + f.Remedy)
 	indent := "\n" + strings.Repeat(" ", statusWidth+checkWidth)
 	fmt.Fprintf(c.out, "%s%-*s%s\n", c.paint(colour, fmt.Sprintf("%-*s", statusWidth, f.Status)), checkWidth, f.Check,
-		strings.ReplaceAll(printableLines(text), "\n", indent))
+		strings.ReplaceAll(term.PrintableLines(text), "\n", indent))
 }

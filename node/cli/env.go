@@ -102,9 +102,9 @@ func (c *cli) envListCommand() *cobra.Command {
 		}
 		table := c.table("NAME", "PACK", "CHANGED", "BY")
 		for _, v := range variables {
-			table.row(v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy)
+			table.Row(v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy)
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return cmd
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/event"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -127,11 +128,11 @@ func isTemporary(err error) bool {
 func eventLine(e *client.Event, colours bool) string {
 	status := fmt.Sprintf("%-9s", e.Status)
 	if colours {
-		status = statusStyle(e.Status).apply(status)
+		status = statusStyle(e.Status).Apply(status)
 	}
 	line := e.Time.Local().Format(time.TimeOnly) + " " + status + " "
 	if e.Kind == event.KindWorkflow {
-		return line + strings.Join(strings.Fields("workflow "+printable(e.Name)+" "+e.Workflow), " ")
+		return line + strings.Join(strings.Fields("workflow "+term.Printable(e.Name)+" "+e.Workflow), " ")
 	}
 	line += e.Type + " " + e.Task
 	if e.Attempt > 0 {
@@ -142,7 +143,7 @@ func eventLine(e *client.Event, colours bool) string {
 		why = strings.TrimPrefix(e.Error.Type+": "+e.Error.Message, ": ")
 	}
 	if why != "" {
-		line += ": " + printable(why)
+		line += ": " + term.Printable(why)
 	}
 	return line
 }

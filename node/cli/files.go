@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -67,7 +68,7 @@ func (c *cli) taskFilesCommand() *cobra.Command {
 		for _, f := range files {
 			switch {
 			case dir == "":
-				fmt.Fprintf(c.out, "%s  %s  %s  (%s)\n", printable(f.Name), config.RoundSize(f.Size), printable(f.Type), f.In)
+				fmt.Fprintf(c.out, "%s  %s  %s  (%s)\n", term.Printable(f.Name), config.RoundSize(f.Size), term.Printable(f.Type), f.In)
 			case f.In == "result":
 				if saved[f.Name] { // files from different folders of the task can have the same name
 					f.Name = f.Digest[:8] + "-" + f.Name
@@ -77,7 +78,7 @@ func (c *cli) taskFilesCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				fmt.Fprintln(c.out, printable(path))
+				fmt.Fprintln(c.out, term.Printable(path))
 			}
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/taskpacks/typo"
 )
 
@@ -20,8 +21,8 @@ const maxHelpWidth = 100
 // wrapHelp wraps the help of a command and its subcommands to the width of the terminal.
 func (c *cli) wrapHelp(cmd *cobra.Command) {
 	width := 80
-	if screen := terminalOf(c.out); screen != nil {
-		width, _ = sizeOf(screen)
+	if screen := term.Of(c.out); screen != nil {
+		width, _ = term.Size(screen)
 	}
 	width = min(width, maxHelpWidth)
 	usage := strings.ReplaceAll(cmd.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", width))

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks/textfile"
 )
@@ -140,4 +141,16 @@ func login(ctx context.Context, api *client.Client, user string, passwords []str
 		}
 	}
 	return token, err
+}
+
+// askHidden asks for a text on the terminal without showing it. asked is false without a terminal.
+func (c *cli) askHidden(prompt string) (text []byte, asked bool, err error) {
+	terminal := term.Of(c.in)
+	if terminal == nil {
+		return nil, false, nil
+	}
+	fmt.Fprint(c.err, prompt)
+	text, err = term.ReadHidden(terminal)
+	fmt.Fprintln(c.err)
+	return text, true, err
 }

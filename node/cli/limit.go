@@ -113,10 +113,10 @@ func (c *cli) limitListCommand() *cobra.Command {
 		}
 		table := c.table("TYPE", "LIMIT", "RUNNING", "PENDING", "CHANGED", "BY")
 		for _, l := range limits {
-			table.row(l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
+			table.Row(l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
 				l.ChangedAt.Local().Format(time.DateTime), l.ChangedBy)
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return cmd
 }

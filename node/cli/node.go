@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -39,7 +40,7 @@ func (c *cli) nodeListCommand() *cobra.Command {
 			return c.printJSON(view.Raw)
 		}
 		if problem := view.WhyNoLeader(); problem != nil {
-			fmt.Fprintln(c.out, c.paint(red, "! "+problem.String()))
+			fmt.Fprintln(c.out, c.paint(term.Red, "! "+problem.String()))
 		}
 		hasGPUs := slices.ContainsFunc(view.Nodes, func(n client.Member) bool { return n.Resources.GPU > 0 })
 		gpus := func(text string) []string { // the column GPUS, which is left out if no node has any
@@ -59,13 +60,13 @@ func (c *cli) nodeListCommand() *cobra.Command {
 			}
 			status += drainSuffix(&n)
 			cpus := fmt.Sprintf("%v of %v", n.Used.CPU, n.Resources.CPU)
-			table.row(slices.Concat(
+			table.Row(slices.Concat(
 				[]string{n.Name, role, status, strconv.Itoa(n.Running), cpus, memoryUse(&n)},
 				gpus(fmt.Sprintf("%d of %d", n.Used.GPU, n.Resources.GPU)),
 				[]string{n.HTTP, n.Version, fsm.FormatWhere(n.Labels)})...)
-			table.mark(2, statusStyle(status))
+			table.Mark(2, statusStyle(status))
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.watchable(cmd)
 }

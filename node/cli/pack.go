@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
@@ -94,9 +95,9 @@ release becomes current first.`,
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		api.RetryFor = max(api.RetryFor, 30*time.Second)
 		b := c.progressBar("installing " + client.Redact(args[0]))
-		defer b.close()
+		defer b.Close()
 		p, err := c.install(ctx, api, args[0], name, sum, b)
-		b.close()
+		b.Close()
 		if err != nil && ctx.Err() != nil {
 			c.warn("if the pack has reached the node, its installation continues; `pytasks pack ls` shows it once it is done")
 		}
@@ -123,7 +124,7 @@ release becomes current first.`,
 // install installs a pack from a folder, an archive, a URL, or by its name in an index. sum and
 // name can be empty.
 func (c *cli) install(
-	ctx context.Context, api *client.Client, source, name, sum string, b *progressBar,
+	ctx context.Context, api *client.Client, source, name, sum string, b *term.Bar,
 ) (*httpapi.PackView, error) {
 	info, err := os.Stat(source)
 	switch {
@@ -157,7 +158,7 @@ func (c *cli) install(
 			return nil, err
 		}
 		query.Set("name", cmp.Or(name, s.Name))
-		return api.InstallArchive(ctx, s.archive, archiveType(s.archive), query, b.upload(source, len(s.archive)))
+		return api.InstallArchive(ctx, s.archive, archiveType(s.archive), query, b.Upload(source, len(s.archive)))
 	}
 	if !info.IsDir() {
 		body, err := os.ReadFile(source)
@@ -168,7 +169,7 @@ func (c *cli) install(
 			return nil, fmt.Errorf("%s is neither a zip nor a tar.gz file; to install the folder it is in, pass %s",
 				source, filepath.Dir(source))
 		}
-		return api.InstallArchive(ctx, body, archiveType(body), query, b.upload(source, len(body)))
+		return api.InstallArchive(ctx, body, archiveType(body), query, b.Upload(source, len(body)))
 	}
 	m, err := taskpacks.ReadManifest(source, name, packdir.NameOf(folderName(source)))
 	if err != nil {
@@ -179,7 +180,7 @@ func (c *cli) install(
 	if err := archive.PackWithout(&body, source); err != nil {
 		return nil, err
 	}
-	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.upload(source, body.Len()))
+	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.Upload(source, body.Len()))
 }
 
 func folderName(path string) string {
@@ -205,8 +206,8 @@ func archiveType(body []byte) string {
 // of them.
 func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *httpapi.PackView, w io.Writer) error {
 	b := c.progressBar("waiting for the nodes")
-	defer b.close()
-	w = b.above(w)
+	defer b.Close()
+	w = b.Above(w)
 	printed := map[string]bool{}
 	for {
 		p, _, err := api.Pack(ctx, installed.Name)
@@ -235,7 +236,7 @@ func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *htt
 		if len(waiting) == 0 {
 			return nil
 		}
-		b.update(1-float64(len(waiting))/float64(len(p.Nodes)), "waiting for "+strings.Join(waiting, ", "))
+		b.Update(1-float64(len(waiting))/float64(len(p.Nodes)), "waiting for "+strings.Join(waiting, ", "))
 		if err := client.Pause(ctx, installPause); err != nil {
 			return err
 		}
@@ -266,9 +267,9 @@ func (c *cli) packListCommand() *cobra.Command {
 			if p.Script {
 				kind += " script"
 			}
-			table.row(p.Name, release, kind, fmt.Sprint(len(p.Tasks)), nodes, p.Description)
+			table.Row(p.Name, release, kind, fmt.Sprint(len(p.Tasks)), nodes, p.Description)
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.watchable(cmd)
 }
@@ -295,34 +296,34 @@ func (c *cli) packShowCommand() *cobra.Command {
 
 func (c *cli) showPack(p *httpapi.PackView) error {
 	table := c.table()
-	table.row("name", p.Name)
-	table.row("version", p.Version)
-	table.row("kind", p.Kind)
+	table.Row("name", p.Name)
+	table.Row("version", p.Version)
+	table.Row("kind", p.Kind)
 	if p.Description != "" {
-		table.row("description", p.Description)
+		table.Row("description", p.Description)
 	}
 	for _, t := range p.Tasks {
-		table.row("task", t.Type, t.Doc)
+		table.Row("task", t.Type, t.Doc)
 		for _, name := range t.Secrets {
-			table.row("secret", t.Type, name)
+			table.Row("secret", t.Type, name)
 		}
 	}
 	for _, name := range p.Packages {
-		table.row("package", name)
+		table.Row("package", name)
 	}
 	for _, n := range p.Nodes {
-		table.row("node", n.Name, n.Status+" "+n.Error)
-		table.mark(2, statusStyle(n.Status))
+		table.Row("node", n.Name, n.Status+" "+n.Error)
+		table.Mark(2, statusStyle(n.Status))
 	}
 	for _, r := range p.Releases {
 		current := ""
 		if r.Current {
 			current = ", current"
 		}
-		table.row("release", r.Release, fmt.Sprintf("installed %s, %s%s",
+		table.Row("release", r.Release, fmt.Sprintf("installed %s, %s%s",
 			r.InstalledAt.Local().Format(time.DateTime), plural(r.Unfinished, "unfinished task"), current))
 	}
-	return table.flush()
+	return table.Flush()
 }
 
 func (c *cli) packRollbackCommand() *cobra.Command {

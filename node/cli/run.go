@@ -16,6 +16,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
@@ -290,7 +291,7 @@ func (c *cli) printWarnings(warnings []string) {
 	}
 }
 
-func (c *cli) warn(text string) { fmt.Fprintln(c.err, "warning: "+printable(text)) }
+func (c *cli) warn(text string) { fmt.Fprintln(c.err, "warning: "+term.Printable(text)) }
 
 // printResult prints the result of a finished task, if it has one. With --json, it prints the whole
 // task.

@@ -175,10 +175,10 @@ func (c *cli) scheduleListCommand() *cobra.Command {
 				run := &s.LastRuns[0]
 				last, result = run.At.Format(time.DateTime), resultOfRun(run)
 			}
-			table.row(s.Name, whenOf(&s), next, last, result, typeOf(&s))
-			table.mark(4, statusStyle(result))
+			table.Row(s.Name, whenOf(&s), next, last, result, typeOf(&s))
+			table.Mark(4, statusStyle(result))
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.watchable(cmd)
 }
@@ -245,11 +245,11 @@ func (c *cli) showSchedule(s *httpapi.ScheduleView) error {
 		{"paused", paused}, {"problem", s.Problem},
 	} {
 		if line[1] != "" {
-			table.row(line[:]...)
+			table.Row(line[:]...)
 		}
 	}
 	for _, at := range s.NextRuns {
-		table.row("next", at.Format(time.DateTime))
+		table.Row("next", at.Format(time.DateTime))
 	}
 	for _, r := range s.LastRuns {
 		since := ""
@@ -257,9 +257,9 @@ func (c *cli) showSchedule(s *httpapi.ScheduleView) error {
 			since = "since " + r.Since.Format(time.DateTime)
 		}
 		last := []string{r.At.Format(time.DateTime), resultOfRun(&r), r.Task + r.Workflow, since}
-		table.row("last", strings.Join(last, " "))
+		table.Row("last", strings.Join(last, " "))
 	}
-	return table.flush()
+	return table.Flush()
 }
 
 func (c *cli) scheduleRunCommand() *cobra.Command {

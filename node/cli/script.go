@@ -83,8 +83,8 @@ func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*ht
 		return p, err
 	}
 	b := c.progressBar("sending " + s.Name)
-	defer b.close()
-	p, err = api.InstallArchive(ctx, s.archive, archiveType(s.archive), url.Values{}, b.upload(s.Name, len(s.archive)))
+	defer b.Close()
+	p, err = api.InstallArchive(ctx, s.archive, archiveType(s.archive), url.Values{}, b.Upload(s.Name, len(s.archive)))
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*ht
 				"%s has a schedule, which works only if you install the script: pytasks pack install %s", t.Type, s.file))
 		}
 	}
-	b.close()
+	b.Close()
 	c.printWarnings(warnings)
 	return p, nil
 }
@@ -146,7 +146,7 @@ func (c *cli) runScript(
 	}
 	table := c.table("TASK", "DESCRIPTION")
 	for i, t := range own {
-		table.row(file+"::"+names[i], t.Doc)
+		table.Row(file+"::"+names[i], t.Doc)
 	}
-	return nil, table.flush()
+	return nil, table.Flush()
 }

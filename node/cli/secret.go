@@ -139,8 +139,8 @@ leaked, this is not enough: see SECURITY.md.`,
 // awaitRotation waits until all nodes use the new secret, and shows which ones are missing.
 func (c *cli) awaitRotation(ctx context.Context, api *client.Client, id string) error {
 	b := c.progressBar("waiting for the nodes")
-	defer b.close()
-	errs := b.above(c.err)
+	defer b.Close()
+	errs := b.Above(c.err)
 	shown := ""
 	for {
 		r, err := api.Rotation(ctx)
@@ -155,7 +155,7 @@ func (c *cli) awaitRotation(ctx context.Context, api *client.Client, id string) 
 			if b == nil {
 				fmt.Fprintf(errs, "waiting for %s\n", nodes)
 			}
-			b.update(float64(r.Phase-1)/rotationPhases, "waiting for "+nodes)
+			b.Update(float64(r.Phase-1)/rotationPhases, "waiting for "+nodes)
 			shown = nodes
 		}
 		if err := client.Pause(ctx, rotatePause); err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/backup/format"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
@@ -114,7 +115,7 @@ func (c *cli) verify(r io.Reader) (head format.Header, size int64, err error) {
 	}
 	head = in.Header()
 	b := c.progressBar("saving the cluster")
-	defer b.close()
+	defer b.Close()
 	buf := make([]byte, 256<<10)
 	for {
 		if _, err = in.Next(); err != nil {
@@ -123,7 +124,7 @@ func (c *cli) verify(r io.Reader) (head format.Header, size int64, err error) {
 		for err == nil {
 			_, err = in.Read(buf)
 			total := max(head.Total(), in.Offset())
-			b.update(float64(in.Offset())/float64(total), "saving "+config.RoundSize(in.Offset())+" of "+config.RoundSize(total))
+			b.Update(float64(in.Offset())/float64(total), "saving "+config.RoundSize(in.Offset())+" of "+config.RoundSize(total))
 		}
 		if !errors.Is(err, io.EOF) {
 			break
@@ -207,13 +208,13 @@ func contentsView(in *datadir.Contents) any {
 }
 
 func (c *cli) printContents(in *datadir.Contents) error {
-	t := newTable(c.out)
-	t.row("format", strconv.Itoa(format.Version))
-	t.row("written", fmt.Sprintf("%s by node %s, pytasks %s", in.Time.Format(time.RFC3339), in.Node, in.Release))
-	t.row("cluster", in.Cluster)
-	t.row("log", fmt.Sprintf("index %d, term %d", in.Index, in.Term))
-	t.row("level", strconv.Itoa(int(in.State.Level)))
-	t.row("size", fmt.Sprintf("%s, of which %s is state", config.RoundSize(in.Size), config.RoundSize(in.StateBytes)))
+	t := term.NewTable(c.out)
+	t.Row("format", strconv.Itoa(format.Version))
+	t.Row("written", fmt.Sprintf("%s by node %s, pytasks %s", in.Time.Format(time.RFC3339), in.Node, in.Release))
+	t.Row("cluster", in.Cluster)
+	t.Row("log", fmt.Sprintf("index %d, term %d", in.Index, in.Term))
+	t.Row("level", strconv.Itoa(int(in.State.Level)))
+	t.Row("size", fmt.Sprintf("%s, of which %s is state", config.RoundSize(in.Size), config.RoundSize(in.StateBytes)))
 	byStatus, all := countTasks(in.State)
 	var parts []string
 	for s := fsm.Status_SCHEDULED; s <= fsm.Status_REVOKED; s++ {
@@ -221,20 +222,20 @@ func (c *cli) printContents(in *datadir.Contents) error {
 			parts = append(parts, fmt.Sprintf("%d %s", n, s))
 		}
 	}
-	t.row("tasks", strings.TrimSuffix(fmt.Sprintf("%d: %s", all, strings.Join(parts, ", ")), ": "))
+	t.Row("tasks", strings.TrimSuffix(fmt.Sprintf("%d: %s", all, strings.Join(parts, ", ")), ": "))
 	parts = nil
 	for _, p := range in.State.Packs {
 		parts = append(parts, p.Name+" "+p.Current)
 	}
-	t.row("packs", strings.Join(parts, ", "))
-	t.row("users", strconv.Itoa(len(in.State.Users)))
-	t.row("nodes", strconv.Itoa(in.State.Nodes))
+	t.Row("packs", strings.Join(parts, ", "))
+	t.Row("users", strconv.Itoa(len(in.State.Users)))
+	t.Row("nodes", strconv.Itoa(in.State.Nodes))
 	blobs := fmt.Sprintf("%d, %s", in.Blobs, config.RoundSize(in.BlobBytes))
 	if in.MissingBlobs > 0 {
 		blobs += fmt.Sprintf("; %d more are missing, because no node had them", in.MissingBlobs)
 	}
-	t.row("blobs", blobs)
-	if err := t.flush(); err != nil {
+	t.Row("blobs", blobs)
+	if err := t.Flush(); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(c.out, "All checksums are correct.")

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -164,7 +165,7 @@ keeps running. This works for Python tasks.`,
 			return err
 		}
 		stack, err := api.Stack(ctx, id)
-		fmt.Fprint(c.out, printableLines(stack))
+		fmt.Fprint(c.out, term.PrintableLines(stack))
 		return err
 	})
 	return c.completeFirst(cmd, completeIDs)
@@ -223,26 +224,26 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"page", page},
 	} {
 		if line[1] != "" {
-			table.row(line[:]...)
+			table.Row(line[:]...)
 			if line[0] == "status" {
-				table.mark(1, statusStyle(t.Status))
+				table.Mark(1, statusStyle(t.Status))
 			}
 		}
 	}
 	for _, past := range t.Attempts {
-		table.row("attempt "+strconv.Itoa(past.Attempt), fmt.Sprintf("on %s, %s %s", past.Node, past.Reason, past.Message))
+		table.Row("attempt "+strconv.Itoa(past.Attempt), fmt.Sprintf("on %s, %s %s", past.Node, past.Reason, past.Message))
 	}
 	switch {
 	case t.Error != nil:
-		table.row("error", t.Error.String())
+		table.Row("error", t.Error.String())
 	case t.Status == "SUCCESS":
-		table.row("result", string(t.Result))
+		table.Row("result", string(t.Result))
 	}
-	if err := table.flush(); err != nil {
+	if err := table.Flush(); err != nil {
 		return err
 	}
 	if t.Error != nil && t.Error.Traceback != "" {
-		fmt.Fprintln(c.out, printableLines(strings.TrimRight(t.Error.Traceback, "\n")))
+		fmt.Fprintln(c.out, term.PrintableLines(strings.TrimRight(t.Error.Traceback, "\n")))
 	}
 	return nil
 }
@@ -270,11 +271,11 @@ func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 			if wide {
 				cells = append(cells, truncate(string(t.Args)), truncate(resultOf(t)))
 			}
-			table.row(cells...)
-			table.mark(0, linkTo(c.api.TaskPage(t.ID)))
-			table.mark(2, statusStyle(t.Status))
+			table.Row(cells...)
+			table.Mark(0, term.LinkTo(c.api.TaskPage(t.ID)))
+			table.Mark(2, statusStyle(t.Status))
 		}
-		return table.flush()
+		return table.Flush()
 	}
 }
 

@@ -118,18 +118,18 @@ func (c *cli) changeIDs(ctx context.Context, api *client.Client, change *taskCha
 // matching tasks when the user confirmed. It is only for the progress bar, because the number may change.
 func (c *cli) changeAll(ctx context.Context, api *client.Client, change *taskChange, filter *taskFilter, n int) error {
 	bar := c.progressBar(change.doing)
-	defer bar.close()
+	defer bar.Close()
 	changed, skipped := 0, 0
 	err := api.ChangeAll(ctx, change.action, filter.query(), 0, func(page *client.Changed) error {
 		changed += page.Cancelled + page.Deleted
 		skipped += len(page.Skipped)
 		for _, t := range page.Skipped {
-			fmt.Fprintf(bar.above(c.err), "skipped %s: %s\n", t.ID, t.Message)
+			fmt.Fprintf(bar.Above(c.err), "skipped %s: %s\n", t.ID, t.Message)
 		}
-		bar.update(float64(changed+skipped)/float64(max(n, 1)), change.doing)
+		bar.Update(float64(changed+skipped)/float64(max(n, 1)), change.doing)
 		return nil
 	})
-	bar.close()
+	bar.Close()
 	fmt.Fprintln(c.err, change.done+" "+plural(changed, "task"))
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -33,9 +34,9 @@ run it. The first characters of the id are enough, if no other id has them.`,
 		if c.json {
 			return c.printJSON(e.Raw)
 		}
-		fmt.Fprintf(c.out, "%s: %s\n", c.paint(statusStyle(e.Status), e.Status), printable(e.Reason))
+		fmt.Fprintf(c.out, "%s: %s\n", c.paint(statusStyle(e.Status), e.Status), term.Printable(e.Reason))
 		if e.Advice != "" {
-			fmt.Fprintln(c.out, printable(e.Advice))
+			fmt.Fprintln(c.out, term.Printable(e.Advice))
 		}
 		if len(e.Nodes) == 0 {
 			return nil
@@ -43,9 +44,9 @@ run it. The first characters of the id are enough, if no other id has them.`,
 		fmt.Fprintln(c.out)
 		table := c.table("NODE", "WHY NOT THERE")
 		for _, n := range e.Nodes {
-			table.row(n.Node, n.Reason)
+			table.Row(n.Node, n.Reason)
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.completeFirst(cmd, completeIDs)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -41,10 +42,10 @@ When you have fixed the cause, run all tasks of the group again with "pytasks ta
 		}
 		table := c.table("TASKS", "TYPE", "LAST", "CAUSE", "ERROR")
 		for _, g := range found.Failures {
-			table.row(strconv.Itoa(g.Count), g.Type, localTime(g.LastAt), g.Cause, g.Error.String())
-			table.mark(3, linkTo(api.TaskPage(g.Task)))
+			table.Row(strconv.Itoa(g.Count), g.Type, localTime(g.LastAt), g.Cause, g.Error.String())
+			table.Mark(3, term.LinkTo(api.TaskPage(g.Task)))
 		}
-		if err := table.flush(); err != nil {
+		if err := table.Flush(); err != nil {
 			return err
 		}
 		if found.More {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -31,19 +32,19 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 			return err
 		}
 		b := c.progressBar("waiting for the task")
-		defer b.close()
-		b.printIfSlow("See " + api.TaskPage(id))
+		defer b.Close()
+		b.PrintIfSlow("See " + api.TaskPage(id))
 		states, log := c.out, io.Writer(nil)
 		switch {
 		case logs && c.json:
-			log = b.above(c.err)
+			log = b.Above(c.err)
 		case logs:
-			states, log = c.err, b.above(c.out)
+			states, log = c.err, b.Above(c.out)
 		}
 		colours := c.colours(states)
-		states = b.above(states)
+		states = b.Above(states)
 		t, err := c.follow(ctx, api, id, log, func(t *client.Task) error {
-			b.update(progressOf(t))
+			b.Update(progressOf(t))
 			if c.json {
 				_, err := fmt.Fprintf(states, "%s\n", compact(t.Raw))
 				return err
@@ -57,7 +58,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		if err != nil {
 			return err
 		}
-		b.close()
+		b.Close()
 		if !c.json && t.Status == "SUCCESS" {
 			fmt.Fprintln(states, "result", string(t.Result))
 		}
@@ -70,7 +71,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 func stateLine(t *client.Task, colours bool) string {
 	line := t.Status
 	if colours {
-		line = statusStyle(t.Status).apply(line)
+		line = statusStyle(t.Status).Apply(line)
 	}
 	switch {
 	case t.Finished():
@@ -85,7 +86,7 @@ func stateLine(t *client.Task, colours bool) string {
 		line += fmt.Sprintf(", attempt %d on %s", t.Attempt, cmp.Or(t.Node, "a node"))
 	}
 	if t.Status == "STARTED" && t.Progress != nil {
-		line += fmt.Sprintf(", %.0f%% %s", 100*t.Progress.Fraction, printable(t.Progress.Text))
+		line += fmt.Sprintf(", %.0f%% %s", 100*t.Progress.Fraction, term.Printable(t.Progress.Text))
 	}
 	return line
 }
@@ -95,7 +96,7 @@ func stateLine(t *client.Task, colours bool) string {
 func failedAttempt(t *client.Task) string {
 	a := t.Attempts[len(t.Attempts)-1]
 	line := fmt.Sprintf("attempt %d on %s failed: %s",
-		a.Attempt, cmp.Or(a.Node, "a node"), printable(cmp.Or(a.Message, a.Reason)))
+		a.Attempt, cmp.Or(a.Node, "a node"), term.Printable(cmp.Or(a.Message, a.Reason)))
 	if due, err := time.Parse(time.RFC3339, t.DueAt); err == nil {
 		line += fmt.Sprintf("; the next one starts in %s", max(0, time.Until(due)).Round(100*time.Millisecond))
 	}
@@ -112,7 +113,7 @@ func progressOf(t *client.Task) (fraction float64, what string) {
 		what += ": " + t.Pending
 	}
 	if t.Status != "STARTED" || t.Progress == nil {
-		return unknown, what
+		return term.Unknown, what
 	}
 	if t.Progress.Text != "" {
 		what = t.Progress.Text
@@ -124,18 +125,18 @@ func progressOf(t *client.Task) (fraction float64, what string) {
 // and with logs also what the task prints and why attempts failed.
 func (c *cli) await(ctx context.Context, api *client.Client, id string, logs bool) (*client.Task, error) {
 	b := c.progressBar("waiting for the task")
-	defer b.close()
-	b.printIfSlow("See " + api.TaskPage(id))
+	defer b.Close()
+	b.PrintIfSlow("See " + api.TaskPage(id))
 	if b == nil && !logs {
 		return api.Await(ctx, id)
 	}
 	var log io.Writer
 	if logs {
-		log = b.above(c.err)
+		log = b.Above(c.err)
 	}
 	reported := 0
 	return c.follow(ctx, api, id, log, func(t *client.Task) error {
-		b.update(progressOf(t))
+		b.Update(progressOf(t))
 		if logs && t.Status == "RETRY" && len(t.Attempts) > reported {
 			reported = len(t.Attempts)
 			_, err := fmt.Fprintf(log, "pytasks: %s\n", failedAttempt(t))

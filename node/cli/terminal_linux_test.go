@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client/clienttest"
 )
 
@@ -146,26 +147,26 @@ func TestWatchOnTerminal(t *testing.T) {
 // the end.
 func TestProgressBar(t *testing.T) {
 	p := openPTY(t, 50, 10)
-	b := startBar(p.tty, "sending", 0)
+	b := term.StartBar(p.tty, "sending", 0)
 	p.shows(t, "\rsending, ")
 	p.shows(t, "s\x1b[K") // the elapsed time, which is 0s unless the machine is busy
-	b.printIfSlow("See you")
+	b.PrintIfSlow("See you")
 	p.shows(t, "\r\x1b[KSee you\r\n\rsending, ")
-	b.update(0.5, "sending\x1b[2J much more than there is room for here")
+	b.Update(0.5, "sending\x1b[2J much more than there is room for here")
 	p.shows(t, "\r[############------------]  50% sending\uFFFD[2J much \x1b[0m\x1b[K")
-	above := b.above(p.tty)
+	above := b.Above(p.tty)
 	fmt.Fprint(above, "half a ")
 	p.shows(t, "\r\x1b[Khalf a ")
 	before := p.shown()
-	b.draw() // draws nothing, because the last line is not complete
+	b.Draw() // draws nothing, because the last line is not complete
 	fmt.Fprint(above, "line\n")
 	p.shows(t, "half a line\r\n")
 	if got := p.shown(); !strings.HasPrefix(got, before+"line\r\n") {
 		t.Errorf("got %q after %q", got[len(before):], before)
 	}
-	b.draw()
-	b.close()
-	b.close()
+	b.Draw()
+	b.Close()
+	b.Close()
 	p.shows(t, "line\r\n\r[####")
 	eventually(t, 5*time.Second, "the bar is gone", func() error {
 		if got := p.shown(); !strings.HasSuffix(got, "\r\x1b[K") {
@@ -182,17 +183,17 @@ func TestProgressBar(t *testing.T) {
 		if b := c.progressBar("x"); b == nil {
 			t.Fatal("no bar on a terminal")
 		} else {
-			b.close()
+			b.Close()
 		}
 		change()
 		if c.progressBar("x") != nil {
 			t.Errorf("%s: there is a bar", name)
 		}
 	}
-	var none *progressBar
-	none.update(1, "")
-	none.close()
-	if none.above(io.Discard) != io.Discard {
+	var none *term.Bar
+	none.Update(1, "")
+	none.Close()
+	if none.Above(io.Discard) != io.Discard {
 		t.Error("above of a nil bar returns another writer")
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -38,7 +38,7 @@ Without a terminal, or with --json, the command prints everything once.`,
 	})
 	cmd.Flags().BoolVar(&once, "once", false, "print everything once")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		screen := terminalOf(c.out)
+		screen := term.Of(c.out)
 		if once || c.json || screen == nil || !c.supportsEscapes() {
 			return c.topOnce(ctx, api)
 		}
@@ -105,7 +105,7 @@ func (c *cli) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 	if err != nil {
 		return err
 	}
-	keys, restore, err := c.keys()
+	keys, restore, err := term.Keys(c.in)
 	if err != nil {
 		return err
 	}
@@ -120,15 +120,15 @@ func (c *cli) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 	tick := time.NewTicker(c.interval())
 	defer tick.Stop()
 	for {
-		f := &frame{screen: screen}
-		width, height := sizeOf(screen)
+		f := term.NewFrame(screen)
+		width, height := term.Size(screen)
 		if err != nil {
-			fmt.Fprintln(f, c.paint(red, "! "+err.Error()))
+			fmt.Fprintln(f, c.paint(term.Red, "! "+err.Error()))
 		}
 		if err := c.showTop(f, v, height-1); err != nil {
 			return err
 		}
-		if _, err := io.WriteString(screen, drawScreen(f.String(), width, height, false)); err != nil {
+		if _, err := io.WriteString(screen, term.DrawScreen(f.String(), width, height, false)); err != nil {
 			return err
 		}
 		select {
@@ -150,30 +150,6 @@ func (c *cli) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 			return err
 		}
 	}
-}
-
-// keys puts the terminal into raw mode and returns the keys that the user presses. Call restore at
-// the end. Without a terminal, the channel is nil.
-func (c *cli) keys() (keys <-chan byte, restore func(), err error) {
-	keyboard, ok := c.in.(*os.File)
-	if !ok || !term.IsTerminal(int(keyboard.Fd())) {
-		return nil, func() {}, nil
-	}
-	before, err := term.MakeRaw(int(keyboard.Fd()))
-	if err != nil {
-		return nil, nil, fmt.Errorf("read keys: %w", err)
-	}
-	pressed := make(chan byte)
-	go func() { // runs until the process exits, because a read from a terminal cannot be interrupted
-		b := make([]byte, 1)
-		for {
-			if n, err := keyboard.Read(b); err != nil || n == 0 {
-				return
-			}
-			pressed <- b[0]
-		}
-	}()
-	return pressed, func() { _ = term.Restore(int(keyboard.Fd()), before) }, nil
 }
 
 // showTop prints the state of the cluster. It shows only as many running tasks as fit into lines.
@@ -198,11 +174,11 @@ func (c *cli) showTop(w io.Writer, v *client.TopView, lines int) error {
 		if n.Draining {
 			status += ", draining"
 		}
-		nodes.row(n.Name, role, status, fmt.Sprintf("%d/%d", min(n.Running, n.Slots), n.Slots),
+		nodes.Row(n.Name, role, status, fmt.Sprintf("%d/%d", min(n.Running, n.Slots), n.Slots),
 			strconv.Itoa(max(0, n.Running-n.Slots)), fmt.Sprintf("%.0f%%", 100*n.Load), n.Version)
-		nodes.mark(2, statusStyle(status))
+		nodes.Mark(2, statusStyle(status))
 	}
-	if err := nodes.flush(); err != nil {
+	if err := nodes.Flush(); err != nil {
 		return err
 	}
 	fmt.Fprintln(w)
@@ -217,13 +193,13 @@ func (c *cli) showTop(w io.Writer, v *client.TopView, lines int) error {
 		if err == nil {
 			ran = max(v.At.Sub(since), 0).Truncate(time.Second).String()
 		}
-		running.row(ran, t.ID, t.Type, t.Node, countOrEmpty(t.Attempt), t.Owner)
-		running.mark(1, linkTo(c.api.TaskPage(t.ID)))
+		running.Row(ran, t.ID, t.Type, t.Node, countOrEmpty(t.Attempt), t.Owner)
+		running.Mark(1, term.LinkTo(c.api.TaskPage(t.ID)))
 	}
 	if len(v.Running) == 0 {
-		running.row("no tasks are running")
+		running.Row("no tasks are running")
 	}
-	return running.flush()
+	return running.Flush()
 }
 
 // showCounts prints the number of tasks by status, the rates, and what happened in the last hour.
@@ -234,13 +210,13 @@ func (c *cli) showCounts(v *client.TopView) error {
 	for _, status := range statuses {
 		counts = append(counts, thousands(int64(v.Cluster.Tasks[status])))
 	}
-	tasks.row(counts...)
+	tasks.Row(counts...)
 	for i, status := range statuses {
 		if v.Cluster.Tasks[status] > 0 {
-			tasks.mark(i, statusStyle(status))
+			tasks.Mark(i, statusStyle(status))
 		}
 	}
-	if err := tasks.flush(); err != nil {
+	if err := tasks.Flush(); err != nil {
 		return err
 	}
 	line := "per second: unknown"

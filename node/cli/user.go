@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"pytasks/httpapi/auth"
 	"pytasks/node/client"
@@ -89,9 +87,9 @@ func (c *cli) userListCommand() *cobra.Command {
 		}
 		table := c.table("NAME", "SCOPES", "PROTECTED TASKS", "CREATED")
 		for _, u := range users {
-			table.row(u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt))
+			table.Row(u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt))
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return cmd
 }
@@ -231,9 +229,9 @@ func (c *cli) keysListCommand() *cobra.Command {
 			case k.VerifyUntil != nil:
 				use += " until " + k.VerifyUntil.Local().Format(time.DateTime)
 			}
-			table.row(k.ID, k.Algorithm, created, use)
+			table.Row(k.ID, k.Algorithm, created, use)
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return cmd
 }
@@ -275,16 +273,4 @@ JSON object.`,
 
 func passwordFlag(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVar(file, "password-file", "", "file with the password, or - for standard input")
-}
-
-// askHidden asks for a text on the terminal without showing it. asked is false without a terminal.
-func (c *cli) askHidden(prompt string) (text []byte, asked bool, err error) {
-	terminal, _ := c.in.(*os.File)
-	if terminal == nil || !term.IsTerminal(int(terminal.Fd())) {
-		return nil, false, nil
-	}
-	fmt.Fprint(c.err, prompt)
-	text, err = term.ReadPassword(int(terminal.Fd()))
-	fmt.Fprintln(c.err)
-	return text, true, err
 }

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -43,13 +43,13 @@ func (c *cli) watchable(cmd *cobra.Command) *cobra.Command {
 func (c *cli) watch(ctx context.Context, title string, show func() error) error {
 	out := c.out
 	defer func() { c.out = out }()
-	screen := terminalOf(out)
+	screen := term.Of(out)
 	if c.json || !c.supportsEscapes() {
 		screen = nil
 	}
 	last := ""
 	for first := true; ; first = false {
-		f := &frame{screen: terminalOf(out)}
+		f := term.NewFrame(out)
 		c.out = f
 		err := show()
 		if ctx.Err() == nil && (first && noResult(err) || isDenied(err)) {
@@ -89,13 +89,13 @@ func noResult(err error) bool {
 
 // showFrame shows the output of one run, and its error if it has one. last is the output of the run
 // before; showFrame updates it.
-func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *frame, failure error, last *string) error {
+func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *term.Frame, failure error, last *string) error {
 	if c.json {
 		if failure != nil {
 			fmt.Fprintf(c.err, "pytasks: %v\n", failure)
 		}
 		var line bytes.Buffer
-		if json.Compact(&line, f.text.Bytes()) != nil || line.String() == *last || line.Len() == 0 {
+		if json.Compact(&line, []byte(f.String())) != nil || line.String() == *last || line.Len() == 0 {
 			return nil
 		}
 		*last = line.String()
@@ -103,13 +103,13 @@ func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *frame, 
 		return err
 	}
 	if failure != nil {
-		fmt.Fprintln(f, c.paint(red, "! "+failure.Error()))
+		fmt.Fprintln(f, c.paint(term.Red, "! "+failure.Error()))
 	}
 	text := f.String()
 	if screen != nil {
-		width, height := sizeOf(screen)
+		width, height := term.Size(screen)
 		head := fmt.Sprintf("%s, every %s: %s", time.Now().Format(time.TimeOnly), config.ShortDuration(c.interval()), title)
-		_, err := io.WriteString(screen, drawScreen(c.paint(faint, head)+"\n"+text, width, height, *last == ""))
+		_, err := io.WriteString(screen, term.DrawScreen(c.paint(term.Faint, head)+"\n"+text, width, height, *last == ""))
 		*last = text
 		return err
 	}
@@ -122,34 +122,4 @@ func (c *cli) showFrame(out io.Writer, screen *os.File, title string, f *frame, 
 	*last = f.String()
 	_, err := io.WriteString(out, text)
 	return err
-}
-
-// drawScreen returns what to write to a terminal to replace its contents with a text. It omits
-// lines that do not fit. Only the first time, it clears the screen; later that would flicker, so it
-// overwrites the old contents.
-func drawScreen(text string, width, height int, first bool) string {
-	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
-	if most := max(height-1, 2); len(lines) > most {
-		left := len(lines) - most + 1
-		lines = append(lines[:most-1:most-1], fmt.Sprintf("... and %s", plural(left, "more line")))
-	}
-	var b strings.Builder
-	b.WriteString("\x1b[H")
-	if first {
-		b.WriteString("\x1b[2J")
-	}
-	for _, line := range lines {
-		b.WriteString(clip(line, width) + "\x1b[K\r\n")
-	}
-	b.WriteString("\x1b[J")
-	return b.String()
-}
-
-// compact returns JSON on one line.
-func compact(raw json.RawMessage) []byte {
-	var line bytes.Buffer
-	if json.Compact(&line, raw) != nil {
-		return bytes.TrimSpace(raw)
-	}
-	return line.Bytes()
 }

@@ -211,20 +211,3 @@ func TestLogsSeparate(t *testing.T) {
 		t.Errorf("--logs alone: got %d, %q", code, errs)
 	}
 }
-
-func TestClip(t *testing.T) {
-	for _, c := range []struct {
-		line  string
-		width int
-		want  string
-	}{
-		{"abc", 3, "abc"}, {"abc", 2, "ab\x1b[0m"}, {"äöü", 2, "äö\x1b[0m"}, {"", 0, ""},
-		{"\x1b[31mred\x1b[0m", 3, "\x1b[31mred\x1b[0m"}, {"\x1b[31mred\x1b[0m", 2, "\x1b[31mre\x1b[0m"},
-		{linkTo("http://m").apply("id"), 2, "\x1b]8;;http://m\aid\x1b]8;;\a"},
-		{linkTo("http://m").apply("id"), 1, "\x1b]8;;http://m\ai\x1b]8;;\a\x1b[0m"},
-	} {
-		if got := clip(c.line, c.width); got != c.want {
-			t.Errorf("%q to %d: got %q, want %q", c.line, c.width, got, c.want)
-		}
-	}
-}

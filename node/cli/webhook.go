@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/event"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -71,10 +72,10 @@ func (c *cli) webhookListCommand() *cobra.Command {
 			if w.Dropped > 0 {
 				waiting += fmt.Sprintf(" (%d dropped)", w.Dropped)
 			}
-			table.row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
-				withoutPassword(w.URL), printable(w.Error))
+			table.Row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
+				withoutPassword(w.URL), term.Printable(w.Error))
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.watchable(cmd)
 }
@@ -116,7 +117,7 @@ accepts the message, it gets events again.`,
 		if c.json {
 			err = c.printJSON(raw)
 		} else if t.Accepted {
-			_, err = fmt.Fprintln(c.out, "accepted:", printable(t.Answer))
+			_, err = fmt.Fprintln(c.out, "accepted:", term.Printable(t.Answer))
 		}
 		if err == nil && !t.Accepted {
 			err = errors.New("the webhook did not accept the message: " + t.Error)

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/internal/yamlfile"
 	"pytasks/taskpacks/textfile"
@@ -149,12 +150,12 @@ func (c *cli) workflowListCommand() *cobra.Command {
 		}
 		table := c.table("ID", "NAME", "STATUS", "STEPS", "OWNER", "CREATED", "TOOK")
 		for _, w := range workflows {
-			table.row(w.ID, w.Name, w.Status, strconv.Itoa(w.StepCount), w.Owner, localTime(w.CreatedAt),
+			table.Row(w.ID, w.Name, w.Status, strconv.Itoa(w.StepCount), w.Owner, localTime(w.CreatedAt),
 				took(w.CreatedAt, w.FinishedAt))
-			table.mark(0, linkTo(api.WorkflowPage(w.ID)))
-			table.mark(2, statusStyle(w.Status))
+			table.Mark(0, term.LinkTo(api.WorkflowPage(w.ID)))
+			table.Mark(2, statusStyle(w.Status))
 		}
-		return table.flush()
+		return table.Flush()
 	})
 	return c.watchable(cmd)
 }
@@ -202,23 +203,23 @@ func (c *cli) showWorkflow(api *client.Client, w *client.Workflow) error {
 		{"page", api.WorkflowPage(w.ID)},
 	} {
 		if line[1] != "" {
-			table.row(line[:]...)
+			table.Row(line[:]...)
 			if line[0] == "status" {
-				table.mark(1, statusStyle(w.Status))
+				table.Mark(1, statusStyle(w.Status))
 			}
 		}
 	}
-	if err := table.flush(); err != nil {
+	if err := table.Flush(); err != nil {
 		return err
 	}
 	fmt.Fprintln(c.out)
 	table = c.table("STEP", "STATUS", "PARTS", "TOOK", "RESULT")
 	for _, s := range w.Steps {
-		table.row(s.Name, s.Status, partsOf(s), took(s.StartedAt, s.FinishedAt), stepResult(s))
-		table.mark(0, linkTo(api.TaskPage(s.Task)))
-		table.mark(1, statusStyle(s.Status))
+		table.Row(s.Name, s.Status, partsOf(s), took(s.StartedAt, s.FinishedAt), stepResult(s))
+		table.Mark(0, term.LinkTo(api.TaskPage(s.Task)))
+		table.Mark(1, statusStyle(s.Status))
 	}
-	return table.flush()
+	return table.Flush()
 }
 
 // partsOf returns how many parts of a step are finished, such as "37 of 100, 1 failed".

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 )
 
@@ -31,12 +32,12 @@ its steps. The exit code is 0 if the workflow succeeds, and 1 if not.`,
 // which steps start and end. The error is nil only if the workflow succeeds.
 func (c *cli) awaitWorkflow(ctx context.Context, api *client.Client, id string) error {
 	b := c.progressBar("waiting for the workflow")
-	defer b.close()
-	states := b.above(c.err)
+	defer b.Close()
+	states := b.Above(c.err)
 	colours := c.colours(c.err)
 	shown := map[string]string{} // the status of each step
 	w, err := api.FollowWorkflow(ctx, id, func(w *client.Workflow) error {
-		b.update(workflowProgress(w))
+		b.Update(workflowProgress(w))
 		for _, s := range w.Steps {
 			if c.json || s.Status == shown[s.Name] || s.Status == "SCHEDULED" || s.Status == "PENDING" {
 				continue
@@ -52,7 +53,7 @@ func (c *cli) awaitWorkflow(ctx context.Context, api *client.Client, id string) 
 		err = fmt.Errorf("stopped waiting for workflow %s, which continues: %w", id, err)
 		return &errorWithPage{err, api.WorkflowPage(id)}
 	}
-	b.close()
+	b.Close()
 	if c.json {
 		err = c.printJSON(w.Raw)
 	} else {
@@ -68,14 +69,14 @@ func (c *cli) awaitWorkflow(ctx context.Context, api *client.Client, id string) 
 func stepLine(s *client.Step, colours bool) string {
 	status := s.Status
 	if colours {
-		status = statusStyle(status).apply(status)
+		status = statusStyle(status).Apply(status)
 	}
 	line := s.Name + " " + status
 	if d := took(s.StartedAt, s.FinishedAt); d != "" {
 		line += " after " + d
 	}
 	if why := s.Why(); why != "" {
-		line += ": " + printable(why)
+		line += ": " + term.Printable(why)
 	}
 	return line
 }

@@ -1,4 +1,4 @@
-package cli
+package term
 
 import (
 	"fmt"
@@ -10,22 +10,21 @@ import (
 )
 
 const (
-	barDelay  = time.Second            // commands that take less time show no bar
+	BarDelay  = time.Second            // commands that take less time show no bar
 	barTick   = 200 * time.Millisecond // how often the bar is redrawn
 	barWidth  = 24                     // columns between the brackets
-	hintAfter = 5                      // printIfSlow prints its line after this many delays
+	hintAfter = 5                      // PrintIfSlow prints its line after this many delays
 )
 
-// unknown is the fraction of something that does not report its progress.
-const unknown = -1.0
+// Unknown is the fraction of something that does not report its progress.
+const Unknown = -1.0
 
-// progressBar is a line on the terminal that shows the progress of a command:
+// Bar is a line on the terminal that shows the progress of a command:
 //
 //	[##########--------------]  42% sending hello, 3s
 //
-// If standard error is not a terminal, the bar is nil, and all its methods do nothing. It is safe
-// for concurrent use.
-type progressBar struct {
+// Without a terminal, the bar is nil, and its methods do nothing. It is safe for concurrent use.
+type Bar struct {
 	screen *os.File
 	delay  time.Duration
 	start  time.Time
@@ -33,46 +32,37 @@ type progressBar struct {
 	drawer sync.WaitGroup
 
 	mu       sync.Mutex // guards the fields below
-	fraction float64    // 0 to 1, or unknown
+	fraction float64    // 0 to 1, or Unknown
 	what     string
-	hint     string // see printIfSlow
+	hint     string // see PrintIfSlow
 	drawn    bool   // the bar is on the screen, with the cursor after it
 	midline  bool   // the last text written above the bar did not end with a newline
 }
 
-// progressBar shows a progress bar on standard error. It returns nil if that is not a terminal or
-// if the command prints JSON. The caller must close the bar.
-func (c *cli) progressBar(what string) *progressBar {
-	screen := terminalOf(c.err)
-	if screen == nil || c.json || !c.supportsEscapes() {
-		return nil
-	}
-	return startBar(screen, what, min(barDelay, c.interval()))
-}
-
-func startBar(screen *os.File, what string, delay time.Duration) *progressBar {
-	b := &progressBar{
-		screen: screen, delay: delay, start: time.Now(), done: make(chan struct{}), fraction: unknown, what: what,
+// StartBar shows a bar on a terminal once the delay has passed. The caller must close it.
+func StartBar(screen *os.File, what string, delay time.Duration) *Bar {
+	b := &Bar{
+		screen: screen, delay: delay, start: time.Now(), done: make(chan struct{}), fraction: Unknown, what: what,
 	}
 	b.drawer.Go(b.run)
 	return b
 }
 
-func (b *progressBar) run() {
+func (b *Bar) run() {
 	tick := time.NewTicker(barTick)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			b.draw()
+			b.Draw()
 		case <-b.done:
 			return
 		}
 	}
 }
 
-// update sets the progress, from 0 to 1 or unknown, and the text next to the bar.
-func (b *progressBar) update(fraction float64, what string) {
+// Update sets the progress, from 0 to 1 or Unknown, and the text next to the bar.
+func (b *Bar) Update(fraction float64, what string) {
 	if b == nil {
 		return
 	}
@@ -81,8 +71,8 @@ func (b *progressBar) update(fraction float64, what string) {
 	b.fraction, b.what = fraction, what
 }
 
-// printIfSlow prints a line above the bar if the command takes long.
-func (b *progressBar) printIfSlow(hint string) {
+// PrintIfSlow prints a line above the bar if the command takes long.
+func (b *Bar) PrintIfSlow(hint string) {
 	if b == nil {
 		return
 	}
@@ -91,23 +81,23 @@ func (b *progressBar) printIfSlow(hint string) {
 	b.hint = hint
 }
 
-// upload returns a function that shows how many of size bytes were sent, or nil if there is no bar.
-func (b *progressBar) upload(what string, size int) func(int) {
+// Upload returns a function that shows how many of size bytes were sent, or nil if there is no bar.
+func (b *Bar) Upload(what string, size int) func(int) {
 	if b == nil {
 		return nil
 	}
 	return func(sent int) {
 		if sent == size {
-			b.update(unknown, "installing "+what)
+			b.Update(Unknown, "installing "+what)
 			return
 		}
-		b.update(float64(sent)/float64(size),
+		b.Update(float64(sent)/float64(size),
 			fmt.Sprintf("sending %s, %.1f of %.1f MiB", what, float64(sent)/(1<<20), float64(size)/(1<<20)))
 	}
 }
 
-// close removes the bar from the screen. It can be called twice.
-func (b *progressBar) close() {
+// Close removes the bar from the screen. It can be called twice.
+func (b *Bar) Close() {
 	if b == nil {
 		return
 	}
@@ -124,9 +114,9 @@ func (b *progressBar) close() {
 	b.clear()
 }
 
-// above returns a writer for text that a command prints while the bar is on the screen. The text
+// Above returns a writer for text that a command prints while the bar is on the screen. The text
 // goes to w.
-func (b *progressBar) above(w io.Writer) io.Writer {
+func (b *Bar) Above(w io.Writer) io.Writer {
 	if b == nil {
 		return w
 	}
@@ -134,7 +124,7 @@ func (b *progressBar) above(w io.Writer) io.Writer {
 }
 
 type barWriter struct {
-	bar *progressBar
+	bar *Bar
 	w   io.Writer
 }
 
@@ -148,9 +138,9 @@ func (p *barWriter) Write(text []byte) (int, error) {
 	return p.w.Write(text)
 }
 
-// draw draws the bar after the delay has passed. It ignores write errors: the command can succeed
-// without a bar.
-func (b *progressBar) draw() {
+// Draw draws a bar that is not nil, after the delay has passed. It ignores write errors: the command
+// can succeed without a bar.
+func (b *Bar) Draw() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	elapsed := time.Since(b.start)
@@ -162,13 +152,13 @@ func (b *progressBar) draw() {
 		_, _ = fmt.Fprintln(b.screen, b.hint)
 		b.hint = ""
 	}
-	width, _ := sizeOf(b.screen)
+	width, _ := Size(b.screen)
 	_, _ = fmt.Fprintf(b.screen, "\r%s\x1b[K", clip(barLine(b.fraction, b.what, elapsed), width-1))
 	b.drawn = true
 }
 
 // clear removes the bar from its line. The caller must hold mu.
-func (b *progressBar) clear() {
+func (b *Bar) clear() {
 	if b.drawn {
 		_, _ = fmt.Fprint(b.screen, "\r\x1b[K")
 		b.drawn = false
@@ -176,7 +166,7 @@ func (b *progressBar) clear() {
 }
 
 func barLine(fraction float64, what string, elapsed time.Duration) string {
-	what = printable(what)
+	what = Printable(what)
 	elapsed = elapsed.Truncate(time.Second)
 	if fraction < 0 {
 		return fmt.Sprintf("%s, %s", what, elapsed)

@@ -1,4 +1,4 @@
-package termsafe
+package term
 
 import (
 	"regexp"
@@ -11,7 +11,7 @@ import (
 // filtered writes a text in parts of a size, and returns what arrives.
 func filtered(t *testing.T, text string, size int) string {
 	var out strings.Builder
-	w := New(&out)
+	w := newFilter(&out)
 	for len(text) > 0 {
 		part := text[:min(size, len(text))]
 		if n, err := w.Write([]byte(part)); n != len(part) || err != nil {
@@ -46,7 +46,7 @@ var examples = []struct{ name, text, want string }{
 	{"endless sequence", "\x1b[" + strings.Repeat("1", 200) + "m", "?[" + strings.Repeat("1", 200) + "m"},
 }
 
-func TestWriter(t *testing.T) {
+func TestFilter(t *testing.T) {
 	for _, tt := range examples {
 		want := strings.ReplaceAll(tt.want, "?", "\ufffd")
 		for size := 1; size <= len(tt.text); size++ {
@@ -61,7 +61,7 @@ func TestWriter(t *testing.T) {
 var colour = regexp.MustCompile("\x1b\\[[0-9;:]*m")
 
 // FuzzWriter checks that nothing but colours passes, however the text is split.
-func FuzzWriter(f *testing.F) {
+func FuzzFilter(f *testing.F) {
 	for i, tt := range examples {
 		f.Add(tt.text, uint8(i))
 	}

@@ -1,8 +1,4 @@
-// Package termsafe keeps text from other people from controlling a terminal.
-//
-// A control sequence can set the title of a window, write to the clipboard, or make the terminal type an
-// answer into the shell. Colours are the only ones that a log needs.
-package termsafe
+package term
 
 import (
 	"bytes"
@@ -21,34 +17,34 @@ const (
 	eraseLine = "\x1b[K"
 )
 
-// Writer passes on text, tabs, line breaks, carriage returns and colours (SGR sequences). It replaces all
+// filter passes on text, tabs, line breaks, carriage returns and colours (SGR sequences). It replaces all
 // other control characters and invalid UTF-8 with U+FFFD, so that other sequences appear as text. The result
-// does not depend on how the text is split into writes. A Writer is safe for concurrent use.
-type Writer struct {
+// does not depend on how the text is split into writes. A filter is safe for concurrent use.
+type filter struct {
 	mu       sync.Mutex
 	w        io.Writer
 	pending  []byte // the beginning of a sequence or a character; guarded by mu
 	coloured bool   // the last sequence was not a reset; guarded by mu
 }
 
-// New returns a Writer that writes to w. Call Flush at the end.
-func New(w io.Writer) *Writer { return &Writer{w: w} }
+// newFilter returns a filter that writes to w. Call Flush at the end.
+func newFilter(w io.Writer) *filter { return &filter{w: w} }
 
 // Write writes what is safe of text. It keeps back an incomplete sequence or character at the end.
-func (f *Writer) Write(text []byte) (int, error) {
+func (f *filter) Write(text []byte) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if _, err := f.w.Write(f.filter(append(f.pending, text...), false)); err != nil {
+	if _, err := f.w.Write(f.clean(append(f.pending, text...), false)); err != nil {
 		return 0, err
 	}
 	return len(text), nil
 }
 
 // Flush writes what was kept back, and switches colours off if they are still on.
-func (f *Writer) Flush() error {
+func (f *filter) Flush() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	safe := f.filter(f.pending, true)
+	safe := f.clean(f.pending, true)
 	if f.coloured {
 		safe, f.coloured = append(safe, reset...), false
 	}
@@ -59,8 +55,8 @@ func (f *Writer) Flush() error {
 	return err
 }
 
-// filter returns the safe form of text. Unless it is the last one, its incomplete end becomes f.pending.
-func (f *Writer) filter(text []byte, last bool) []byte {
+// clean returns the safe form of text. Unless it is the last one, its incomplete end becomes f.pending.
+func (f *filter) clean(text []byte, last bool) []byte {
 	safe := make([]byte, 0, len(text))
 	for len(text) > 0 {
 		sequence, complete := leadingSequence(text)
