@@ -43,8 +43,9 @@ del sys.modules["resource"]
 FOLDER = os.path.dirname(os.path.abspath(__file__)) + os.sep
 sys.path.insert(0, FOLDER)
 from pytasks import Call, Permanent, Retry, TaskStopped, _logs, _modules, _runtime, current, progress
-from pytasks._json import SIMPLIFIERS, JSONError, dump, encode, message_of, to_json
-from pytasks._task import failure_name
+from pytasks._errors import failure_name
+from pytasks._json import JSONError
+from pytasks._values import SIMPLIFIERS, decode_request, dump, encode, message_of, simplifiers_of, to_json
 
 del sys.path[0]
 if "_PYTASKS_PYTHONPATH" in os.environ or "_PYTASKS_PYTHONUSERBASE" in os.environ:  # from a temporary node
@@ -882,21 +883,6 @@ def to_array(values, dtype):
     return converted
 
 
-RESULT_KINDS = {  # how simplify writes these classes
-    "builtins.bytearray": "str",
-    "builtins.bytes": "str",
-    "datetime.date": "str",  # also for datetime, its subclass. Without a time zone, it does not fit the kind "datetime"
-    "datetime.time": "str",
-    "datetime.timedelta": "float",
-    "decimal.Decimal": "str",
-    "ipaddress._IPAddressBase": "str",
-    "pandas.DataFrame": "list",
-    "pathlib.PurePath": "str",
-    "pydantic.BaseModel": "dict",
-    "uuid.UUID": "str",
-}
-
-
 class ResultReader(TypeReader):
     """Reads the annotation of a return value, and describes the JSON that callers get for it: see
     simplify. If it does not know the type, any value fits."""
@@ -917,8 +903,7 @@ class ResultReader(TypeReader):
         return super().read_generic(hint)
 
     def read_class(self, hint):
-        for base in getattr(hint, "__mro__", ()):
-            kind = RESULT_KINDS.get("%s.%s" % (base.__module__.partition(".")[0], base.__name__))
+        for _, kind in simplifiers_of(hint):
             if kind:
                 return {"kind": kind}, None
         return super().read_class(hint)
@@ -1050,19 +1035,27 @@ def convert_arguments(task, values):
 def encode_result(result, continues=False):
     """Returns a result as JSON. continues is True if the task is still running, and this is one of the
     items that it yields."""
-    files = sys.modules.get("pytasks._files")
-    if files:
-        files.returning = files.Returning(worker.main_thread, worker.folder, continues)
+    paths = []  # of the files in the result
+
+    def send_file(file):
+        """The node runs on the same machine, so it only needs the path. If the task continues, it may change the
+        file, so the node gets a copy."""
+        path, folder = os.path.realpath(file._path), os.path.realpath(worker.folder)
+        if continues or not path.startswith(os.path.dirname(folder) + os.sep):  # that has all folders of the task
+            import shutil
+            import tempfile
+
+            path = shutil.copyfile(path, os.path.join(tempfile.mkdtemp(dir=folder), "file"))
+        paths.append(path)
+        return {"$file": "", "path": path, "name": file.name, "type": file.type or ""}
+
     try:
-        text = encode(result)
-        if files and files.returning.paths and not worker.forked:
-            worker.send(to_json({"files": files.returning.paths}))
-        return text
+        text = encode(result, "result", send_file)
     except JSONError as err:
         raise ResultError(str(err)) from None
-    finally:
-        if files:
-            files.returning = None
+    if paths and not worker.forked:
+        worker.send(to_json({"files": paths}))
+    return text
 
 
 def simplify_path(path):
@@ -1075,7 +1068,7 @@ def simplify_path(path):
     return str(path)
 
 
-SIMPLIFIERS["pathlib.PurePath"] = simplify_path
+SIMPLIFIERS["pathlib.PurePath"] = simplify_path, "str"
 
 
 def describe_error(err, whose):
@@ -1440,7 +1433,7 @@ class Worker:
                 self.close_loop()
                 return 0
             try:
-                request = read_request(frame)
+                request = decode_request(frame)
             except RecursionError:
                 err = ArgumentError("the arguments have too many levels")
                 self.channel.write(to_json({"error": dict(describe_error(err, ""), permanent=True)}))
@@ -1571,19 +1564,6 @@ def start_stack_thread(fds):
     except RuntimeError:
         pass  # tasks can still run if the system allows no more threads
     threading.stack_size(was)
-
-
-def read_request(frame):
-    """Decodes a request. If the arguments contain files, the request begins with their paths, and the files
-    become objects of the class File."""
-    begin = b'{"files":'
-    if not frame.startswith(begin):
-        return json.loads(frame)
-    from pytasks._files import args_reader
-
-    text = frame.decode()
-    paths, _ = json.JSONDecoder().raw_decode(text, len(begin))
-    return json.loads(text, object_hook=args_reader(paths))
 
 
 def event_loop():

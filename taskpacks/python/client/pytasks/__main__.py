@@ -11,7 +11,7 @@ def main(arguments):
     if arguments != ["stubs"]:
         return "usage: python -m pytasks stubs\n\n" + __doc__
     from . import ClusterError, cluster
-    from ._http import Response
+    from ._connection import Response
 
     try:
         text = cluster._queue.nodes.open("GET", "/simple/pytasks/tasks.pyi", read=Response.finish)

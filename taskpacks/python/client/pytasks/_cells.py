@@ -1,4 +1,4 @@
-"""Makes a script from a function in a notebook or an interactive session.
+"""Makes the source of a script from a function in a notebook or an interactive session.
 
 The script does not contain whole cells, because they may load data or run for hours. It only has the
 function and what the function uses: other functions and classes, imports, and variables with simple values,
@@ -15,35 +15,6 @@ import sys
 
 from ._hints import is_alias
 from ._imports import METADATA
-from ._script import CELLS, Imported, Script, read_files
-
-
-def script_of(fn):
-    """Returns the Script with a function that was defined in a cell."""
-    known = _known.get(fn.__name__)
-    if known is None or known.fn is not fn or known.is_outdated():
-        known = _known[fn.__name__] = CellScript(fn)
-    return known.script
-
-
-_known = {}  # the latest CellScript of each function, by the function's name
-
-
-class CellScript:
-    """The script of a function, and what it was made of."""
-
-    def __init__(self, fn):
-        self.fn, self.metadata, self.cells = fn, metadata(fn.__globals__), Cells(fn.__globals__)
-        self.cells.add_definition(fn)
-        source = self.metadata + "".join(part.rstrip("\n") + "\n" for part in self.cells.parts)
-        files = read_files(CELLS + ".py", source.encode())
-        self.script = Script(CELLS, CELLS + ".py", files.contents, included=files.included)
-        self.imported = Imported(files)
-
-    def is_outdated(self):
-        if self.imported.is_outdated() or self.imported.files.has_new_data():
-            return True
-        return self.cells.is_outdated() or self.metadata != metadata(self.fn.__globals__)
 
 
 def metadata(scope):
@@ -58,18 +29,21 @@ def metadata(scope):
 class Cells:
     """The parts of the cells that a function needs."""
 
-    def __init__(self, scope):
-        self.scope = scope  # the variables of the notebook
+    def __init__(self, fn):
+        self.scope = fn.__globals__  # the variables of the notebook
+        self.metadata = metadata(self.scope)
         self.parts = []  # pieces of source text, in an order in which they can run
         self.seen = set()  # the names that were added
         self.values = {}  # the variables that the function uses, by name; for simple values, their repr
+        self.add_definition(fn)
+        self.source = self.metadata + "".join(part.rstrip("\n") + "\n" for part in self.parts)
 
     def is_outdated(self):
-        """Reports whether a variable that the function uses has changed."""
+        """Reports whether a variable that the function uses has changed, or the dependencies have."""
         return any(
             repr(self.scope.get(name)) != value if isinstance(value, str) else self.scope.get(name) is not value
             for name, value in self.values.items()
-        )
+        ) or self.metadata != metadata(self.scope)
 
     def add_definition(self, item):
         """Adds a function or class from a cell, after everything that it uses."""
@@ -80,7 +54,7 @@ class Cells:
 
     def add_used(self, source, user):
         """Adds the variables of the notebook that a source text uses."""
-        used = {name: set() for name in global_names(symtable.symtable(source, CELLS, "exec"))}
+        used = {name: set() for name in global_names(symtable.symtable(source, "notebook", "exec"))}
         for node in ast.walk(ast.parse(source)):  # finds the attributes after a name: os.path.join is ("path", "join")
             attributes = ()
             while isinstance(node, ast.Attribute):

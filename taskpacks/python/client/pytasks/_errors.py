@@ -1,4 +1,4 @@
-"""The exceptions that tasks raise and get."""
+"""The exceptions that tasks raise and get, and their names in the option retry_on."""
 
 
 class Permanent(Exception):
@@ -17,10 +17,10 @@ class Retry(Exception):
     def __init__(self, *args, after=None):
         super().__init__(*args)
         if after is not None:
-            from ._task import nanoseconds
+            from ._forms import parse_nanoseconds
 
             try:
-                self.after = nanoseconds(after, least=0) / 1e9
+                self.after = parse_nanoseconds(after, least=0) / 1e9
             except ValueError as err:
                 raise ValueError("Retry: after=%r: %s" % (after, err)) from None
 
@@ -29,6 +29,28 @@ class TaskStopped(BaseException):
     """Raised in the main thread when the task times out or is cancelled. Clean up and let it
     propagate: the process is killed soon afterwards. TaskTimeout and TaskCancelled are other names
     for this class; it does not say which of the two happened."""
+
+
+REASONS = ("error", "timeout", "memory", "crash", "worker_lost")  # why an attempt can fail
+
+
+def failure_names(failures):
+    """Returns the names of exception classes and reasons, as the cluster knows them. Returns None if failures has
+    anything else."""
+    failures = failures if isinstance(failures, (list, tuple, set)) else [failures]
+    names = [failure_name(item) for item in failures]
+    return names if None not in names else None
+
+
+def failure_name(failure):
+    if isinstance(failure, type) and issubclass(failure, BaseException):
+        name = failure.__name__
+        return "%s.%s" % (failure.__module__, name) if name in REASONS else name  # such as zlib.error
+    return failure if failure in REASONS else None
+
+
+def not_celery(name):
+    return TypeError("use %s.submit(...), and its result() instead of get(); or %s.remote(...) to wait" % (name, name))
 
 
 for _class in (Permanent, Retry, TaskStopped):

@@ -4,7 +4,7 @@ import time
 from urllib.parse import urlencode
 
 from ._backoff import Backoff
-from ._http import Response
+from ._connection import Response
 from ._json import loads
 from ._options import read_moment
 

@@ -10,16 +10,12 @@ from __future__ import annotations
 
 import builtins
 import json
-import math
-import os
 import sys
 from typing import Any, Dict, List, Optional
 
-from ._json import message_of
 from ._stdlib import is_library_file
+from ._values import MAX_DEPTH, MAX_SIZE, NotData, encode_typed, message_of
 
-MAX_SIZE = 16 << 10  # of a description, in bytes; every node stores it with the task
-MAX_DEPTH = 8  # of values and of groups
 # The attributes of built-in exceptions, which are not in their __dict__.
 FIELDS = (
     "errno", "strerror", "filename", "filename2", "characters_written", "name", "path", "msg", "encoding", "object",
@@ -28,11 +24,6 @@ FIELDS = (
 # Exceptions that would have a special meaning where the client raises them: they end loops or cancel futures.
 NOT_RAISED = ("StopIteration", "StopAsyncIteration", "BaseExceptionGroup")
 MODULES_NOT_RAISED = ("asyncio", "concurrent", "queue", "_queue")
-CONTAINERS = {"tuple": tuple, "set": set, "frozenset": frozenset}
-
-
-class NotData(Exception):
-    """A value cannot be written as JSON, or is too large."""
 
 
 def describe(err: BaseException, message: str) -> Optional[Dict[str, Any]]:
@@ -60,7 +51,7 @@ def describe_within(err: BaseException, size: int, depth: int) -> Dict[str, Any]
     attributes = {}
     for name, value in attributes_of(err).items():
         try:
-            attributes[name] = encode(value)
+            attributes[name] = encode_typed(value)
         except NotData:
             pass
     room = size - size_of(described) - len(',"attributes":{}')
@@ -105,7 +96,7 @@ def attributes_of(err: BaseException) -> Dict[str, object]:
 def argument(value: object, size: int) -> object:
     """Returns an argument of an exception as JSON. If it is not data or too large, it becomes text."""
     try:
-        data = encode(value)
+        data = encode_typed(value)
         if size_of(data) <= size:
             return data
     except NotData:
@@ -117,48 +108,6 @@ def argument(value: object, size: int) -> object:
     while size_of(text) > size:
         text = shorten(text, min(size, len(text) * 3 // 4))
     return text
-
-
-def encode(value: Any, depth: int = 0) -> object:
-    """Returns a value as JSON. What JSON does not have becomes an object with one key, which is the type."""
-    if depth > MAX_DEPTH or isinstance(value, (str, bytes, list, tuple, dict, set)) and len(value) > MAX_SIZE:
-        raise NotData
-    if value is None or isinstance(value, (bool, str)) or isinstance(value, int) and value.bit_length() < 4096:
-        return value
-    if isinstance(value, float):
-        return value if math.isfinite(value) else {"float": repr(float(value))}
-    if isinstance(value, (bytes, bytearray)):
-        return {"bytes": value.decode("latin-1")}  # readable, so that the node can hide secrets in it
-    if isinstance(value, list):
-        return [encode(item, depth + 1) for item in value]
-    if isinstance(value, dict):
-        return {"dict": [[encode(key, depth + 1), encode(item, depth + 1)] for key, item in value.items()]}
-    for name, cls in CONTAINERS.items():
-        if isinstance(value, cls):
-            return {name: [encode(item, depth + 1) for item in value]}
-    if type(value).__module__.partition(".")[0] == "pathlib":
-        return {"path": os.fspath(value)}
-    raise NotData
-
-
-def decode(data: Any) -> Any:
-    """Reverses encode. A type that this client does not know stays as it is."""
-    if isinstance(data, list):
-        return [decode(item) for item in data]
-    if not isinstance(data, dict) or len(data) != 1:
-        return data
-    (kind, inner), = data.items()
-    if kind in CONTAINERS:
-        return CONTAINERS[kind](decode(inner))
-    if kind == "dict":
-        return dict(decode(inner))
-    if kind == "bytes":
-        return inner.encode("latin-1", "replace")
-    if kind == "path":
-        import pathlib
-
-        return pathlib.Path(inner)
-    return float(inner) if kind == "float" else data
 
 
 def name_of(cls: type) -> str:

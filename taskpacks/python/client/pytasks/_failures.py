@@ -5,8 +5,9 @@ import re
 import reprlib
 
 from . import _runtime
-from ._exceptions import decode, find_class
+from ._exceptions import find_class
 from ._json import loads
+from ._values import decode_typed
 
 
 class ClusterError(Exception):
@@ -98,7 +99,7 @@ def class_of(name, bases):
 
 def rebuild(task, name, described):
     """Returns the exception of a task with its args and attributes. described is the description from _exceptions.py."""
-    bases, args = described["classes"], decode(described["args"])
+    bases, args = described["classes"], decode_typed(described["args"])
     members = [
         rebuild({**task, "error": member}, member["type"], member) for member in described.get("exceptions", ())
     ]
@@ -118,7 +119,7 @@ def rebuild(task, name, described):
         is_taken = key in vars(error) or key.startswith("_") and key != "__notes__"
         if not is_taken or key == "reason" and isinstance(error, UnicodeError):
             try:
-                setattr(error, key, decode(value))
+                setattr(error, key, decode_typed(value))
             except (AttributeError, TypeError):
                 pass  # the class computes it
     return error

@@ -82,51 +82,16 @@ class File:
         return shutil.copyfile(self._path, to)
 
     def _fetch(self, to):
-        from ._transfer import download
-
-        download(self, to)
+        nodes, task = self._source
+        nodes.download(self, task, to)
         return to
 
-    def _reference(self):
-        """Returns the file as a JSON object."""
-        if self._source is None:
-            import threading
-
-            if returning is not None and returning.thread == threading.get_ident():
-                return returning.reference(self)
-            from ._transfer import upload
-
-            upload(self)
+    def _as_json(self):
+        """Returns the JSON object for a file that the cluster has."""
         return {"$file": self.sha256, "name": self.name, "size": self.size, "type": self.type or ""}
 
 
-File.__module__ = "pytasks"  # how _json.py recognises it
-
-
-class Returning:
-    """Passes the files in the result of a task to the node. The node runs on the same machine, so it only needs
-    their paths."""
-
-    def __init__(self, thread, folder, continues):
-        """thread is the id of the thread that writes the result, and folder the working directory of the
-        task. continues is True if the task is still running. Then this copies the files, because the task may
-        change them."""
-        self.thread, self.folder, self.continues = thread, os.path.realpath(folder), continues
-        self.allowed = os.path.dirname(self.folder) + os.sep  # contains all folders of the task
-        self.paths = []  # of the files in the result
-
-    def reference(self, file):
-        path = os.path.realpath(file._path)
-        if self.continues or not path.startswith(self.allowed):
-            import shutil
-            import tempfile
-
-            path = shutil.copyfile(path, os.path.join(tempfile.mkdtemp(dir=self.folder), "file"))
-        self.paths.append(path)
-        return {"$file": "", "path": path, "name": file.name, "type": file.type or ""}
-
-
-returning = None  # a Returning while the node's runner.py writes a result
+File.__module__ = "pytasks"  # how _values.py recognises it
 
 
 def from_json(value):
@@ -138,18 +103,6 @@ def from_json(value):
     file.sha256, file._path, file._source, file._sent = sha256, value.get("path"), (None, None), None
     file.name, file.type, file.size = value.get("name") or "file", value.get("type"), value.get("size")
     return file
-
-
-def args_reader(paths):
-    """Returns an object_hook for the arguments of a task. The node has put the files in them at these
-    paths. Any other path comes from the caller, who must not choose what the task reads."""
-    paths = set(paths)
-
-    def read(value):
-        path = value.get("path")
-        return from_json(value) if isinstance(path, str) and path in paths else value
-
-    return read
 
 
 def safe_name(name):

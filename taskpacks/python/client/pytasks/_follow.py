@@ -11,8 +11,9 @@ from typing import Any, Iterator, List, Optional
 from urllib.parse import quote
 
 from . import _backoff
+from ._connection import LINES, Response, is_temporary
 from ._failures import ClusterError
-from ._http import LINES, WORKED_AFTER, Response, is_temporary
+from ._http import WORKED_AFTER
 from ._watcher import whole_lines
 
 

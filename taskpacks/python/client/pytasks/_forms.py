@@ -65,6 +65,19 @@ def parse_duration(value: object) -> float:
     return seconds
 
 
+def parse_nanoseconds(duration: object, least: int = 1) -> int:
+    """Converts a duration for @task and Retry, and checks its range. Their errors name the value themselves."""
+    try:
+        value = round(max(-1, min(parse_duration(duration), 1e10)) * 1e9)
+    except ValueError as err:
+        if str(err).endswith(NOT_A_DURATION):  # other errors have a better hint
+            raise ValueError('use seconds, a timedelta or a text such as "30s"') from None
+        raise
+    if not least <= value <= 9e18:
+        raise ValueError("use a duration between %s and 285 years" % ("1ns" if least else "0"))
+    return value
+
+
 def nanoseconds_in(text: str, negative: bool, value: str) -> int:
     """Parses a duration without its sign. value is for errors."""
     if re.fullmatch(NUMBER, text):

@@ -5,13 +5,11 @@ import inspect
 import itertools
 import json
 import math
-import sys
 
-from ._cluster import cluster
-from ._json import encode
 from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
 from ._script import locate
 from ._signature import signature as signature_of
+from ._values import encode
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
@@ -97,15 +95,7 @@ class RemoteTask:
     def encode(self, arguments, name="arguments"):
         """Returns arguments as JSON. If they contain files, it sends those to the cluster first. name is what errors
         call the arguments."""
-        if __package__ + "._files" not in sys.modules:  # nobody has made a File
-            return encode(arguments, name)
-        from ._transfer import destination
-
-        destination.nodes = self.cluster._queue.nodes
-        try:
-            return encode(arguments, name)
-        finally:
-            destination.nodes = None
+        return encode(arguments, name, lambda file: self.cluster._queue.nodes.upload(file))
 
     def remote(self, /, *args, **kwargs):
         """Runs a task on the cluster and returns its result. If you interrupt it, the task is cancelled."""
@@ -176,7 +166,7 @@ def refuse_nan(arguments, signature):
             )
 
 
-def of_task(task, known=None):
+def of_task(task, cluster, known=None):
     """Returns the RemoteTask of a pytasks._task.Task. known is the result of the last call. If the code has not
     changed since, this returns the same."""
     type, release = locate(task)

@@ -10,8 +10,8 @@ from typing import Optional
 from urllib.parse import quote
 
 from . import _runtime, _waits
+from ._connection import Response
 from ._failures import ClusterError, explain_type, failure_of
-from ._http import Response
 from ._json import loads
 from ._lost import Loss, Reporter, log
 from ._watcher import before_blocking

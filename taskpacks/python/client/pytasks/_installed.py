@@ -4,11 +4,11 @@ import inspect
 import time
 from urllib.parse import quote
 
+from ._connection import Response
+from ._errors import not_celery
 from ._failures import ClusterError, InvalidCall
 from ._function import RemoteTask
-from ._http import Response
 from ._json import loads
-from ._task import not_celery
 
 
 class Name:

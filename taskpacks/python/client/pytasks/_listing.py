@@ -2,9 +2,10 @@
 
 from urllib.parse import urlencode
 
+from ._connection import Response
 from ._future import FINAL, TaskFuture
-from ._http import Response
-from ._json import dump, loads
+from ._json import loads
+from ._values import dump
 
 PAGE = 1000  # tasks in one answer
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import datetime
 import inspect
 import math
-from typing import Any, Callable, Mapping
+from typing import Any, Callable, Mapping, Sequence
 
+from ._errors import REASONS, failure_names
 from ._failures import InvalidCall
 from ._forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
-from ._task import REASONS, failure_names, replacement
 
 OPTIONS = (
     "priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "max_attempts", "retry_on", "retry", "id",
@@ -20,6 +20,22 @@ OPTIONS = (
 )
 STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows
 MAP_OPTIONS = ("ordered", "errors", "unpack", "window", "progress")  # only for map
+FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
+    "bind": "remove it, and call current() for the task's id and attempt",
+    "max_retries": "use max_attempts, which also counts the first attempt",
+    "retries": "use max_attempts, which also counts the first attempt",
+    "retry_delay": 'call f.options(retry={"initial": "30s"})',
+    "countdown": "use delay",
+    "execution_timeout": "use timeout",
+    "trigger_rule": 'use when="failure" or when="always"',
+    "depends_on": "use after",
+    "cron": "use schedule",
+    "schedule_interval": "use schedule",
+    "autoretry_for": "use max_attempts, and retry_on to retry only after some exceptions",
+    "time_limit": "use timeout",
+    "soft_time_limit": "use timeout",
+    "queue": "use where, with labels of the nodes that run it",
+}
 # A smaller number is a duration by mistake: as seconds since 1970, it would be before the year 2001.
 FIRST_ETA = 10**9
 
@@ -59,6 +75,16 @@ def read(given: Mapping[str, Any]) -> dict[str, Any]:
         is_time, seconds = start
         options["eta" if is_time else "delay"] = seconds
     return options
+
+
+def replacement(option: str, known: Sequence[str]) -> str:
+    """Says what to use instead of an option that does not exist."""
+    import difflib
+
+    if option in FOREIGN_OPTIONS:
+        return FOREIGN_OPTIONS[option]
+    similar = difflib.get_close_matches(option, known, 1, 0.7)
+    return "use %s" % (similar[0] if similar else ", ".join(known[:-1]) + " or " + known[-1])
 
 
 def convert(name: str, value: Any) -> Any:

@@ -13,8 +13,8 @@ import threading
 import weakref
 
 from . import _future, _lost, _runtime, _waits
+from ._connection import TEMPORARY
 from ._failures import ClusterError
-from ._http import TEMPORARY
 from ._script import script_in
 from ._watcher import Watcher, here
 

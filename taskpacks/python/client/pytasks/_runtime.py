@@ -19,7 +19,7 @@ class Call:
 
 
 class Runtime:
-    """What this package needs from the process that it runs in. The node's runner.py sets runtime to
+    """What this package needs from the process that it runs in. The node's runner sets runtime to
     an object with the same methods."""
 
     importing = False  # whether the process is importing the code of tasks
@@ -69,7 +69,7 @@ call_ended: list = []  # functions that end_call calls
 
 
 def end_call():
-    """The node's runner.py calls this when the function of a task has ended. It waits until the cluster
+    """The node's runner calls this when the function of a task has ended. It waits until the cluster
     has all tasks that the function has submitted: the token of the next call may belong to another user."""
     for function in call_ended:
         function()

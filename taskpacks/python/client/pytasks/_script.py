@@ -69,7 +69,7 @@ class Script:
 
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
-        from ._http import LINES
+        from ._connection import LINES
         from ._signature import NOT_CONVERTED
 
         # If the request is cut off, the installation continues, and the next attempt waits for it.
@@ -115,12 +115,6 @@ def locate(task):
     type = script.type_of(task)
     script.check_wrapper(task)
     return type, script.release
-
-
-def script_of_cells(fn):
-    from . import _cells
-
-    return _cells.script_of(fn)
 
 
 def script_in(request):
@@ -189,6 +183,32 @@ def is_edited(spec):
 
 
 _known = {}  # by file
+
+
+def script_of_cells(fn):
+    """Returns the Script with a function that was defined in a cell."""
+    known = _known_cells.get(fn.__name__)
+    if known is None or known.fn is not fn or known.is_outdated():
+        known = _known_cells[fn.__name__] = CellScript(fn)
+    return known.script
+
+
+_known_cells = {}  # the latest CellScript of each function, by the function's name
+
+
+class CellScript:
+    """The script of a function, and what it was made of."""
+
+    def __init__(self, fn):
+        from ._cells import Cells
+
+        self.fn, self.cells = fn, Cells(fn)
+        files = read_files(CELLS + ".py", self.cells.source.encode())
+        self.script = Script(CELLS, CELLS + ".py", files.contents, included=files.included)
+        self.imported = Imported(files)
+
+    def is_outdated(self):
+        return self.imported.is_outdated() or self.imported.files.has_new_data() or self.cells.is_outdated()
 
 
 def read_files(file, source=None, in_package=False, code=None):

@@ -4,27 +4,12 @@ little."""
 import re
 
 from . import _runtime
+from ._errors import REASONS, failure_names, not_celery
 
 OPTIONS = (
     "timeout", "max_attempts", "protected", "name", "secrets", "cpu", "memory", "gpu", "where", "retry_on", "expires",
     "deadline", "schedule", "cache", "version",
 )
-FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
-    "bind": "remove it, and call current() for the task's id and attempt",
-    "max_retries": "use max_attempts, which also counts the first attempt",
-    "retries": "use max_attempts, which also counts the first attempt",
-    "retry_delay": 'call f.options(retry={"initial": "30s"})',
-    "countdown": "use delay",
-    "execution_timeout": "use timeout",
-    "trigger_rule": 'use when="failure" or when="always"',
-    "depends_on": "use after",
-    "cron": "use schedule",
-    "schedule_interval": "use schedule",
-    "autoretry_for": "use max_attempts, and retry_on to retry only after some exceptions",
-    "time_limit": "use timeout",
-    "soft_time_limit": "use timeout",
-    "queue": "use where, with labels of the nodes that run it",
-}
 
 
 def task(
@@ -59,6 +44,8 @@ def task(
     until you change the version.
     """
     if unknown:
+        from ._options import replacement
+
         hints = ["%s (%s)" % (key, replacement(key, OPTIONS)) for key in unknown]
         raise TypeError("@task does not take " + ", or ".join(hints))
 
@@ -92,16 +79,6 @@ class Attributes(dict):
         return getattr(task.of_wrapper(), value.__name__) if isinstance(task, Task) else value
 
 
-def replacement(option, known):
-    """Says what to use instead of an option that does not exist."""
-    import difflib
-
-    if option in FOREIGN_OPTIONS:
-        return FOREIGN_OPTIONS[option]
-    similar = difflib.get_close_matches(option, known, 1, 0.7)
-    return "use %s" % (similar[0] if similar else ", ".join(known[:-1]) + " or " + known[-1])
-
-
 class Task:
     """A function with the decorator @task, and the options of the decorator."""
 
@@ -110,7 +87,7 @@ class Task:
         schedule, cache, version
     ):
         self.fn, self.protected = fn, is_true(protected)
-        self.type = ""  # the task's name in the cluster; only the node's runner.py knows it now
+        self.type = ""  # the task's name in the cluster; only the node's runner knows it now
         self.release = ""  # of the pack, for calls from the same pack
         self.copy = None  # see of_wrapper
         self.is_copy = False
@@ -185,9 +162,10 @@ class Task:
     @property
     def client(self):
         """The pytasks._function.RemoteTask, which calls the task on the cluster."""
+        from ._cluster import cluster
         from ._function import of_task
 
-        self._client = of_task(self, self._client)
+        self._client = of_task(self, cluster, self._client)
         return self._client
 
     def remote(self, /, *args, **kwargs):
@@ -215,38 +193,25 @@ class Task:
         return self.client.options(**options)
 
 
-def not_celery(name):
-    return TypeError("use %s.submit(...), and its result() instead of get(); or %s.remote(...) to wait" % (name, name))
-
-
 # ---- Options ----
 
 # These functions import _forms only when a task has such an option. They raise a ValueError that says what to use.
 
 
-def nanoseconds(duration, least=1):
-    """Converts a duration: seconds, a timedelta, or text such as "1m30s"."""
-    from ._forms import NOT_A_DURATION, parse_duration
+def nanoseconds(duration):
+    from ._forms import parse_nanoseconds
 
-    try:
-        value = round(max(-1, min(parse_duration(duration), 1e10)) * 1e9)
-    except ValueError as err:
-        if str(err).endswith(NOT_A_DURATION):  # other errors have a better hint
-            raise ValueError('use seconds, a timedelta or a text such as "30s"') from None
-        raise
-    if not least <= value <= 9e18:
-        raise ValueError("use a duration between %s and 285 years" % ("1ns" if least else "0"))
-    return value
+    return parse_nanoseconds(duration)
 
 
 def cache_age(cache):
     """Converts the option cache to nanoseconds. -1 means results of any age, and 0 no cache."""
     if cache is True:
         return -1
-    from ._forms import parse_bool
+    from ._forms import parse_bool, parse_nanoseconds
 
     try:
-        return nanoseconds(cache, least=0)
+        return parse_nanoseconds(cache, least=0)
     except ValueError as no_duration:
         try:
             return -1 if parse_bool(cache) else 0
@@ -291,24 +256,6 @@ def is_labels(where):
     return isinstance(where, dict) and len(where) <= 8 and all(
         isinstance(text, str) and re.fullmatch(r"[A-Za-z0-9._/-]{1,63}", text) for pair in where.items() for text in pair
     )
-
-
-REASONS = ("error", "timeout", "memory", "crash", "worker_lost")  # why an attempt can fail
-
-
-def failure_names(failures):
-    """Returns the names of exception classes and reasons, as the cluster knows them. Returns None if failures has
-    anything else."""
-    failures = failures if isinstance(failures, (list, tuple, set)) else [failures]
-    names = [failure_name(item) for item in failures]
-    return names if None not in names else None
-
-
-def failure_name(failure):
-    if isinstance(failure, type) and issubclass(failure, BaseException):
-        name = failure.__name__
-        return "%s.%s" % (failure.__module__, name) if name in REASONS else name  # such as zlib.error
-    return failure if failure in REASONS else None
 
 
 task.__module__ = "pytasks"

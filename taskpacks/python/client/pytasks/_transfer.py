@@ -9,17 +9,14 @@ import time
 from urllib.parse import quote
 
 from ._backoff import Backoff
+from ._connection import Response
 from ._failures import ClusterError
-from ._http import Response
-from ._json import loads
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
 USE_AGAIN = 1800  # the cluster keeps an uploaded file at least this long, in seconds
 CLOCK_TICK = 0.02  # files that are written within this time may have the same time stamp, in seconds
 ATTEMPTS = 5  # to fetch a file
-
-destination = threading.local()  # destination.nodes get the files in the arguments that this thread writes
 
 
 class Content:
@@ -42,13 +39,8 @@ class Content:
             raise ValueError("cannot send the file %s: %s" % (self.path, err.strerror or err)) from None
 
 
-def upload(file):
+def upload(nodes, file):
     """Makes sure that the cluster has a File, and sets its sha256."""
-    nodes = getattr(destination, "nodes", None)
-    if nodes is None:
-        from ._cluster import cluster
-
-        nodes = cluster._queue.nodes
     info = os.stat(file._path)
     content = info.st_mtime_ns, info.st_size
     if time.time() - info.st_mtime < CLOCK_TICK:
@@ -79,9 +71,8 @@ def has(nodes, digest):
         return False
 
 
-def download(file, to):
+def download(nodes, file, task, to):
     """Writes a File of the cluster to a path, after checking its content."""
-    nodes, task = file._source
     # Whoever may see a task may read its files.
     path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
     part = "%s.%d.part" % (to, threading.get_ident())
@@ -117,22 +108,3 @@ def write(response, path):
             out.write(data)
     response.finish()
     return sha256.hexdigest()
-
-
-def decode(text, nodes):
-    """Decodes an answer of the API. Files become objects of the class File."""
-    from ._files import from_json
-
-    found = []
-
-    def convert(value):
-        file = from_json(value)
-        if file is not value:
-            found.append(file)
-        return file
-
-    answer = loads(text, object_hook=convert)
-    for file in found:
-        file._path = None  # only the node's runner.py knows the paths of files on this machine
-        file._source = nodes, answer.get("id") if isinstance(answer, dict) else None
-    return answer

@@ -17,16 +17,17 @@ from urllib.parse import quote
 
 from . import _runtime
 from ._backoff import Backoff
+from ._connection import Response, is_temporary
 from ._failures import ClusterError, explain_type
 from ._function import block
 from ._future import FINAL, SKIPPED
-from ._http import Response, is_temporary
-from ._json import dump, encode, loads
+from ._json import loads
 from ._options import MAP_OPTIONS
 from ._progress import Bar
 from ._queue import use_installed
 from ._script import _scripts as scripts, locate, script_in
 from ._steps import Placeholder, Step, condition, item, line_of_caller, refuse_texts
+from ._values import dump
 
 POLL = 10  # how long one request waits for the end of a workflow, in seconds
 MAX_NAME = 60  # characters in the name of a step; the API allows a few more, for a number at the end
@@ -136,7 +137,7 @@ class Workflow:
         if each is not None:
             request["each"] = each
         if "when" in options:
-            request["if"] = loads(encode(condition(options["when"]), "when"))
+            request["if"] = loads(task.encode(condition(options["when"]), "when"))
         if "on_failure" in options:
             request["on_failure"] = options["on_failure"]
         if "after" in options:

@@ -20,7 +20,6 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 from ._parts import is_main_check
 from ._runtime import original
 from ._signature import signature as signature_of
-from ._task import Attributes
 
 Function = Callable[..., Any]
 Definition = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -68,7 +67,7 @@ def wrapper_of(fn: Function, source: bytes) -> Optional[Function]:
     if not wrapped and not (any(layer is fn for layer in layers(value)) and has_decorator_above(fn, source)):
         return None
     # The name may also belong to another task: one that a loop has defined later, or one that fn wraps.
-    tasks = [vars(layer) for layer in layers(value) if isinstance(getattr(layer, "__dict__", None), Attributes)]
+    tasks = [vars(layer) for layer in layers(value) if is_own(getattr(layer, "__dict__", None))]  # see Attributes
     if tasks and not any(attributes is vars(fn) for attributes in tasks):
         return None
     return value

@@ -6,7 +6,7 @@ import unittest
 
 from with_node import TestWithNode
 
-from pytasks import _cells
+from pytasks import _script
 
 # Python 3.14 needs no import for that.
 FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
@@ -45,7 +45,7 @@ class Annotations(TestWithNode):
         linecache.cache["<cell>"] = len(cell), None, cell.splitlines(True), "<cell>"
         self.addCleanup(linecache.cache.pop, "<cell>")
         exec(compile(cell, "<cell>", "exec"), scope)
-        self.assertEqual(_cells.script_of(scope["f"]).source.decode(), cell)
+        self.assertEqual(_script.script_of_cells(scope["f"]).source.decode(), cell)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,8 @@ from fake import SCHEMA, Node
 
 import pytasks
 from pytasks import TaskFailed, _backoff, _cancel, _future, _runtime, cluster, task
-from pytasks._http import Nodes, Response
+from pytasks._connection import Response
+from pytasks._http import Nodes
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
 _backoff.STREAM_PATIENCE = 0
@@ -346,7 +347,7 @@ class ClientTest(unittest.TestCase):
                 os.utime(path, (5, 5))
                 file = file or pytasks.File(path)
                 with unittest.mock.patch("time.time", return_value=5.0):
-                    digest = file._reference()["$file"]
+                    digest = cluster._queue.nodes.upload(file)["$file"]
                 self.assertEqual(digest, hashlib.sha256(text.encode()).hexdigest())
 
     def test_future(self):

@@ -16,7 +16,7 @@ import unittest.mock
 from with_node import TestWithNode, add, wait
 
 import pytasks
-from pytasks import ClusterError, File, _json, _watcher, cluster, workflow
+from pytasks import ClusterError, File, _json, _values, _watcher, cluster, workflow
 from pytasks._transfer import Content
 
 
@@ -109,7 +109,7 @@ class Values(TestWithNode):
             for number in draw.getrandbits(bits), -draw.getrandbits(bits), 10 ** (bits // 3):
                 value = {"a": [number, True, None, 1.5, "1"]}
                 text = '{"a":[%s,true,null,1.5,"1"]}' % decimal.Decimal(number)
-                self.assertTrue(_json.encode(value) == text and _json.loads(text) == value, bits)
+                self.assertTrue(_values.encode(value) == text and _json.loads(text) == value, bits)
 
     def test_long_integer_as_result_and_item(self):
         digits = b"1" + b"0" * 5000
@@ -240,7 +240,7 @@ class Tokens(TestWithNode):
 
     def test_token_is_renewed_while_waiting(self):
         claims = json.dumps({"iat": time.time() - 3000, "exp": time.time() + 600})
-        old = "a.%s.b" % _json.simplify_bytes(claims.encode())
+        old = "a.%s.b" % _values.simplify_bytes(claims.encode())
         pytasks.connect(self.node.url, token=old)
         add.remote(1)
         add.remote(1)

@@ -60,6 +60,7 @@ class Logs(WithServer):
 
     def test_silent_connection(self):
         self.patch("pytasks._http.ANSWER_TIMEOUT", 1)
+        self.patch("pytasks._connection.ANSWER_TIMEOUT", 1)
         lines = self.follow(
             answer({"after": "1", "text": "one\n"}, HANG, type=LINES),
             answer({"after": "2", "text": "two\n"}, END, type=LINES),
@@ -232,6 +233,7 @@ class CtrlC(TestWithNode):
 
     def test_answers(self):
         self.patch("pytasks._http.ANSWER_TIMEOUT", 3600)
+        self.patch("pytasks._connection.ANSWER_TIMEOUT", 3600)
         server = Server()
         self.addCleanup(server.close)
         server.answers = [HANG, answer(b"one", HANG, type="text/plain")]

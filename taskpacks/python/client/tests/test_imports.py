@@ -1,0 +1,61 @@
+"""Imports go in one direction, also those in functions, in stubs and under TYPE_CHECKING."""
+
+import ast
+import pathlib
+import unittest
+
+CLIENT = pathlib.Path(__file__).resolve().parent.parent
+PACKAGES = {"pytasks": CLIENT / "pytasks", "pytasks._runner": CLIENT.parent / "runner"}
+
+
+def read_imports():
+    """Returns the modules of pytasks that each module imports, by name."""
+    files = {
+        package if path.stem == "__init__" else package + "." + path.stem: (package, path)
+        for package, folder in PACKAGES.items() for path in [*folder.glob("*.py"), *folder.glob("*.pyi")]
+    }
+    imports = {}
+    for name, (package, path) in files.items():
+        imports[name] = found = set()
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                found.update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                parent = package.rsplit(".", node.level - 1)[0] if node.level else ""
+                module = ".".join(filter(None, [parent, node.module]))
+                inner = [module + "." + alias.name for alias in node.names]
+                found.update(other if other in files else module for other in inner)
+        found.intersection_update(files)
+    return imports
+
+
+def find_cycle(imports):
+    """Returns modules of which each imports the next, and the last is the first. It is empty if there are none."""
+    done = set()
+
+    def visit(name, path):
+        if name in path:
+            return path[path.index(name):] + [name]
+        if name not in done:
+            done.add(name)
+            for other in sorted(imports[name]):
+                cycle = visit(other, path + [name])
+                if cycle:
+                    return cycle
+        return []
+
+    return next(filter(None, (visit(name, []) for name in sorted(imports))), [])
+
+
+class ImportsTest(unittest.TestCase):
+    def test_no_cycles(self):
+        self.assertEqual(find_cycle(read_imports()), [])
+
+    def test_finds_a_cycle_through_a_function(self):
+        imports = read_imports()
+        imports["pytasks._transfer"].add("pytasks._http")  # _http imports _transfer only in a method
+        self.assertIn("pytasks._transfer", find_cycle(imports))
+
+
+if __name__ == "__main__":
+    unittest.main()
