@@ -17,7 +17,11 @@ type Schemer interface{ JSONSchema() string }
 //
 // Struct tags add details: doc is a description, enum lists the possible values, separated by
 // commas, and required:"true" marks fields that a request must have. Answers always have the fields
-// without omitempty or omitzero.
+// without omitempty or omitzero. The tag jsonschema sets a type or a format, or hides the field.
+//
+// A struct can have two methods. SchemaName() string returns its name in the document.
+// JSONProperties() string returns a JSON object with the schemas of some properties, which replace
+// those of its fields.
 type Schemas struct {
 	named Object
 	types map[string]reflect.Type // by name
@@ -96,6 +100,9 @@ func (s *Schemas) refer(t reflect.Type, request bool) any {
 
 // schemaName returns the name of a struct in the document: userView and UserView become User.
 func schemaName(t reflect.Type) string {
+	if named, ok := reflect.Zero(t).Interface().(interface{ SchemaName() string }); ok {
+		return named.SchemaName()
+	}
 	name := []rune(strings.TrimSuffix(strings.TrimSuffix(t.Name(), "View"), "Shape"))
 	name[0] = unicode.ToUpper(name[0])
 	return string(name)
@@ -103,6 +110,11 @@ func schemaName(t reflect.Type) string {
 
 func (s *Schemas) object(t reflect.Type, request bool) any {
 	properties, required := s.fields(t, request)
+	if custom, ok := reflect.Zero(t).Interface().(interface{ JSONProperties() string }); ok {
+		for _, m := range MustParse(custom.JSONProperties()).(Object) {
+			properties = properties.set(m.Name, m.Value)
+		}
+	}
 	o := Object{{"type", "object"}, {"properties", properties}}
 	if len(required) > 0 {
 		o = o.With("required", required)
@@ -122,7 +134,7 @@ func (s *Schemas) fields(t reflect.Type, request bool) (properties Object, requi
 			properties, required = append(properties, p...), append(required, r...)
 			continue
 		}
-		if name == "-" || !f.IsExported() {
+		if name == "-" || f.Tag.Get("jsonschema") == "-" || !f.IsExported() {
 			continue
 		}
 		optional := strings.Contains(options, "omit")
@@ -141,6 +153,9 @@ func (s *Schemas) fields(t reflect.Type, request bool) (properties Object, requi
 // addTags adds the details in struct tags to a schema.
 func addTags(schema any, tag reflect.StructTag) any {
 	o := append(Object{}, schema.(Object)...)
+	if keyword, value, ok := strings.Cut(tag.Get("jsonschema"), "="); ok {
+		o = o.set(keyword, value)
+	}
 	if values := tag.Get("enum"); values != "" {
 		o = o.With("enum", strings.Split(values, ","))
 	}
