@@ -71,9 +71,8 @@ type Audit interface {
 }
 
 // publicKeys is GET /.well-known/jwks.json.
-func (c *call) publicKeys() {
-	c.buf = append(c.buf[:0], c.api.Keys.Set().JWKS()...)
-	c.sendJSON(http.StatusOK)
+func (c *call) publicKeys() (any, error) {
+	return c.json(http.StatusOK, append(c.buf[:0], c.api.Keys.Set().JWKS()...)), nil
 }
 
 // keyListView is the answer to GET /keys.
@@ -82,26 +81,25 @@ type keyListView struct {
 }
 
 // keys is GET /keys.
-func (c *call) keys() {
-	c.sendView(keyListView{notNil(c.api.Keys.List())})
+func (c *call) keys() (any, error) {
+	return keyListView{notNil(c.api.Keys.List())}, nil
 }
 
 // rotateKeys is POST /keys/rotate.
-func (c *call) rotateKeys() {
+func (c *call) rotateKeys() (any, error) {
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Keys.Rotate(c.withActor(ctx)); err != nil {
-		c.failWrite(err)
-		return
+		return nil, ofWrite(err)
 	}
-	c.keys()
+	return c.keys()
 }
 
 // secret is GET /cluster/secret.
-func (c *call) secret() {
+func (c *call) secret() (any, error) {
 	ctx, cancel := c.context()
 	defer cancel()
-	c.sendView(c.api.Secrets.Rotation(ctx))
+	return c.api.Secrets.Rotation(ctx), nil
 }
 
 // secretChange is the body of POST /cluster/secret.
@@ -110,18 +108,17 @@ type secretChange struct {
 }
 
 // rotateSecret is POST /cluster/secret.
-func (c *call) rotateSecret() {
+func (c *call) rotateSecret() (any, error) {
 	var body secretChange
-	if !c.readStruct(&body) {
-		return
+	if err := c.readStruct(&body); err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Secrets.Rotate(c.withActor(ctx), body.Secret); err != nil {
-		c.failWrite(err)
-		return
+		return nil, ofWrite(err)
 	}
-	c.sendView(c.api.Secrets.Rotation(ctx))
+	return c.api.Secrets.Rotation(ctx), nil
 }
 
 // Limits of the number of lines of GET /audit.
@@ -182,11 +179,10 @@ func (c *call) auditFilter() (f auditFilter, err error) {
 
 // audit is GET /audit. It answers with one JSON object per line, oldest first: those after the log
 // index ?after=, or only the newest ?last= lines.
-func (c *call) audit() {
+func (c *call) audit() (any, error) {
 	f, err := c.auditFilter()
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, badRequest(err.Error())
 	}
 	read := c.readAudit
 	if c.query.Has("last") {
@@ -194,20 +190,17 @@ func (c *call) audit() {
 	}
 	lines, err := read(f)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	b := c.buf[:0]
 	for _, line := range lines {
 		text, err := json.Marshal(line)
 		if err != nil {
-			c.fail(wire.CodeInternal, err)
-			return
+			return nil, err
 		}
 		b = append(append(b, text...), '\n')
 	}
-	c.buf = b
-	c.send(http.StatusOK, typeLines, c.buf)
+	return &reply{http.StatusOK, typeLines, b}, nil
 }
 
 // readAudit returns the oldest lines. It never returns only a part of a log entry's lines, because

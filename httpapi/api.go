@@ -291,7 +291,7 @@ func New(o Options) http.Handler {
 	router.RedirectTrailingSlash = false
 	router.RedirectFixedPath = false
 	for i := range a.describer.routes {
-		rt := guarded(sizeChecked(&a.describer.routes[i]))
+		rt := &a.describer.routes[i]
 		router.Handle(rt.method, rt.pattern, a.serve(rt, m.route(rt.pattern, rt.method)))
 		if rt.method == http.MethodGet {
 			router.Handle(http.MethodHead, rt.pattern, a.serve(rt, m.route(rt.pattern, http.MethodHead)))
@@ -302,8 +302,8 @@ func New(o Options) http.Handler {
 	}
 	// All requests that match no route share one series, so that a scan of paths does not grow the
 	// metrics.
-	router.NotFound = a.serveUnrouted((*call).noSuchPath, m.route("none", "any"))
-	router.MethodNotAllowed = a.serveUnrouted((*call).wrongMethod, m.route("none", "any"))
+	router.NotFound = a.serveUnrouted(errNoPath, m.route("none", "any"))
+	router.MethodNotAllowed = a.serveUnrouted(errWrongMethod, m.route("none", "any"))
 	router.PanicHandler = a.handlePanic
 	// The CORS headers come before the rate limit, so that pages can read why their requests fail.
 	return a.resolveProxies(a.cors.wrap(a.limitRate(router)))

@@ -31,22 +31,20 @@ const (
 
 // readObject reads a body that must be a JSON object nested at most depth levels deep. It returns
 // the body as it was sent, and the object as UTF-8. For any other body, the error says that field
-// is missing, as in the Python implementation. need is the beginning of that message. If ok is
-// false, readObject has already answered with an error.
-func (c *call) readObject(field, need string, depth int) (body, object []byte, ok bool) {
+// is missing, as in the Python implementation. need is the beginning of that message.
+func (c *call) readObject(field, need string, depth int) (body, object []byte, err error) {
 	body, object, p := c.readJSON(field, need, depth)
 	if p == nil && object[0] != '{' {
 		p = missing(field, need)
 		p.detail = "The body must be a JSON object."
 	}
 	if p != nil {
-		c.refuse(p)
-		return nil, nil, false
+		return nil, nil, p
 	}
-	return body, object, true
+	return body, object, nil
 }
 
-// readJSON is readObject for any JSON value. It returns a problem instead of answering.
+// readJSON is readObject for any JSON value.
 func (c *call) readJSON(field, need string, depth int) (body, value []byte, p *problem) {
 	if body, p = c.readBody(); p != nil {
 		return nil, nil, p
@@ -69,13 +67,11 @@ func (c *call) readJSON(field, need string, depth int) (body, value []byte, p *p
 
 // readStruct reads a JSON object into v, a pointer to a struct. It refuses unknown fields, and
 // fields that occur twice. The body may have up to maxAdminBody bytes, unless c.bodyLimit is set.
-// If it returns false, it has already answered with an error.
-func (c *call) readStruct(v any) bool {
+func (c *call) readStruct(v any) error {
 	c.bodyLimit = cmp.Or(c.bodyLimit, maxAdminBody)
 	body, p := c.readBody()
 	if p != nil {
-		c.refuse(p)
-		return false
+		return p
 	}
 	object, err := c.decodeJSON(body, maxDepth)
 	if err == nil {
@@ -85,10 +81,9 @@ func (c *call) readStruct(v any) bool {
 		err = json.Unmarshal(object, v)
 	}
 	if err != nil {
-		c.badQuery("Cannot read the body: " + err.Error())
-		return false
+		return badRequest("Cannot read the body: " + err.Error())
 	}
-	return true
+	return nil
 }
 
 // checkFields checks that object contains only known fields, each of them once.

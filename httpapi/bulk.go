@@ -38,14 +38,13 @@ type retriedView struct {
 }
 
 // retryMany is POST /tasks/retry.
-func (c *call) retryMany() {
-	page, ok := c.pageToChange(finished, maxListBytes)
-	if !ok {
-		return
+func (c *call) retryMany() (any, error) {
+	page, err := c.pageToChange(finished, maxListBytes)
+	if err != nil {
+		return nil, err
 	}
 	if p := c.reserveArgs(page.Tasks...); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	slices.Reverse(page.Tasks) // so that they run in the same order as before
 	answer := retriedView{IDs: []string{}, Skipped: []skippedTask{}, NextCursor: page.Next}
@@ -69,11 +68,9 @@ func (c *call) retryMany() {
 		case codeOf(err) == "no_blob":
 			answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), textOf(err)})
 		case err != nil:
-			c.failRead(err)
-			return
+			return nil, err
 		case p != nil && (p.err != nil || mayRetry(p.code)):
-			c.refuse(p)
-			return
+			return nil, p
 		case p != nil:
 			answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), p.message})
 		default:
@@ -84,19 +81,16 @@ func (c *call) retryMany() {
 		out, err := c.commit(s)
 		switch {
 		case errors.Is(err, fsm.ErrIDTaken): // another request has just retried some of them
-			c.retryMany()
-			return
+			return c.retryMany()
 		case inDoubt(err):
-			c.failUnknown(repeatIt)
-			return
+			return nil, unconfirmed(repeatIt)
 		case err != nil:
-			c.failSubmit(s, out, err)
-			return
+			return nil, c.failSubmit(s, out, err)
 		}
 		answer.IDs = out.Ids
 	}
 	answer.Retried, answer.Warnings = len(answer.IDs), c.warnings
-	c.sendView(answer)
+	return answer, nil
 }
 
 // cancelledView is the answer to POST /tasks/cancel.
@@ -107,7 +101,7 @@ type cancelledView struct {
 }
 
 // cancelMany is POST /tasks/cancel.
-func (c *call) cancelMany() {
+func (c *call) cancelMany() (any, error) {
 	cancel := func(ctx context.Context, id string) error {
 		out, err := c.api.Tasks.Cancel(ctx, id)
 		if out.GetStatus() == fsm.Status_REVOKED {
@@ -115,9 +109,11 @@ func (c *call) cancelMany() {
 		}
 		return err
 	}
-	if r, ok := c.changeMany("cancel", unfinished, cancel); ok {
-		c.sendView(cancelledView{r.changed, r.skipped, r.next})
+	r, err := c.changeMany("cancel", unfinished, cancel)
+	if err != nil {
+		return nil, err
 	}
+	return cancelledView{r.changed, r.skipped, r.next}, nil
 }
 
 // changedTasks is the result of changeMany.
@@ -128,17 +124,16 @@ type changedTasks struct {
 }
 
 // changeMany calls change for the next tasks that match the request's filter and have one of these
-// statuses. how is "cancel" or "delete". If ok is false, it has already answered with an error.
+// statuses. how is "cancel" or "delete".
 func (c *call) changeMany(
 	how string, statuses []fsm.Status, change func(ctx context.Context, id string) error,
-) (r changedTasks, ok bool) {
+) (r changedTasks, err error) {
 	if p := c.mayChangeAny(how); p != nil {
-		c.refuse(p)
-		return r, false
+		return r, p
 	}
-	page, ok := c.pageToChange(statuses, 0)
-	if !ok {
-		return r, false
+	page, err := c.pageToChange(statuses, 0)
+	if err != nil {
+		return r, err
 	}
 	r.skipped, r.next = []skippedTask{}, page.Next
 	ctx, cancel := c.context()
@@ -147,7 +142,7 @@ func (c *call) changeMany(
 	var tasks []*fsm.Task
 	for _, t := range page.Tasks {
 		if p := c.mayChangeTask(t, how); p != nil {
-			r.skipped = append(r.skipped, skippedTask{t.ID(), p.message})
+			r.skipped = append(r.skipped, skippedTask{t.ID(), p.Error()})
 		} else {
 			tasks = append(tasks, t)
 		}
@@ -165,14 +160,12 @@ func (c *call) changeMany(
 		case code == wire.CodeFinished || code == wire.CodeNotFound || code == "conflict":
 			r.skipped = append(r.skipped, skippedTask{tasks[i].ID(), textOf(err)})
 		case inDoubt(err):
-			c.failUnknown(repeatIt)
-			return r, false
+			return r, unconfirmed(repeatIt)
 		default:
-			c.failWrite(err)
-			return r, false
+			return r, ofWrite(err)
 		}
 	}
-	return r, true
+	return r, nil
 }
 
 // repeatIt is the advice if some tasks of a page may or may not have changed.
@@ -185,22 +178,19 @@ func inDoubt(err error) bool {
 }
 
 // pageToChange returns the next tasks that match the request's filter and have one of these
-// statuses. bytes limits the args and results on the page, see fsm.Filter. If ok is false, it has
-// already answered with an error.
-func (c *call) pageToChange(statuses []fsm.Status, bytes int64) (page fsm.Page, ok bool) {
+// statuses. bytes limits the args and results on the page, see fsm.Filter.
+func (c *call) pageToChange(statuses []fsm.Status, bytes int64) (page fsm.Page, err error) {
 	if c.tokenProblem != nil {
-		c.refuse(c.tokenProblem)
-		return fsm.Page{}, false
+		return fsm.Page{}, c.tokenProblem
 	}
 	// Without a token, callers can change a task if they know its id, but they cannot search for
 	// tasks.
 	if c.claims == nil && !c.caller.May(auth.TasksRead) {
-		c.refuse(needsToken(tokenOrRead))
-		return fsm.Page{}, false
+		return fsm.Page{}, needsToken(tokenOrRead)
 	}
-	all, ok := c.queryFlag("all")
-	if !ok {
-		return fsm.Page{}, false
+	all, err := c.queryFlag("all")
+	if err != nil {
+		return fsm.Page{}, err
 	}
 	f, _, err := c.filter(maxLimit)
 	filtered := slices.ContainsFunc(filterParams, func(p openapi.Param) bool { return c.query.Get(p.Name) != "" })
@@ -214,19 +204,16 @@ func (c *call) pageToChange(statuses []fsm.Status, bytes int64) (page fsm.Page, 
 		err = errors.New("status must be one of " + namesOf(statuses))
 	}
 	if err != nil {
-		c.badQuery(err.Error())
-		return fsm.Page{}, false
+		return fsm.Page{}, badRequest(err.Error())
 	}
 	if p := c.restrict(&f); p != nil {
-		c.refuse(p)
-		return fsm.Page{}, false
+		return fsm.Page{}, p
 	}
 	f.Bytes = bytes
 	ctx, cancel := c.context()
 	defer cancel()
 	if page, err = c.api.Tasks.List(ctx, f, Linearizable); err != nil {
-		c.failRead(err)
-		return fsm.Page{}, false
+		return fsm.Page{}, err
 	}
-	return page, true
+	return page, nil
 }

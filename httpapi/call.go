@@ -1,9 +1,9 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -40,13 +40,15 @@ type call struct {
 
 	bodyLimit int64 // the largest body that readBody accepts; 0 means api.MaxBody
 	reserved  int64 // bytes of api.largeBodies that the body takes up
+	uploading bool  // see beginUpload
 
 	submitter
 
-	buf       []byte                    // the body of the answer
-	workflows map[fsm.Key]*fsm.Workflow // that stepName has looked up; nil for deleted ones
-	gaps      []gap                     // places in buf for large args and results, in order
-	status    int                       // of the answer; 0 until it is sent
+	buf       []byte // the body of the answer
+	encoded   reply  // see json
+	workflows map[fsm.Key]*fsm.Workflow
+	gaps      []gap
+	status    int // of the answer; 0 until it is sent
 }
 
 // serve returns the router's handler for a route.
@@ -76,26 +78,61 @@ func (a *api) serve(rt *route, m *routeMetrics) httprouter.Handle {
 }
 
 func (c *call) handle(rt *route) {
-	p := c.authorize(rt.needs)
-	if p == nil {
-		p = c.readQuery(rt)
+	err := c.prepare(rt)
+	reads := rt.method == http.MethodGet || rt.reads
+	switch {
+	case err != nil:
+		c.refuse(err)
+	case c.claims == nil || !reads && !c.query.Has("wait"):
+		c.respond(rt)
+	default:
+		g := &guard{ResponseWriter: c.w, recheck: c.rechecker(rt.needs), confirms: !reads}
+		g.run(c, rt)
 	}
-	if p != nil {
-		c.refuse(p)
-		return
-	}
-	if rt.catchUp {
-		consistency, err := parseConsistency(c.query)
-		if err != nil {
-			c.badQuery(err.Error())
-			return
-		}
-		if consistency != Stale {
-			c.catchUp()
-		}
-	}
-	rt.handle(c)
 }
+
+// prepare does what all routes have in common before their handler.
+func (c *call) prepare(rt *route) error {
+	if p := c.authorize(rt.needs); p != nil {
+		return p
+	}
+	if p := c.readQuery(rt); p != nil {
+		return p
+	}
+	if !rt.catchUp {
+		return nil
+	}
+	consistency, err := parseConsistency(c.query)
+	if err == nil && consistency != Stale {
+		c.catchUp()
+	}
+	return err
+}
+
+// respond calls the handler of a route, and sends what it returns.
+func (c *call) respond(rt *route) {
+	v, err := rt.handle(c)
+	a, ready := v.(*reply)
+	if err == nil && v != nil && !ready {
+		var text []byte
+		text, err = json.Marshal(v)
+		a = c.json(http.StatusOK, append(c.buf[:0], text...))
+	}
+	switch {
+	case err != nil && c.began():
+		panic(http.ErrAbortHandler) // closes the connection, so that the client does not mistake a part for the whole
+	case err != nil:
+		c.refuse(err)
+	case a != nil:
+		c.send(a)
+	}
+	if c.uploading {
+		c.discardUpload()
+	}
+}
+
+// began reports whether the status of the answer was sent.
+func (c *call) began() bool { return c.status != 0 }
 
 const (
 	// StaleHeader marks answers that may be out of date because the node could not reach a majority
@@ -124,8 +161,8 @@ func (c *call) contextFor(bytes int64) (context.Context, context.CancelFunc) {
 }
 
 // serveUnrouted is serve for requests that match no route.
-func (a *api) serveUnrouted(h func(*call), m *routeMetrics) http.Handler {
-	handle := a.serve(&route{needs: public, handle: h}, m)
+func (a *api) serveUnrouted(err error, m *routeMetrics) http.Handler {
+	handle := a.serve(&route{needs: public, handle: func(*call) (any, error) { return nil, err }}, m)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, nil) })
 }
 
@@ -203,7 +240,7 @@ func parseWait(q url.Values) (time.Duration, error) {
 	}
 	d, ok := parseDuration(text)
 	if !ok || d < 0 || d > maxWait {
-		return 0, errors.New("wait must be a time from 0 to 10m, such as 10s or 1.5 (seconds)")
+		return 0, badRequest("wait must be a time from 0 to 10m, such as 10s or 1.5 (seconds)")
 	}
 	return d, nil
 }
@@ -216,21 +253,16 @@ func parseConsistency(q url.Values) (Consistency, error) {
 	case Default, Stale, Linearizable:
 		return v, nil
 	}
-	return "", errors.New("consistency must be default, stale or linearizable")
+	return "", badRequest("consistency must be default, stale or linearizable")
 }
 
-// queryFlag reads a query parameter that is true or false; it is false if absent. If ok is false,
-// it has already answered with an error.
-func (c *call) queryFlag(name string) (value, ok bool) {
-	text := c.query.Get(name)
-	if text == "" {
-		return false, true
-	}
-	value, err := forms.Bool(text)
+// queryFlag reads a query parameter that is true or false; it is false if absent.
+func (c *call) queryFlag(name string) (bool, error) {
+	value, err := forms.Bool(cmp.Or(c.query.Get(name), "false"))
 	if err != nil {
-		c.badQuery(name + " must be true or false")
+		return false, badRequest(name + " must be true or false")
 	}
-	return value, err == nil
+	return value, nil
 }
 
 // Header, WriteHeader and Write make a call an http.ResponseWriter, for handlers that write the
@@ -264,29 +296,26 @@ var (
 	noSniff    = []string{"nosniff"}
 )
 
-// sendView answers with v as JSON.
-func (c *call) sendView(v any) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		c.fail(wire.CodeInternal, err)
-		return
-	}
-	c.buf = append(c.buf[:0], text...)
-	c.sendJSON(http.StatusOK)
+// reply is an answer whose body a handler has already encoded.
+type reply struct {
+	status      int
+	contentType []string
+	body        []byte
 }
 
-// sendJSON answers with the JSON in c.buf.
-func (c *call) sendJSON(status int) {
-	c.buf = append(c.buf, '\n')
-	c.send(status, typeJSON, c.buf)
+// json returns an answer with a JSON text. If text was appended to c.buf, later requests reuse its memory.
+func (c *call) json(status int, text []byte) *reply {
+	c.buf = append(text, '\n')
+	c.encoded = reply{status, typeJSON, c.buf}
+	return &c.encoded
 }
 
-func (c *call) send(status int, contentType []string, body []byte) {
-	if len(body) > 2000 { // for smaller ones, net/http sets the length at less cost
-		c.w.Header()["Content-Length"] = []string{strconv.Itoa(len(body))}
+func (c *call) send(a *reply) {
+	if len(a.body) > 2000 { // for smaller ones, net/http sets the length at less cost
+		c.w.Header()["Content-Length"] = []string{strconv.Itoa(len(a.body))}
 	}
-	c.beginAnswer(status, contentType)
-	c.w.Write(body) // an error means that the client has gone
+	c.beginAnswer(a.status, a.contentType)
+	c.w.Write(a.body) // an error means that the client has gone
 }
 
 // beginAnswer sends the status and the headers.

@@ -142,29 +142,30 @@ func indexPage(link string) *file {
 }
 
 // packageList is GET /simple/.
-func (c *call) packageList() { c.sendFile(indexPage(`<a href="pytasks/">pytasks</a>`)) }
+func (c *call) packageList() (any, error) {
+	return c.sendFile(indexPage(`<a href="pytasks/">pytasks</a>`))
+}
 
 // packageIndex is GET /simple/pytasks/.
-func (c *call) packageIndex() {
+func (c *call) packageIndex() (any, error) {
 	types := c.authorizeInstaller() == nil
 	if types {
 		c.catchUp() // so that all nodes offer the same version
 	}
 	versions, err := c.api.clients.offered(types)
 	if err != nil {
-		c.fail(wire.CodeInternal, err)
-		return
+		return nil, err
 	}
 	links := make([]string, len(versions))
 	for i, v := range versions {
 		links[i] = v.link
 	}
 	c.w.Header().Add("Vary", "Authorization")
-	c.sendFile(indexPage(strings.Join(links, "<br>\n")))
+	return c.sendFile(indexPage(strings.Join(links, "<br>\n")))
 }
 
 // packageFile is GET /simple/pytasks/:file.
-func (c *call) packageFile() {
+func (c *call) packageFile() (any, error) {
 	name := c.params.ByName("file")
 	refused := c.authorizeInstaller()
 	types := refused == nil
@@ -179,17 +180,17 @@ func (c *call) packageFile() {
 	}
 	switch {
 	case err != nil:
-		c.fail(wire.CodeInternal, err)
+		return nil, err
 	case f != nil:
 		c.w.Header().Add("Vary", "Authorization")
-		c.sendFile(f)
+		return c.sendFile(f)
 	case !types && (name == latestStubs || typedWheel.MatchString(name)):
-		c.refuse(refused)
+		return nil, refused
 	default:
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeNotFound,
 			message: "There is no file " + clipped([]byte(name)) + ". GET /simple/pytasks/ has a link to the current one.",
-		})
+		}
 	}
 }
 

@@ -161,7 +161,7 @@ type clusterView struct {
 }
 
 // cluster is GET /cluster.
-func (c *call) cluster() {
+func (c *call) cluster() (any, error) {
 	v := clusterView{ClusterStatus: c.api.Cluster.StatusWithReports(c.r.Context()), Tasks: map[string]int{}}
 	v.Health = checkHealth(&v.ClusterStatus)
 	v.Health.checkSchedules(c.api.Schedules.Schedules())
@@ -174,7 +174,7 @@ func (c *call) cluster() {
 	for s := fsm.Status_SCHEDULED; s <= fsm.Status_REVOKED; s++ {
 		v.Tasks[s.String()] = counts.Tasks[s]
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 // nodeListView is the answer to GET /nodes.
@@ -183,8 +183,8 @@ type nodeListView struct {
 }
 
 // nodes is GET /nodes.
-func (c *call) nodes() {
-	c.sendView(nodeListView{withoutNulls(c.api.Cluster.StatusWithReports(c.r.Context()).Nodes)})
+func (c *call) nodes() (any, error) {
+	return nodeListView{withoutNulls(c.api.Cluster.StatusWithReports(c.r.Context()).Nodes)}, nil
 }
 
 // withoutNulls returns nodes whose lists and maps are not nil, because JSON would show them as
@@ -218,46 +218,49 @@ type doneView struct {
 }
 
 // removeNode is DELETE /nodes/:name.
-func (c *call) removeNode() {
-	if force, ok := c.queryFlag("force"); ok {
-		c.changeNode("removed", func(ctx context.Context, name string) error {
-			return c.api.Cluster.Remove(ctx, name, force)
-		})
+func (c *call) removeNode() (any, error) {
+	force, err := c.queryFlag("force")
+	if err != nil {
+		return nil, err
 	}
+	return c.changeNode("removed", func(ctx context.Context, name string) error {
+		return c.api.Cluster.Remove(ctx, name, force)
+	})
 }
 
 // drainNode is POST /nodes/:name/drain.
-func (c *call) drainNode() {
-	force, ok := c.queryFlag("force")
-	if !ok {
-		return
+func (c *call) drainNode() (any, error) {
+	force, err := c.queryFlag("force")
+	if err != nil {
+		return nil, err
 	}
 	var timeout time.Duration
 	if text := c.query.Get("timeout"); text != "" {
 		var ok bool
 		if timeout, ok = parseDuration(text); !ok || timeout < 0 || timeout > maxDuration {
-			c.badQuery("timeout must be a length of time up to " + maxDuration.String() + ", such as 30s")
-			return
+			return nil, badRequest("timeout must be a length of time up to " + maxDuration.String() + ", such as 30s")
 		}
 		timeout = max(timeout, time.Millisecond) // 0 would mean the node's own timeout
 	}
-	c.changeNode("draining", func(ctx context.Context, name string) error {
+	return c.changeNode("draining", func(ctx context.Context, name string) error {
 		return c.api.Cluster.Drain(ctx, name, timeout, force)
 	})
 }
 
 // resumeNode is DELETE /nodes/:name/drain.
-func (c *call) resumeNode() { c.changeNode("resumed", c.api.Cluster.Resume) }
+func (c *call) resumeNode() (any, error) {
+	return c.changeNode("resumed", c.api.Cluster.Resume)
+}
 
 // labelNode is POST /nodes/:name/labels.
-func (c *call) labelNode() {
-	forget, ok := c.queryFlag("forget")
-	if !ok {
-		return
+func (c *call) labelNode() (any, error) {
+	forget, err := c.queryFlag("forget")
+	if err != nil {
+		return nil, err
 	}
-	_, object, ok := c.readObject("labels", `Labels of the node, such as {"zone": "eu", "gpu": null}.`, maxDepth+1)
-	if !ok {
-		return
+	_, object, err := c.readObject("labels", `Labels of the node, such as {"zone": "eu", "gpu": null}.`, maxDepth+1)
+	if err != nil {
+		return nil, err
 	}
 	labels, invalid := map[string]*string{}, ""
 	for key, value := range rawjson.Members(object) {
@@ -274,35 +277,33 @@ func (c *call) labelNode() {
 		}
 	}
 	if invalid != "" || len(labels) == 0 && !forget {
-		c.refuse(&problem{code: wire.CodeInvalid, message: fmt.Sprintf(
+		return nil, &problem{code: wire.CodeInvalid, message: fmt.Sprintf(
 			`write labels as {"zone": "eu"}: keys and values have 1 to 63 characters of A-Z a-z 0-9 . _ / -, `+
-				`and null removes a label; got %.100q`, invalid)})
-		return
+				`and null removes a label; got %.100q`, invalid)}
 	}
-	c.changeNode("labelled", func(ctx context.Context, name string) error {
+	return c.changeNode("labelled", func(ctx context.Context, name string) error {
 		return c.api.Cluster.Label(ctx, name, labels, forget)
 	})
 }
 
 // changeNode changes the node in the path and answers. status is the result of a successful change.
-func (c *call) changeNode(status string, change func(ctx context.Context, name string) error) {
+func (c *call) changeNode(status string, change func(ctx context.Context, name string) error) (any, error) {
 	name := c.params.ByName("name")
 	ctx, cancel := c.context()
 	defer cancel()
 	err := change(c.withActor(ctx), name)
 	switch codeOf(err) {
 	case wire.CodeNotFound:
-		c.refuse(&problem{code: wire.CodeNotFound, message: "No node has the name or id " + name + "."})
+		return nil, &problem{code: wire.CodeNotFound, message: "No node has the name or id " + name + "."}
 	case "misfit":
-		c.refuse(&problem{
+		return nil, &problem{
 			code: wire.CodeInvalid, message: fmt.Sprintf("A node can have at most %d labels.", fsm.MaxLabels),
-		})
+		}
 	default:
 		if err != nil {
-			c.failCluster(err)
-			return
+			return nil, c.failCluster(err)
 		}
-		c.sendView(doneView{name, status})
+		return doneView{name, status}, nil
 	}
 }
 
@@ -312,57 +313,43 @@ type leaderView struct {
 }
 
 // stepDown is POST /cluster/stepdown.
-func (c *call) stepDown() {
+func (c *call) stepDown() (any, error) {
 	// The request to the leader and the election each take some time.
 	ctx, cancel := context.WithTimeout(c.r.Context(), 2*c.api.WriteTimeout)
 	defer cancel()
 	leader, err := c.api.Cluster.StepDown(c.withActor(ctx))
 	if err != nil {
-		c.failCluster(err)
-		return
+		return nil, c.failCluster(err)
 	}
-	c.sendView(leaderView{leader})
+	return leaderView{leader}, nil
 }
 
-// failCluster answers a failed change of the cluster or a node.
-func (c *call) failCluster(err error) {
-	if code := codeOf(err); code == wire.CodeUnknown || code == wire.CodeTimeout {
-		c.failUnknown("Ask GET /nodes, or try again.")
-		return
-	}
-	c.failWrite(err)
-}
+// failCluster returns the error for a failed change of the cluster or a node.
+func (c *call) failCluster(err error) error { return ofChange(err, "Ask GET /nodes, or try again.") }
 
 const (
 	// snapshotPrepareTimeout is how long a node may take before it sends the first byte of a
 	// snapshot. It writes its state to disk first.
 	snapshotPrepareTimeout = 10 * time.Minute
-	// snapshotIdleTimeout is how long a client may take to read one part of a snapshot.
-	snapshotIdleTimeout = time.Minute
 )
-
-var typeSnapshot = []string{"application/octet-stream"}
 
 // snapshot is GET /snapshot. It answers with the same file that `pytasks snapshot save` writes. The
 // end of the file shows whether it is complete.
-func (c *call) snapshot() {
+func (c *call) snapshot() (any, error) {
 	c.w.Header()["Content-Disposition"] = []string{`attachment; filename="pytasks.snapshot"`}
 	if c.r.Method == http.MethodHead {
-		c.beginAnswer(http.StatusOK, typeSnapshot)
-		return
+		return &reply{status: http.StatusOK, contentType: typeBinary}, nil
 	}
 	c.extendDeadline(snapshotPrepareTimeout)
-	out := &streamWriter{call: c, contentType: typeSnapshot, idle: snapshotIdleTimeout}
+	out := c.stream(typeBinary)
+	out.buffered = true
 	err := c.api.Snapshots.Save(c.r.Context(), out)
-	switch {
-	case err != nil && c.status != 0:
-		// Close the connection, so that the client does not mistake this part for the whole file.
+	if err != nil && c.began() {
 		c.api.Logger.Warn("snapshot cut off", "err", err, "request", c.requestID())
-		panic(http.ErrAbortHandler)
-	case err != nil:
+	} else if err != nil {
 		c.w.Header().Del("Content-Disposition")
-		c.failRead(err)
 	}
+	return nil, err
 }
 
 // pingView is the answer to GET /ping.
@@ -371,13 +358,17 @@ type pingView struct {
 }
 
 // ping is GET /ping. It does not check the cluster: see readyz.
-func (c *call) ping() { c.sendView(pingView{"online"}) }
+func (c *call) ping() (any, error) {
+	return pingView{"online"}, nil
+}
 
 // livez is GET /livez.
-func (c *call) livez() { c.send(http.StatusOK, typeText, []byte("ok\n")) }
+func (c *call) livez() (any, error) {
+	return &reply{http.StatusOK, typeText, []byte("ok\n")}, nil
+}
 
 // readyz is GET /readyz: one line for each check, and 503 if one fails.
-func (c *call) readyz() {
+func (c *call) readyz() (any, error) {
 	status := http.StatusOK
 	b := c.buf[:0]
 	for _, check := range c.api.Cluster.Ready() {
@@ -391,6 +382,5 @@ func (c *call) readyz() {
 			b = fmt.Appendf(b, "[+]%s ok\n", check.Name)
 		}
 	}
-	c.buf = b
-	c.send(status, typeText, c.buf)
+	return &reply{status, typeText, b}, nil
 }

@@ -69,24 +69,23 @@ func must(err error) {
 }
 
 // dashboardPage is GET /.
-func (c *call) dashboardPage() {
+func (c *call) dashboardPage() (any, error) {
 	d := loadDashboard()
-	c.sendPage(d.files["index.html"], d.policy)
+	return c.sendPage(d.files["index.html"], d.policy)
 }
 
 var forever = []string{"public, max-age=31536000, immutable"}
 
 // dashboardFile is GET /ui/:version/*file. During an upgrade, a page may come from one node and its
 // files from another node with a different version. Browsers must not cache those forever.
-func (c *call) dashboardFile() {
+func (c *call) dashboardFile() (any, error) {
 	d := loadDashboard()
 	f := d.files[strings.TrimPrefix(c.params.ByName("file"), "/")]
 	if f == nil {
-		c.noSuchPath()
-		return
+		return nil, errNoPath
 	}
 	if c.params.ByName("version") == d.version {
 		c.w.Header()["Cache-Control"] = forever
 	}
-	c.sendFile(f)
+	return c.sendFile(f)
 }

@@ -22,27 +22,24 @@ type deletedManyView struct {
 }
 
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.
-func (c *call) deleteTask() {
+func (c *call) deleteTask() (any, error) {
 	id := c.params.ByName("id")
 	if p := c.mayChangeAny("delete"); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
-	t, ok := c.finishedTask(id, "deleted")
-	if !ok {
-		return
+	t, err := c.finishedTask(id, "deleted")
+	if err != nil {
+		return nil, err
 	}
 	if p := c.mayChangeTask(t, "delete"); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.deleteOne(c.withActor(ctx), id); err != nil {
-		c.failWrite(err, id)
-		return
+		return nil, ofWrite(err, id)
 	}
-	c.sendView(deletedView{id, "DELETED"})
+	return deletedView{id, "DELETED"}, nil
 }
 
 // errOfWorkflow is why a task of a workflow cannot be deleted: other steps may need its result.
@@ -63,22 +60,20 @@ func (c *call) deleteOne(ctx context.Context, id string) error {
 }
 
 // deleteWorkflow is DELETE /workflows/:id. It deletes a finished workflow with the tasks of all its runs.
-func (c *call) deleteWorkflow() {
-	w, ok := c.changeableWorkflow("delete", Linearizable)
-	if !ok {
-		return
+func (c *call) deleteWorkflow() (any, error) {
+	w, err := c.changeableWorkflow("delete", Linearizable)
+	if err != nil {
+		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
 	if !w.Status.Final() {
-		c.refuseUnfinished(w.Workflow)
-		return
+		return nil, c.refuseUnfinished(w.Workflow)
 	}
 	if c.api.State == nil {
-		c.failWrite(fsm.ErrUpgradeNeeded)
-		return
+		return nil, ofWrite(fsm.ErrUpgradeNeeded)
 	}
 	// A large workflow needs many commands, and each has the time of a request.
-	err := c.api.State.DeleteWorkflow(c.r.Context(), w.Workflow,
+	err = c.api.State.DeleteWorkflow(c.r.Context(), w.Workflow,
 		func(_ context.Context, command *fsm.Command) (*fsm.Outcome, error) {
 			c.extendDeadline(c.api.WriteTimeout)
 			ctx, cancel := c.context()
@@ -87,19 +82,19 @@ func (c *call) deleteWorkflow() {
 		})
 	switch code := codeOf(err); {
 	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
-		c.sendView(deletedView{id, "DELETED"})
+		return deletedView{id, "DELETED"}, nil
 	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
-		c.refuse(&problem{code: "conflict", message: "The workflow was run again during this request."})
-	case code == wire.CodeUnknown, code == wire.CodeTimeout:
-		c.failUnknown("Some of its tasks may be gone. Send the request again to delete the rest.")
+		return nil, &problem{code: "conflict", message: "The workflow was run again during this request."}
 	default:
-		c.failWrite(err)
+		return nil, ofChange(err, "Some of its tasks may be gone. Send the request again to delete the rest.")
 	}
 }
 
 // deleteMany is POST /tasks/delete.
-func (c *call) deleteMany() {
-	if r, ok := c.changeMany("delete", finished, c.deleteOne); ok {
-		c.sendView(deletedManyView{r.changed, r.skipped, r.next})
+func (c *call) deleteMany() (any, error) {
+	r, err := c.changeMany("delete", finished, c.deleteOne)
+	if err != nil {
+		return nil, err
 	}
+	return deletedManyView{r.changed, r.skipped, r.next}, nil
 }

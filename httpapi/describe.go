@@ -50,22 +50,25 @@ func newDescriber(a *api) *describer {
 }
 
 // openAPI is GET /openapi.json.
-func (c *call) openAPI() { c.sendDocument(false) }
+func (c *call) openAPI() (any, error) {
+	return c.sendDocument(false)
+}
 
 // swagger is GET /swagger.json.
-func (c *call) swagger() { c.sendDocument(true) }
+func (c *call) swagger() (any, error) {
+	return c.sendDocument(true)
+}
 
 // sendDocument answers with the document. It includes the task types if the caller may use GET
 // /tasks.
-func (c *call) sendDocument(swagger bool) {
+func (c *call) sendDocument(swagger bool) (any, error) {
 	f, err := c.api.describer.document(documentKind{types: c.authorize(tokenOrSubmit) == nil, swagger: swagger})
 	if err != nil {
-		c.fail(wire.CodeInternal, err)
-		return
+		return nil, err
 	}
 	h := c.w.Header()
 	h.Add("Vary", "Authorization")
-	c.sendFile(f)
+	return c.sendFile(f)
 }
 
 // document returns a document, and writes it first if necessary.

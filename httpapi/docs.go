@@ -21,24 +21,25 @@ const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // docsPage is GET /docs.
-func (c *call) docsPage() { c.sendPage(docsFiles()["index.html"], pagePolicy) }
+func (c *call) docsPage() (any, error) {
+	return c.sendPage(docsFiles()["index.html"], pagePolicy)
+}
 
 // sendPage answers with an HTML page. policy is its Content-Security-Policy.
-func (c *call) sendPage(f *file, policy string) {
+func (c *call) sendPage(f *file, policy string) (any, error) {
 	h := c.w.Header()
 	h.Set("Content-Security-Policy", policy)
 	h.Set("Referrer-Policy", "no-referrer")
-	c.sendFile(f)
+	return c.sendFile(f)
 }
 
 // docsFile is GET /docs/:file.
-func (c *call) docsFile() {
+func (c *call) docsFile() (any, error) {
 	f := docsFiles()[c.params.ByName("file")]
 	if f == nil {
-		c.noSuchPath()
-		return
+		return nil, errNoPath
 	}
-	c.sendFile(f)
+	return c.sendFile(f)
 }
 
 //go:embed docs/index.html docs/start.js docs/start.css
@@ -140,7 +141,7 @@ var (
 
 // sendFile answers with a file, or with 304 if the client has it already. Unless the handler has
 // set another Cache-Control, browsers ask each time whether the file has changed.
-func (c *call) sendFile(f *file) {
+func (c *call) sendFile(f *file) (any, error) {
 	h := c.w.Header()
 	if h["Cache-Control"] == nil {
 		h["Cache-Control"] = noCache
@@ -149,12 +150,12 @@ func (c *call) sendFile(f *file) {
 	h.Add("Vary", "Accept-Encoding")
 	if f.matches(c.r.Header.Get("If-None-Match")) {
 		c.WriteHeader(http.StatusNotModified)
-		return
+		return nil, nil
 	}
 	body := f.plain
 	if acceptsGzip(c.r.Header.Get("Accept-Encoding")) {
 		h["Content-Encoding"] = typeGzip
 		body = f.zipped
 	}
-	c.send(http.StatusOK, f.contentType, body)
+	return &reply{http.StatusOK, f.contentType, body}, nil
 }

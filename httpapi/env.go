@@ -36,12 +36,12 @@ type envListView struct {
 }
 
 // env is GET /env.
-func (c *call) env() {
+func (c *call) env() (any, error) {
 	list := []EnvView{}
 	for _, v := range c.api.Env.Variables() {
 		list = append(list, EnvView{v.Name, v.Pack, time.UnixMilli(v.ChangedMs).UTC(), v.ChangedBy})
 	}
-	c.sendView(envListView{list})
+	return envListView{list}, nil
 }
 
 // envChange is the body of POST /env.
@@ -71,55 +71,50 @@ func (e *envChange) check() error {
 }
 
 // setEnv is POST /env.
-func (c *call) setEnv() {
+func (c *call) setEnv() (any, error) {
 	var change envChange
-	if !c.readStruct(&change) {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
 	}
 	if err := change.check(); err != nil {
-		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: err.Error()}
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Env.Set(c.withActor(ctx), change.Name, change.Pack, change.Value); err != nil {
-		c.failEnv(err, change.Name, change.Pack)
-		return
+		return nil, c.failEnv(err, change.Name, change.Pack)
 	}
-	c.sendView(doneView{change.Name, "changed"})
+	return doneView{change.Name, "changed"}, nil
 }
 
 // removeEnv is DELETE /env/:name.
-func (c *call) removeEnv() {
+func (c *call) removeEnv() (any, error) {
 	name, pack := c.params.ByName("name"), c.query.Get("pack")
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Env.Remove(c.withActor(ctx), name, pack); err != nil {
-		c.failEnv(err, name, pack)
-		return
+		return nil, c.failEnv(err, name, pack)
 	}
-	c.sendView(doneView{name, "removed"})
+	return doneView{name, "removed"}, nil
 }
 
-func (c *call) failEnv(err error, name, pack string) {
+func (c *call) failEnv(err error, name, pack string) error {
 	switch code := codeOf(err); code {
 	case wire.CodeNotFound:
 		of := ""
 		if pack != "" {
 			of = " for the pack " + pack
 		}
-		c.refuse(&problem{
+		return &problem{
 			code:    wire.CodeNotFound,
 			message: "There is no variable " + name + of + ". GET /env lists the variables.",
-		})
+		}
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		c.refuse(&problem{
+		return &problem{
 			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables),
-		})
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("Repeating the request is safe.")
+		}
 	default:
-		c.failWrite(err)
+		return ofChange(err, "Repeating the request is safe.")
 	}
 }

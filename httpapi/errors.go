@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -10,7 +11,6 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
-	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 )
 
@@ -76,52 +76,87 @@ func codeOf(err error) string {
 	return ""
 }
 
-// failRead answers a read that failed with err.
-func (c *call) failRead(err error) {
-	code := codeOf(err)
-	if code == wire.CodeUnknown { // the connection to the leader broke, but repeating a read is safe
-		code = wire.CodeTimeout
-	}
-	c.fail(code, err)
-}
-
-// failWrite answers a write that failed with err. A write that timed out may still have happened.
-func (c *call) failWrite(err error, ids ...string) {
-	code := codeOf(err)
+// ofWrite returns the problem for a write that failed with err. A write that timed out may still have
+// happened. ids are the tasks that it is about.
+func ofWrite(err error, ids ...string) *problem {
+	code := cmp.Or(codeOf(err), wire.CodeInternal)
 	if code == wire.CodeTimeout {
 		code = wire.CodeUnknown
 	}
-	c.fail(code, err, ids...)
+	return &problem{code: code, err: err, ids: ids}
 }
 
-// fail answers a request that failed with err. code determines the status. ids are the tasks that
-// the error is about: the answer has one as "id", several as "ids".
-func (c *call) fail(code string, err error, ids ...string) {
+// ofChange is ofWrite with advice on how to go on if the change may or may not have happened.
+func ofChange(err error, advice string) *problem {
+	if inDoubt(err) {
+		return unconfirmed(advice)
+	}
+	return ofWrite(err)
+}
+
+// unconfirmed returns the problem for a change that may or may not have happened. advice tells the
+// caller how to go on.
+func unconfirmed(advice string) *problem {
+	return &problem{code: wire.CodeUnknown, message: maybeDone + advice}
+}
+
+// refuse answers with an error. If it is not a *problem, it is that of a failed read.
+func (c *call) refuse(err error) {
+	p, ok := err.(*problem)
+	if !ok {
+		p = &problem{err: err}
+	}
+	body := errorBody{Message: p.message, Code: p.code, Detail: p.detail, Status: p.status}
+	if p.err != nil {
+		body.Code, body.Message = c.explainError(p)
+	}
+	if len(p.ids) == 1 {
+		body.ID = p.ids[0]
+	} else {
+		body.IDs = p.ids
+	}
+	switch {
+	case p.faults != nil:
+		body.Errors = p.faults
+	case p.partFaults != nil:
+		body.Errors = p.partFaults
+	case p.field != "":
+		body.Errors = map[string]string{p.field: p.text}
+	}
+	if p.challenge != "" {
+		c.w.Header()["Www-Authenticate"] = []string{p.challenge}
+	}
+	a, _ := wire.LookupError(body.Code)
+	if a.Retry && c.w.Header()["Retry-After"] == nil {
+		c.retryAfter(1)
+	}
+	body.RequestID = c.requestID()
+	var text bytes.Buffer
+	enc := json.NewEncoder(&text)
+	enc.SetEscapeHTML(false) // messages have parts such as <id>
+	_ = enc.Encode(body)     // cannot fail for these types
+	c.send(&reply{a.Status, typeJSON, text.Bytes()})
+}
+
+// explainError returns the code and the message for a problem that has an error of this node.
+func (c *call) explainError(p *problem) (code, message string) {
+	code = cmp.Or(p.code, codeOf(p.err))
+	if p.code == "" && code == wire.CodeUnknown { // the connection to the leader broke, but repeating a read is safe
+		code = wire.CodeTimeout
+	}
 	// An unknown code is a bug in this program: the answer is a 500, and the log has the details.
 	if _, known := wire.LookupError(code); !known || code == wire.CodeInternal {
 		c.api.Logger.Error("request failed",
-			"method", c.r.Method, "path", c.r.URL.Path, "request", c.requestID(), "err", err)
+			"method", c.r.Method, "path", c.r.URL.Path, "request", c.requestID(), "err", p.err)
 		code = wire.CodeInternal
 	}
-	message := fixedMessages[code]
-	if message == "" && textOf(err) == fsm.ErrQueueFull.Error() { // a leader of an earlier release gives no reason
-		message = "The queue is full. Try again later."
-	} else if message == "" {
-		message = textOf(err)
+	switch {
+	case fixedMessages[code] != "":
+		return code, fixedMessages[code]
+	case textOf(p.err) == fsm.ErrQueueFull.Error(): // a leader of an earlier release gives no reason
+		return code, "The queue is full. Try again later."
 	}
-	body := errorBody{Message: message, Code: code}
-	if len(ids) == 1 {
-		body.ID = ids[0]
-	} else {
-		body.IDs = ids
-	}
-	c.sendError(body)
-}
-
-// failUnknown answers a request for a change that may or may not have happened. advice tells the
-// caller how to go on.
-func (c *call) failUnknown(advice string) {
-	c.refuse(&problem{code: wire.CodeUnknown, message: maybeDone + advice})
+	return code, textOf(p.err)
 }
 
 // retryAfter tells the client to wait for some seconds before it tries again.
@@ -136,21 +171,7 @@ type errorBody struct {
 	ID        string   `json:"id,omitempty"`
 	IDs       []string `json:"ids,omitempty"`
 	Status    string   `json:"status,omitempty"` // of the task with that ID
-	RequestID string   `json:"request_id"`       // set by sendError
-}
-
-// sendError sends an error with the status of its code.
-func (c *call) sendError(body errorBody) {
-	a, _ := wire.LookupError(body.Code)
-	if a.Retry && c.w.Header()["Retry-After"] == nil {
-		c.retryAfter(1)
-	}
-	body.RequestID = c.requestID()
-	var text bytes.Buffer
-	enc := json.NewEncoder(&text)
-	enc.SetEscapeHTML(false) // messages have parts such as <id>
-	_ = enc.Encode(body)     // cannot fail for these types
-	c.send(a.Status, typeJSON, text.Bytes())
+	RequestID string   `json:"request_id"`       // set by refuse
 }
 
 // maxRequestID is the longest request id that a client can choose.
@@ -174,11 +195,13 @@ func (c *call) requestID() string {
 // textOf returns the text of the error that has the code. It leaves out the errors that wrap it,
 // because they may contain addresses.
 func textOf(err error) string {
-	coded, _ := errors.AsType[codedError](err)
-	return coded.Error()
+	if coded, ok := errors.AsType[codedError](err); ok {
+		return coded.Error()
+	}
+	return err.Error()
 }
 
-// problem is an error answer with more than a code and a message.
+// problem is an error that says how the API answers.
 type problem struct {
 	code    string // determines the status
 	message string
@@ -188,13 +211,16 @@ type problem struct {
 	field, text string
 	challenge   string            // for a 401, the WWW-Authenticate header
 	faults      []taskpacks.Fault // for a 422, everything that is wrong with the task
-	stepFaults  []workflow.Fault  // everything that is wrong with a workflow
+	partFaults  any               // a list of everything that is wrong with the steps of a workflow, or the tasks of a batch
 
-	err error // why this node could not check the request; nil if the request itself is wrong
+	ids    []string // of the tasks that it is about: the answer has one as "id", several as "ids"
+	status string   // of the task with that id
+
+	err error // why this node could not handle the request; nil if the request itself is wrong
 }
 
-// String returns the problem as one text, for callers who do not see the fields of the answer.
-func (p *problem) String() string {
+// Error returns the problem as one text, for callers who do not see the fields of the answer.
+func (p *problem) Error() string {
 	switch {
 	case p.err != nil:
 		return textOf(p.err)
@@ -215,37 +241,12 @@ func (p *problem) asFaults() []taskpacks.Fault {
 	return []taskpacks.Fault{{Code: p.code, Message: p.message}}
 }
 
-// refuse answers with p.
-func (c *call) refuse(p *problem) {
-	if p.err != nil {
-		c.failRead(p.err)
-		return
-	}
-	body := errorBody{Message: p.message, Code: p.code, Detail: p.detail}
-	switch {
-	case p.faults != nil:
-		body.Errors = p.faults
-	case p.stepFaults != nil:
-		body.Errors = p.stepFaults
-	case p.field != "":
-		body.Errors = map[string]string{p.field: p.text}
-	}
-	if p.challenge != "" {
-		c.w.Header()["Www-Authenticate"] = []string{p.challenge}
-	}
-	c.sendError(body)
+func badRequest(message string) *problem {
+	return &problem{code: wire.CodeBadRequest, message: message}
 }
 
-func (c *call) badQuery(message string) {
-	c.refuse(&problem{code: wire.CodeBadRequest, message: message})
+var errNoPath = &problem{
+	code: wire.CodeNoPath, message: "There is nothing at this path. GET /docs shows the documentation of the API.",
 }
 
-func (c *call) noSuchPath() {
-	c.refuse(&problem{
-		code: wire.CodeNoPath, message: "There is nothing at this path. GET /docs shows the documentation of the API.",
-	})
-}
-
-func (c *call) wrongMethod() {
-	c.refuse(&problem{code: wire.CodeMethod, message: "The method is not allowed for the requested URL."})
-}
+var errWrongMethod = &problem{code: wire.CodeMethod, message: "The method is not allowed for the requested URL."}

@@ -44,8 +44,7 @@ type TaskWatcher interface {
 }
 
 const (
-	// eventIdleTimeout is how long a client may take to read a part of the answer.
-	eventIdleTimeout = time.Minute
+
 	// maxEventScan is how much longer than ?wait= a request may take to search old events for those
 	// that match its filter.
 	maxEventScan = time.Second
@@ -62,19 +61,17 @@ type sentEvent struct {
 }
 
 // events is GET /events.
-func (c *call) events() {
+func (c *call) events() (any, error) {
 	filter, err := c.eventFilter()
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, badRequest(err.Error())
 	}
 	if p := c.restrictEvents(&filter); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
-	after, ok := c.eventPosition()
-	if !ok {
-		return
+	after, err := c.eventPosition()
+	if err != nil {
+		return nil, err
 	}
 	next := func(ctx context.Context) (matching []sentEvent, end bool, err error) {
 		var all []*event.Item
@@ -88,7 +85,7 @@ func (c *call) events() {
 		}
 		return matching, false, nil
 	}
-	c.sendEvents(next, func() string { return after.String() })
+	return c.sendEvents(next, func() string { return after.String() })
 }
 
 // eventFilter reads the query parameters that select events.
@@ -121,26 +118,22 @@ func (c *call) lastEventID() string {
 	return c.query.Get("after")
 }
 
-// eventPosition returns where the caller wants to start. If ok is false, it has already answered
-// with an error.
-func (c *call) eventPosition() (after fsm.EventID, ok bool) {
+// eventPosition returns where the caller wants to start.
+func (c *call) eventPosition() (after fsm.EventID, err error) {
 	id, since := c.lastEventID(), c.query.Get("since")
 	switch {
 	case id != "":
+		var ok bool
 		if after, ok = fsm.ParseEventID(id); !ok {
-			c.badQuery("the id of an event looks like 812-3: take it from the event")
-			return after, false
+			return after, badRequest("the id of an event looks like 812-3: take it from the event")
 		}
 	case since != "":
 		at, ok := parsePast(since, c.api.Now())
 		if !ok {
-			c.badQuery(errNotPast("since").Error())
-			return after, false
+			return after, badRequest(errNotPast("since").Error())
 		}
-		var err error
 		if after, err = c.api.Events.Since(at); err != nil {
-			c.failRead(err)
-			return after, false
+			return after, err
 		}
 	default:
 		after = c.api.Events.End()
@@ -148,19 +141,17 @@ func (c *call) eventPosition() (after fsm.EventID, ok bool) {
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Events.Check(ctx, after); err != nil {
-		c.failEvents(err)
-		return after, false
+		return after, c.failEvents(err)
 	}
-	return after, true
+	return after, nil
 }
 
-// failEvents answers a request for events that failed with err.
-func (c *call) failEvents(err error) {
+// failEvents returns the error for a request for events that failed with err.
+func (c *call) failEvents(err error) error {
 	if errors.Is(err, fsm.ErrEventsGone) {
-		c.refuse(eventsGone())
-		return
+		return eventsGone()
 	}
-	c.failRead(err)
+	return err
 }
 
 func eventsGone() *problem {
@@ -172,30 +163,27 @@ func eventsGone() *problem {
 }
 
 // taskEvents is GET /task/:id/events: the history of a task, then its changes until it is finished.
-func (c *call) taskEvents() {
+func (c *call) taskEvents() (any, error) {
 	id := c.params.ByName("id")
 	last, hasLast := event.Step{}, c.lastEventID() != ""
 	if hasLast {
 		var ok bool
 		if last, ok = event.ParseStep(c.lastEventID()); !ok {
-			c.badQuery("the id of an event of a task looks like 1-STARTED: take it from the event")
-			return
+			return nil, badRequest("the id of an event of a task looks like 1-STARTED: take it from the event")
 		}
 	}
 	after := c.api.Events.End() // before reading the record, so that no change is missed
-	t, ok := c.visibleTask(id)
-	if !ok {
-		return
+	t, err := c.visibleTask(id)
+	if err != nil {
+		return nil, err
 	}
 	if hasLast && t.Status.Final() && last.Status.Final() && !c.query.Has("wait") {
-		c.beginAnswer(http.StatusNoContent, nil) // after any other answer, a browser would connect again
-		return
+		return &reply{status: http.StatusNoContent}, nil // after any other answer, a browser would connect again
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Events.Check(ctx, after); err != nil {
-		c.failEvents(err)
-		return
+		return nil, c.failEvents(err)
 	}
 	awaitChange, stop := c.watchTask(fsm.Key(t.Key), after)
 	defer stop()
@@ -225,7 +213,7 @@ func (c *call) taskEvents() {
 			}
 		}
 	}
-	c.sendEvents(next, func() string {
+	return c.sendEvents(next, func() string {
 		if !hasLast {
 			return "" // without an id, a client gets the whole history
 		}
@@ -261,11 +249,16 @@ func ignoreNotFound(err error) error {
 
 // sendEvents answers with events, in the form that the caller wants. reached returns the id after
 // which the caller can continue.
-func (c *call) sendEvents(next eventSource, reached func() string) {
+func (c *call) sendEvents(next eventSource, reached func() string) (any, error) {
 	if c.query.Has("wait") {
-		c.sendEventPage(next, reached)
-		return
+		return c.sendEventPage(next, reached)
 	}
+	c.streamEvents(next, reached)
+	return nil, nil
+}
+
+// streamEvents sends events until there are no more, or until the client has to connect again.
+func (c *call) streamEvents(next eventSource, reached func() string) {
 	c.api.eventStreams.Inc()
 	defer c.api.eventStreams.Dec()
 	asLines := c.acceptsLines()
@@ -274,12 +267,12 @@ func (c *call) sendEvents(next eventSource, reached func() string) {
 		contentType = typeLines
 	}
 	c.w.Header()["Cache-Control"] = []string{"no-store"}
-	out := &streamWriter{call: c, contentType: contentType, idle: eventIdleTimeout, flush: true}
+	out := c.stream(contentType)
 	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
 	if asLines {
 		pulse, lastLine = func() string { return "\n" }, problemLine
 	}
-	c.setLastLine(lastLine)
+	out.setLastLine(lastLine)
 	if _, err := out.Write([]byte(pulse())); err != nil { // sends the headers
 		return
 	}
@@ -350,11 +343,10 @@ type eventPageShape struct {
 
 // sendEventPage answers with the next events as soon as there are some, or with none after the time in
 // ?wait=.
-func (c *call) sendEventPage(next eventSource, reached func() string) {
+func (c *call) sendEventPage(next eventSource, reached func() string) (any, error) {
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	c.extendDeadline(wait)
 	ctx, cancel := context.WithTimeout(c.r.Context(), wait)
@@ -370,8 +362,7 @@ func (c *call) sendEventPage(next eventSource, reached func() string) {
 		events, end, err = next(ctx)
 	}
 	if err != nil {
-		c.failEvents(err)
-		return
+		return nil, c.failEvents(err)
 	}
 	b := append(c.buf[:0], `{"events":[`...)
 	for i, e := range events {
@@ -384,6 +375,5 @@ func (c *call) sendEventPage(next eventSource, reached func() string) {
 	if end {
 		b = strconv.AppendBool(append(b, `,"end":`...), end)
 	}
-	c.buf = append(b, '}')
-	c.sendJSON(http.StatusOK)
+	return c.json(http.StatusOK, append(b, '}')), nil
 }

@@ -24,10 +24,10 @@ type nodeReasonView struct {
 }
 
 // explain is GET /task/:id/explain.
-func (c *call) explain() {
-	t, ok := c.visibleTask(c.params.ByName("id"))
-	if !ok {
-		return
+func (c *call) explain() (any, error) {
+	t, err := c.visibleTask(c.params.ByName("id"))
+	if err != nil {
+		return nil, err
 	}
 	v := explanationView{ID: t.ID(), Status: statusShape(t.Status.String()), Nodes: []nodeReasonView{}}
 	switch {
@@ -46,7 +46,7 @@ func (c *call) explain() {
 			v.Nodes = append(v.Nodes, nodeReasonView{n.Node, n.Reason})
 		}
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 // explainStep says which steps a step of a workflow waits for, or how many of its parts have ended.
@@ -71,29 +71,29 @@ func (c *call) explainStep(t *fsm.Task) string {
 }
 
 // taskStack is GET /task/:id/stack. It answers with the current stack trace of a running task.
-func (c *call) taskStack() {
+func (c *call) taskStack() (any, error) {
 	id := c.params.ByName("id")
-	if _, ok := c.visibleTask(id); !ok {
-		return
+	if _, err := c.visibleTask(id); err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	stack, t, err := c.api.Tasks.Stack(ctx, id)
 	switch {
 	case err != nil:
-		c.failTask(err, id)
+		return nil, c.failTask(err, id)
 	case t.Parts != nil:
-		c.sendError(errorBody{
-			Message: "This is a step with parts, which are tasks of their own. GET /task?workflow=" +
+		return nil, &problem{
+			message: "This is a step with parts, which are tasks of their own. GET /task?workflow=" +
 				fsm.Key(t.Step.Workflow).String() + "&step=" + c.stepName(t.Step) + " lists them.",
-			Code: wire.CodeNotRunning, ID: id, Status: t.Status.String(),
-		})
+			code: wire.CodeNotRunning, ids: []string{id}, status: t.Status.String(),
+		}
 	case t.Status != fsm.Status_STARTED:
-		c.sendError(errorBody{
-			Message: fmt.Sprintf("This task is not running: it is %s.", t.Status),
-			Code:    wire.CodeNotRunning, ID: id, Status: t.Status.String(),
-		})
+		return nil, &problem{
+			message: fmt.Sprintf("This task is not running: it is %s.", t.Status),
+			code:    wire.CodeNotRunning, ids: []string{id}, status: t.Status.String(),
+		}
 	default:
-		c.send(http.StatusOK, typeText, stack)
+		return &reply{http.StatusOK, typeText, stack}, nil
 	}
 }

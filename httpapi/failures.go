@@ -29,24 +29,23 @@ type causeView struct {
 }
 
 // listFailures is GET /tasks/failures.
-func (c *call) listFailures() {
-	f, consistency, ok := c.listFilter(defaultLimit)
-	if !ok {
-		return
+func (c *call) listFailures() (any, error) {
+	f, consistency, err := c.listFilter(defaultLimit)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	found, err := c.api.Tasks.Failures(ctx, f, consistency)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	shown := found.Groups[:min(f.Limit, len(found.Groups))]
 	v := failuresView{Failures: []failureGroupView{}, More: found.More || len(shown) < len(found.Groups)}
 	for _, g := range shown {
 		v.Failures = append(v.Failures, viewGroup(&g))
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 func viewGroup(g *fsm.FailureGroup) failureGroupView {

@@ -29,6 +29,12 @@ type Files interface {
 	OpenFile(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, error)
 }
 
+// FileSizeChecker is an optional part of Files. Without it, a file is refused when too much of it has arrived.
+type FileSizeChecker interface {
+	// CheckSize returns the error of Upload for a file that is too large, or nil.
+	CheckSize(size int64) error
+}
+
 const (
 	// uploadIdleTimeout is how long a client may take to send the next part of a file.
 	uploadIdleTimeout = time.Minute
@@ -39,25 +45,40 @@ const (
 )
 
 // upload is POST /files. Repeating it is safe: the same content is stored once.
-func (c *call) upload() {
+func (c *call) upload() (any, error) {
+	if files, ok := c.api.Files.(FileSizeChecker); ok {
+		if err := files.CheckSize(c.r.ContentLength); err != nil {
+			return nil, c.refuseUpload(ofWrite(err))
+		}
+	}
 	if c.tokenProblem != nil { // otherwise the file would belong to nobody, and the task could not use it
-		c.refuse(c.tokenProblem)
-		return
+		return nil, c.tokenProblem
 	}
 	name := taskpacks.CleanFileName(c.query.Get("name"))
-	c.extendDeadline(maxUpload)
-	_ = http.NewResponseController(c.w).EnableFullDuplex() // lets the node refuse a file before it has arrived completely
-	defer c.discardUpload()
-	b, err := c.api.Files.Upload(c.withActor(c.r.Context()), &uploadReader{c})
-	switch code := codeOf(err); {
-	case err == nil:
-		mediaType := taskpacks.CleanMediaType(c.r.Header.Get("Content-Type"), name)
-		c.sendView(newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}))
-	case code == wire.CodeUnknown || code == wire.CodeTimeout:
-		c.failUnknown("Send the file again: repeating the request is safe.")
-	default:
-		c.failWrite(err)
+
+	b, err := c.api.Files.Upload(c.withActor(c.r.Context()), c.beginUpload())
+	if err != nil {
+		return nil, ofChange(err, "Send the file again: repeating the request is safe.")
 	}
+	mediaType := taskpacks.CleanMediaType(c.r.Header.Get("Content-Type"), name)
+	return newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}), nil
+}
+
+// beginUpload returns the body of a request that may be very large. The handler may answer before it has
+// read all of it.
+func (c *call) beginUpload() io.Reader {
+	c.extendDeadline(maxUpload)
+	_ = http.NewResponseController(c.w).EnableFullDuplex() // without it, the answer only comes later
+	c.uploading = true
+	return &uploadReader{c}
+}
+
+// refuseUpload returns err, and makes sure that the caller gets it without sending the body first.
+func (c *call) refuseUpload(err error) error {
+	if c.r.Header.Get("Expect") == "" { // otherwise, the caller waits for the answer, and sends nothing
+		c.beginUpload()
+	}
+	return err
 }
 
 // discardUpload receives the rest of a refused upload, after the answer. Many clients read the
@@ -71,14 +92,14 @@ func (c *call) discardUpload() {
 }
 
 // uploadReader reads the body of an upload, and gives the client time to send each part.
-type uploadReader struct{ *call }
+type uploadReader struct{ c *call }
 
 func (u *uploadReader) Read(p []byte) (int, error) {
-	err := http.NewResponseController(u.w).SetReadDeadline(time.Now().Add(uploadIdleTimeout))
+	err := http.NewResponseController(u.c.w).SetReadDeadline(time.Now().Add(uploadIdleTimeout))
 	if err != nil && !errors.Is(err, http.ErrNotSupported) {
 		return 0, err
 	}
-	n, err := u.r.Body.Read(p)
+	n, err := u.c.r.Body.Read(p)
 	if err != nil && err != io.EOF {
 		err = errUploadCut
 	}
@@ -106,16 +127,17 @@ func newFileView(f *fsm.File) fileView {
 }
 
 // file is GET /files/:sha256.
-func (c *call) file() {
+func (c *call) file() (any, error) {
 	ref := taskpacks.File{Digest: c.params.ByName("sha256")}
 	digest, _ := ref.SHA256()
 	size, p := c.findFile(c.r.Context(), digest)
 	if p != nil {
-		p.code = wire.CodeNotFound
-		c.refuse(p)
-		return
+		if p.err == nil {
+			p.code = wire.CodeNotFound
+		}
+		return nil, p
 	}
-	c.serveFile(&fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: "file"})
+	return c.serveFile(&fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: "file"})
 }
 
 // taskFileView is a file of a task.
@@ -131,15 +153,14 @@ type taskFileListView struct {
 }
 
 // taskFiles is GET /task/:id/files.
-func (c *call) taskFiles() {
-	t, ok := c.visibleTask(c.params.ByName("id"))
-	if !ok {
-		return
+func (c *call) taskFiles() (any, error) {
+	t, err := c.visibleTask(c.params.ByName("id"))
+	if err != nil {
+		return nil, err
 	}
 	result, err := c.resultFiles(t)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	list, first := taskFileListView{[]taskFileView{}}, map[string]*fsm.File{}
 	for _, f := range slices.Backward(slices.Concat(result, t.Files)) {
@@ -157,28 +178,26 @@ func (c *call) taskFiles() {
 	}
 	add("result", result)
 	add("args", t.Files)
-	c.sendView(list)
+	return list, nil
 }
 
 // taskFile is GET /task/:id/files/:name. The name may also be the SHA-256 of the file.
-func (c *call) taskFile() {
-	t, ok := c.visibleTask(c.params.ByName("id"))
-	if !ok {
-		return
+func (c *call) taskFile() (any, error) {
+	t, err := c.visibleTask(c.params.ByName("id"))
+	if err != nil {
+		return nil, err
 	}
 	result, err := c.resultFiles(t)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	name := c.params.ByName("name")
 	f := findFile(slices.Concat(result, t.Files), name)
 	if f == nil {
-		c.refuse(&problem{code: wire.CodeNotFound, message: "The task has no file " + name + ". GET /task/" + t.ID() +
-			"/files lists its files."})
-		return
+		return nil, &problem{code: wire.CodeNotFound, message: "The task has no file " + name + ". GET /task/" + t.ID() +
+			"/files lists its files."}
 	}
-	c.serveFile(f)
+	return c.serveFile(f)
 }
 
 // resultFiles returns the files in the result of a task. The result of a step with parts has those
@@ -225,13 +244,12 @@ func isPageCode(contentType string) bool {
 }
 
 // serveFile answers with a file, or with the parts of it that a Range header asks for.
-func (c *call) serveFile(f *fsm.File) {
+func (c *call) serveFile(f *fsm.File) (any, error) {
 	ctx, cancel := c.contextFor(f.Blob.Size)
 	defer cancel()
 	content, err := c.api.Files.OpenFile(ctx, f.Blob)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	defer content.Close()
 	disposition, contentType := "attachment", f.Type
@@ -253,4 +271,5 @@ func (c *call) serveFile(f *fsm.File) {
 	h["Etag"] = []string{fmt.Sprintf(`"%x"`, f.Blob.Digest)}
 	c.extendDeadline(minSendTime + time.Duration(f.Blob.Size>>16)*time.Second)
 	http.ServeContent(c, c.r, "", time.Time{}, content)
+	return nil, nil
 }

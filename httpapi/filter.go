@@ -102,19 +102,16 @@ func (c *call) restrict(f *fsm.Filter) *problem {
 	return nil
 }
 
-// listFilter returns the filter of a request for a list, restricted to what the caller may see. If ok
-// is false, it has already answered with an error.
-func (c *call) listFilter(limit int) (f fsm.Filter, consistency Consistency, ok bool) {
-	f, consistency, err := c.filter(limit)
+// listFilter returns the filter of a request for a list, restricted to what the caller may see.
+func (c *call) listFilter(limit int) (f fsm.Filter, consistency Consistency, err error) {
+	f, consistency, err = c.filter(limit)
 	if err != nil {
-		c.badQuery(err.Error())
-		return f, "", false
+		return f, "", badRequest(err.Error())
 	}
 	if p := c.restrict(&f); p != nil {
-		c.refuse(p)
-		return f, "", false
+		return f, "", p
 	}
-	return f, consistency, true
+	return f, consistency, nil
 }
 
 // The statuses of tasks, in the order in which tasks go through them.
@@ -143,18 +140,17 @@ type countView struct {
 }
 
 // count is GET /tasks/count.
-func (c *call) count() {
-	f, consistency, ok := c.listFilter(0)
-	if !ok {
-		return
+func (c *call) count() (any, error) {
+	f, consistency, err := c.listFilter(0)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	cursor := fsm.CursorAt(c.api.Now())
 	counts, err := c.api.Tasks.Count(ctx, f, consistency)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	v := countView{Tasks: map[string]int{}, More: counts.More, Cursor: cursor}
 	for status, n := range counts.Tasks {
@@ -163,5 +159,5 @@ func (c *call) count() {
 			v.Total += n
 		}
 	}
-	c.sendView(v)
+	return v, nil
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"net/http"
-	"time"
 	"unicode/utf8"
 
 	"pytasks/httpapi/auth"
@@ -14,9 +13,6 @@ import (
 )
 
 // This file sends what a task prints and yields, also while the task runs.
-
-// followIdleTimeout is how long a client may take to read one part of an answer.
-const followIdleTimeout = time.Minute
 
 // LogResumer is an optional part of Tasks. Without it, logs are only sent as text.
 type LogResumer interface {
@@ -31,16 +27,14 @@ var ErrLogPosition = errors.New("after must be the field after of a line of this
 
 // taskLog is GET /task/:id/logs: what the task has printed. With ?follow=1 the answer continues
 // until the task is finished.
-func (c *call) taskLog() {
+func (c *call) taskLog() (any, error) {
 	if logs, ok := c.api.Tasks.(LogResumer); ok && c.acceptsLines() {
-		c.taskLogLines(logs)
-		return
+		return c.taskLogLines(logs)
 	}
 	if c.query.Has("after") {
-		c.badQuery("after needs the header Accept: " + typeLines[0])
-		return
+		return nil, badRequest("after needs the header Accept: " + typeLines[0])
 	}
-	c.followTask(typeText, func(ctx context.Context, id string, follow bool, out *streamWriter) error {
+	return c.followTask(typeText, func(ctx context.Context, id string, follow bool, out *stream) error {
 		return c.api.Tasks.Log(ctx, id, follow, func(part []byte) error {
 			_, err := out.Write(part)
 			return err
@@ -50,16 +44,15 @@ func (c *call) taskLog() {
 
 // taskLogLines sends a log as JSON lines. Unlike text, they have room for positions, for empty lines that keep
 // the connection open, and for a last line that tells the end of the log from the end of the connection.
-func (c *call) taskLogLines(logs LogResumer) {
-	c.followTask(typeLines, func(ctx context.Context, id string, follow bool, out *streamWriter) error {
+func (c *call) taskLogLines(logs LogResumer) (any, error) {
+	return c.followTask(typeLines, func(ctx context.Context, id string, follow bool, out *stream) error {
 		err := logs.LogAfter(ctx, id, c.query.Get("after"), follow, func(part []byte, after string) error {
 			c.buf = append(appendLogPart(c.buf[:0], part, after), '\n')
 			_, err := out.Write(c.buf)
 			return err
 		})
 		if errors.Is(err, ErrLogPosition) {
-			c.badQuery(err.Error())
-			return nil
+			return badRequest(err.Error())
 		}
 		if err == nil {
 			_, err = out.Write([]byte(`{"end":true}` + "\n"))
@@ -86,8 +79,8 @@ var ErrNoItems = errors.New("the result of the task is not a list")
 // taskItems is GET /task/:id/items: what the task has yielded, as JSON lines. With ?follow=1 the
 // answer continues until the task is finished. The last line has the task's status. If the task
 // starts again, a line with the number of the new attempt comes before its items.
-func (c *call) taskItems() {
-	c.followTask(typeLines, func(ctx context.Context, id string, follow bool, out *streamWriter) error {
+func (c *call) taskItems() (any, error) {
+	return c.followTask(typeLines, func(ctx context.Context, id string, follow bool, out *stream) error {
 		last := uint32(0)
 		t, err := c.api.Tasks.Items(ctx, id, follow, func(attempt uint32, lines []byte) error {
 			b := c.buf[:0]
@@ -110,9 +103,8 @@ func (c *call) taskItems() {
 			p := &problem{
 				code: wire.CodeNoItems, message: "This task did not return a list. GET /task/" + id + " has its result.",
 			}
-			if c.status == 0 {
-				c.refuse(p)
-				return nil
+			if !c.began() {
+				return p
 			}
 			b := appendText(append(c.buf[:0], `{"status":"SUCCESS"`...), "code", p.code)
 			_, err = out.Write(append(appendText(b, "message", p.message), "}\n"...))
@@ -134,20 +126,19 @@ func (c *call) taskItems() {
 // followTask answers with what read writes to out: the output or the items of a task. With
 // ?follow=1, read continues until the task is finished.
 func (c *call) followTask(
-	contentType []string, read func(ctx context.Context, id string, follow bool, out *streamWriter) error,
-) {
+	contentType []string, read func(ctx context.Context, id string, follow bool, out *stream) error,
+) (any, error) {
 	id := c.params.ByName("id")
-	follow, ok := c.queryFlag("follow")
-	if !ok {
-		return
+	follow, err := c.queryFlag("follow")
+	if err != nil {
+		return nil, err
 	}
 	if c.tokenProblem != nil {
-		c.refuse(c.tokenProblem)
-		return
+		return nil, c.tokenProblem
 	}
 	if !c.caller.May(auth.TasksRead) {
-		if _, ok := c.visibleTask(id); !ok {
-			return
+		if _, err := c.visibleTask(id); err != nil {
+			return nil, err
 		}
 	}
 	ctx := c.r.Context()
@@ -156,14 +147,13 @@ func (c *call) followTask(
 		ctx, cancel = c.context()
 		defer cancel()
 	}
-	err := read(ctx, id, follow, &streamWriter{call: c, contentType: contentType, idle: followIdleTimeout, flush: true})
+	err = read(ctx, id, follow, c.stream(contentType))
 	switch {
-	case err != nil && c.status != 0:
-		// Close the connection, so that the client does not mistake this part for the whole answer.
-		panic(http.ErrAbortHandler)
+
 	case err != nil:
-		c.failTask(err, id)
-	case c.status == 0: // the task has printed nothing
+		return nil, c.failTask(err, id)
+	case !c.began(): // the task has printed nothing
 		c.beginAnswer(http.StatusOK, contentType)
 	}
+	return nil, nil
 }

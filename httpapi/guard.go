@@ -11,26 +11,12 @@ import (
 
 // This file ends requests when their token does. A stream, a wait or a download can last for hours, and
 // its caller must get nothing that a new request would not get.
+//
+// Requests that change something are guarded only while they wait: their callers must learn what has
+// happened, even if they have just changed their own password.
 
 // recheckEvery is how often a request that sends nothing checks its token.
 const recheckEvery = time.Second
-
-// guarded returns the route with a handler that ends when the caller's token does. Requests that change
-// something are guarded only while they wait: their callers must learn what has happened, even if they
-// have just changed their own password.
-func guarded(rt *route) *route {
-	reads := rt.method == http.MethodGet || rt.pattern == "/tasks/wait"
-	wrapped := *rt
-	wrapped.handle = func(c *call) {
-		if c.claims == nil || !reads && !c.query.Has("wait") {
-			rt.handle(c)
-			return
-		}
-		g := &guard{ResponseWriter: c.w, recheck: c.rechecker(rt.needs), confirms: !reads}
-		g.run(c, rt.handle)
-	}
-	return &wrapped
-}
 
 // rechecker returns a function that says why the caller may no longer get the answer to this request,
 // or nil if they may. It reads only this node's memory, and is safe to call after the request.
@@ -89,8 +75,8 @@ type guard struct {
 	refused  *problem // why a write was refused
 }
 
-// run calls a handler. If the token ends first, it ends the answer in a way that the client notices.
-func (g *guard) run(c *call, handle func(*call)) {
+// run answers a request. If the token ends first, it ends the answer in a way that the client notices.
+func (g *guard) run(c *call, rt *route) {
 	request := c.r
 	ctx, cancel := context.WithCancel(request.Context())
 	defer cancel()
@@ -100,7 +86,7 @@ func (g *guard) run(c *call, handle func(*call)) {
 	if c.w = g; !g.confirms {
 		c.r = request.WithContext(ctx)
 	}
-	aborted := catchAbort(func() { handle(c) })
+	aborted := catchAbort(func() { c.respond(rt) })
 	c.w, c.r = g.ResponseWriter, request
 
 	p := g.refused
@@ -188,14 +174,6 @@ func (g *guard) FlushError() error {
 
 // Unwrap lets an http.ResponseController set deadlines.
 func (g *guard) Unwrap() http.ResponseWriter { return g.ResponseWriter }
-
-// setLastLine makes a stream of lines end with what line returns if the token ends, instead of with a
-// closed connection.
-func (c *call) setLastLine(line func(*problem) []byte) {
-	if g, ok := c.w.(*guard); ok {
-		g.lastLine = line
-	}
-}
 
 // problemLine returns a problem as a line of JSON.
 func problemLine(p *problem) []byte {

@@ -22,30 +22,27 @@ type tokenView struct {
 
 // token is GET and POST /token. The Python implementation reads the body of a GET request, so
 // this does too. POST also accepts HTTP Basic, or a token to renew.
-func (c *call) token() {
+func (c *call) token() (any, error) {
 	c.w.Header()["Cache-Control"] = []string{"no-store"}
 	if renews(c.r) {
-		c.renew()
-		return
+		return c.renew()
 	}
-	name, password, ok := c.credentials()
-	if !ok {
-		return
+	name, password, err := c.credentials()
+	if err != nil {
+		return nil, err
 	}
 	u, p := c.login(name, password, basicChallenge)
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	token, p := c.sign(&auth.Claims{
 		Sub: u.Name, Epoch: u.Epoch, LoggedIn: jwt.NewNumericDate(c.api.Now()),
 		Scopes: u.Scopes, Allowed: u.AllowedTasks,
 	})
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
-	c.sendView(token)
+	return token, nil
 }
 
 // sign returns a token with these claims.
@@ -67,17 +64,16 @@ func (c *call) sign(claims *auth.Claims) (tokenView, *problem) {
 	return tokenView{token, expires}, nil
 }
 
-// credentials reads the name and the password of a user. If ok is false, it has already answered
-// with an error.
-func (c *call) credentials() (name, password string, ok bool) {
-	if name, password, ok = c.r.BasicAuth(); ok && c.r.Method == http.MethodPost {
-		return name, password, true
+// credentials reads the name and the password of a user.
+func (c *call) credentials() (name, password string, err error) {
+	if name, password, ok := c.r.BasicAuth(); ok && c.r.Method == http.MethodPost {
+		return name, password, nil
 	}
 	const needUser, needPassword = "You need to inform user", "You need to inform password"
 	c.bodyLimit = maxAdminBody
-	_, object, ok := c.readObject("user", needUser, maxDepth+1)
-	if !ok {
-		return "", "", false
+	_, object, err := c.readObject("user", needUser, maxDepth+1)
+	if err != nil {
+		return "", "", err
 	}
 	var userValue, passwordValue, unknown []byte
 	for key, value := range rawjson.Members(object) {
@@ -92,15 +88,13 @@ func (c *call) credentials() (name, password string, ok bool) {
 	}
 	switch {
 	case userValue == nil:
-		c.refuse(missing("user", needUser).hintTypo(unknown, "user"))
-		return "", "", false
+		return "", "", missing("user", needUser).hintTypo(unknown, "user")
 	case passwordValue == nil:
-		c.refuse(missing("password", needPassword).hintTypo(unknown, "password"))
-		return "", "", false
+		return "", "", missing("password", needPassword).hintTypo(unknown, "password")
 	}
 	user, _ := rawjson.Text(userValue) // numbers and null become "", which no user has as a name
 	secret, _ := rawjson.Text(passwordValue)
-	return string(user), string(secret), true
+	return string(user), string(secret), nil
 }
 
 // basicChallenge makes clients ask their user for a name and a password.
@@ -182,15 +176,12 @@ func (c *call) identifyByPassword() *problem {
 
 // protected is GET /protected. It answers with the claims of the token, exactly as the token has
 // them.
-func (c *call) protected() {
+func (c *call) protected() (any, error) {
 	switch {
 	case c.claims == nil: // the caller sent the LocalToken
-		c.sendView(map[string]any{"sub": c.caller.Sub, "scopes": []string{auth.Admin}})
-		return
+		return map[string]any{"sub": c.caller.Sub, "scopes": []string{auth.Admin}}, nil
 	case c.task != nil: // its token has no claims in it
-		c.sendView(c.claims)
-		return
+		return c.claims, nil
 	}
-	c.buf = append(c.buf[:0], c.claims.Text...)
-	c.sendJSON(http.StatusOK)
+	return c.json(http.StatusOK, append(c.buf[:0], c.claims.Text...)), nil
 }

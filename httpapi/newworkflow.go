@@ -28,27 +28,27 @@ const (
 const needSteps = "You need to inform steps list"
 
 // startWorkflow is POST /workflows.
-func (c *call) startWorkflow() {
+func (c *call) startWorkflow() (any, error) {
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	const depth = maxDepth + 3 // the args are inside a step, a list and the object
-	body, object, ok := c.readObject("steps", needSteps, depth)
-	if !ok {
-		return
+	body, object, err := c.readObject("steps", needSteps, depth)
+	if err != nil {
+		return nil, err
 	}
-	k, ok := c.idempotencyKey(body)
-	if !ok {
-		return
+	k, err := c.idempotencyKey(body)
+	if err != nil {
+		return nil, err
 	}
 	w, p := c.newWorkflow(c.r.Context(), object)
 	if p != nil {
-		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
-			c.sendStarted(out.Ids[0], out.Status, wait)
+		out, err := c.repeated(k, p, p)
+		if err != nil {
+			return nil, err
 		}
-		return
+		return c.sendStarted(out.Ids[0], out.Status, wait)
 	}
 	key := fsm.NewKeyRange(c.api.Now())
 	w.Key = key[:]
@@ -57,19 +57,15 @@ func (c *call) startWorkflow() {
 	defer cancel()
 	out, err := c.api.Workflows.StartWorkflow(c.withActor(ctx), w)
 	c.releaseBody() // now, because waiting for the result may take long
-	switch code := codeOf(err); {
-	case code == wire.CodeUnknown || code == wire.CodeTimeout:
-		c.failUnknown("GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
-		return
-	case err != nil:
-		c.failWrite(err)
-		return
+	if err != nil {
+		return nil, ofChange(err,
+			"GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
 	}
 	id := out.Ids[0]
 	c.w.Header()["Location"] = []string{"/workflows/" + id}
 	c.warnIfNoNode(tasksOf(w))
 	c.warnOfLimits(tasksOf(w))
-	c.sendStarted(id, out.Status, wait)
+	return c.sendStarted(id, out.Status, wait)
 }
 
 func tasksOf(w *fsm.WorkflowStart) []*fsm.NewTask {
@@ -82,19 +78,17 @@ func tasksOf(w *fsm.WorkflowStart) []*fsm.NewTask {
 
 // sendStarted answers with a workflow that has started, now or by an earlier request with the same
 // Idempotency-Key. If it finishes within wait, the answer has the state of its steps.
-func (c *call) sendStarted(id string, state fsm.Status, wait time.Duration) {
+func (c *call) sendStarted(id string, state fsm.Status, wait time.Duration) (any, error) {
 	status := http.StatusOK
 	if wait > 0 {
 		if w, err := c.waitForWorkflow(id, wait); err == nil && w.Status.Final() {
-			c.sendWorkflow(w, status, true)
-			return
+			return c.sendWorkflow(w, status, true)
 		}
 		status = http.StatusAccepted
 	}
 	b := appendString(append(c.buf[:0], `{"id":`...), id)
 	b = appendText(b, "status", state.String())
-	c.buf = c.appendWarnings(append(b, '}'))
-	c.sendJSON(status)
+	return c.json(status, c.appendWarnings(append(b, '}'))), nil
 }
 
 // newWorkflow checks the JSON of a new workflow, and returns the command that starts it, but
@@ -138,7 +132,7 @@ func (s *submitter) newWorkflow(ctx context.Context, object []byte) (*fsm.Workfl
 
 // setStepFaults sets the message and the list of faults of a workflow.
 func (p *problem) setStepFaults(faults []workflow.Fault) {
-	p.message, p.stepFaults = faults[0].Message, faults[:min(len(faults), maxFaults)]
+	p.message, p.partFaults = faults[0].Message, faults[:min(len(faults), maxFaults)]
 	if faults[0].Step != "" {
 		p.message = "step " + faults[0].Step + ": " + p.message
 	}

@@ -141,17 +141,17 @@ type packListView struct {
 }
 
 // packs is GET /packs.
-func (c *call) packs() {
+func (c *call) packs() (any, error) {
 	list := []PackView{}
 	for _, p := range c.api.Packs.List() {
 		list = append(list, p.withoutNulls())
 	}
-	c.sendView(packListView{list})
+	return packListView{list}, nil
 }
 
 // pack is GET /packs/:name. Callers who may submit tasks see the task types. Only callers who may
 // read everything see the rest.
-func (c *call) pack() {
+func (c *call) pack() (any, error) {
 	name, release := c.params.ByName("name"), c.query.Get("release")
 	p, ok := c.findPack(name, release)
 	if !ok && release != "" { // it may have been installed through another node a moment ago
@@ -159,13 +159,12 @@ func (c *call) pack() {
 		p, ok = c.findPack(name, release)
 	}
 	if !ok {
-		c.noSuchPack(name, release)
-		return
+		return nil, c.noSuchPack(name, release)
 	}
 	if c.claims == nil && !c.caller.May(auth.TasksRead) {
 		p.Nodes, p.Releases, p.Packages = nil, nil, nil
 	}
-	c.sendView(p.withoutNulls())
+	return p.withoutNulls(), nil
 }
 
 // findPack returns a pack. If release is empty, it is the current one.
@@ -181,9 +180,9 @@ func (c *call) findPack(name, release string) (p PackView, ok bool) {
 	return list[i], true
 }
 
-// noSuchPack answers a request about a pack or a release that does not exist, or about a pack that
+// noSuchPack returns the error for a request about a pack or a release that does not exist, or about a pack that
 // is compiled in.
-func (c *call) noSuchPack(name, release string) {
+func (c *call) noSuchPack(name, release string) error {
 	message := "There is no pack " + name + ". GET /packs and `pytasks pack ls` list the packs."
 	for _, p := range c.api.Packs.List() {
 		var names []string
@@ -200,26 +199,28 @@ func (c *call) noSuchPack(name, release string) {
 				"Its releases are " + strings.Join(names, ", ") + "."
 		}
 	}
-	c.refuse(&problem{code: wire.CodeNotFound, message: message})
+	return &problem{code: wire.CodeNotFound, message: message}
 }
 
 // installPack is POST /packs.
-func (c *call) installPack() {
+func (c *call) installPack() (any, error) {
 	q := c.query
 	from := PackSource{Name: q.Get("name"), SHA256: q.Get("sha256")}
 	received := make(chan struct{})
 	bodyEnded := sync.OnceFunc(func() { close(received) })
 	if isArchive(c.r.Header.Get("Content-Type")) {
+		if c.r.ContentLength > c.api.MaxPack {
+			return nil, c.refuseUpload(c.failPack(&http.MaxBytesError{Limit: c.api.MaxPack}, "", ""))
+		}
 		err := http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(packUploadTimeout))
 		if err != nil && !errors.Is(err, http.ErrNotSupported) {
-			c.fail(wire.CodeInternal, err)
-			return
+			return nil, err
 		}
 		from.Archive = endReader{http.MaxBytesReader(c.w, c.r.Body, c.api.MaxPack), bodyEnded}
-	} else if c.readPackSource(&from) {
-		bodyEnded()
+	} else if err := c.readPackSource(&from); err != nil {
+		return nil, err
 	} else {
-		return
+		bodyEnded()
 	}
 	c.extendDeadline(packInstallTimeout)
 	ctx, packs := c.withActor(c.r.Context()), c.api.Packs
@@ -227,43 +228,38 @@ func (c *call) installPack() {
 	var err error
 	c.pulseDuring(received, func() { p, err = packs.Install(ctx, from) })
 	if err != nil {
-		c.failPack(err, from.Name, "")
-		return
+		return nil, c.failPack(err, from.Name, "")
 	}
-	c.sendView(p.withoutNulls())
+	return p.withoutNulls(), nil
 }
 
-// readPackSource reads a JSON body that says where the pack is. If it returns false, it has already
-// answered with an error.
-func (c *call) readPackSource(from *PackSource) bool {
+// readPackSource reads a JSON body that says where the pack is.
+func (c *call) readPackSource(from *PackSource) error {
 	const need = `"url" or "name", or the archive as the body, as application/zip or application/gzip`
 	c.bodyLimit = maxAdminBody
-	_, object, ok := c.readObject("url", need, maxDepth+1)
-	if !ok {
-		return false
+	_, object, err := c.readObject("url", need, maxDepth+1)
+	if err != nil {
+		return err
 	}
 	fields := map[string]*string{"url": &from.URL, "name": &from.Index, "sha256": &from.SHA256}
 	for key, value := range rawjson.Members(object) {
 		field := fields[string(key)]
 		if field == nil {
-			c.badQuery(fmt.Sprintf("unknown field %.80q: send %s", key, need))
-			return false
+			return badRequest(fmt.Sprintf("unknown field %.80q: send %s", key, need))
 		}
 		text, ok := rawjson.Text(value)
 		if !ok && isSet(value) {
-			c.badQuery("the field " + string(key) + " must be a string")
-			return false
+			return badRequest("the field " + string(key) + " must be a string")
 		}
 		*field = string(text)
 	}
 	if from.URL == "" && from.Index == "" {
-		c.badQuery("the body does not say which pack to install: send " + need)
-		return false
+		return badRequest("the body does not say which pack to install: send " + need)
 	}
 	if from.URL != "" && from.Index != "" { // with a URL, name is the name to give the pack
 		from.Name, from.Index = from.Index, ""
 	}
-	return true
+	return nil
 }
 
 // archiveTypes are the content types of archives.
@@ -278,53 +274,47 @@ func isArchive(contentType string) bool {
 }
 
 // rollBackPack is POST /packs/:name/rollback.
-func (c *call) rollBackPack() {
+func (c *call) rollBackPack() (any, error) {
 	name, release := c.params.ByName("name"), c.query.Get("release")
 	ctx, cancel := c.context()
 	defer cancel()
 	p, err := c.api.Packs.Use(c.withActor(ctx), name, release)
 	if err != nil {
-		c.failPack(err, name, release)
-		return
+		return nil, c.failPack(err, name, release)
 	}
-	c.sendView(p.withoutNulls())
+	return p.withoutNulls(), nil
 }
 
 // removePack is DELETE /packs/:name.
-func (c *call) removePack() {
+func (c *call) removePack() (any, error) {
 	name, release := c.params.ByName("name"), c.query.Get("release")
-	force, ok := c.queryFlag("force")
-	if !ok {
-		return
+	force, err := c.queryFlag("force")
+	if err != nil {
+		return nil, err
 	}
 	c.extendDeadline(packRemoveTimeout)
 	if err := c.api.Packs.Remove(c.withActor(c.r.Context()), name, release, force); err != nil {
-		c.failPack(err, name, release)
-		return
+		return nil, c.failPack(err, name, release)
 	}
-	c.sendView(doneView{name, "removed"})
+	return doneView{name, "removed"}, nil
 }
 
-// failPack answers a failed request about a pack.
-func (c *call) failPack(err error, name, release string) {
+// failPack returns the error for a failed request about a pack.
+func (c *call) failPack(err error, name, release string) error {
 	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		c.refuse(&problem{
+		return &problem{
 			code: wire.CodeTooLarge,
 			message: fmt.Sprintf(
 				"The archive is larger than %d bytes, the limit of this node (--max-pack).", large.Limit),
-		})
-		return
+		}
 	}
 	if broken, ok := errors.AsType[*PackError](err); ok {
-		c.refuse(&problem{code: wire.CodeBadPack, message: broken.Message, detail: broken.Traceback})
-		return
+		return &problem{code: wire.CodeBadPack, message: broken.Message, detail: broken.Traceback}
 	}
 	switch codeOf(err) {
 	case wire.CodeNotFound:
-		c.noSuchPack(name, release)
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("Ask GET /packs, or try again: repeating the request is safe.")
+		return c.noSuchPack(name, release)
 	default:
-		c.failWrite(err)
+		return ofChange(err, "Ask GET /packs, or try again: repeating the request is safe.")
 	}
 }

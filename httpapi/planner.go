@@ -108,7 +108,7 @@ func (p *Planner) Start(s *fsm.Schedule, f *fsm.ScheduleFire, now time.Time) err
 		return fmt.Errorf("%s may not run %s any more; to change that, run `pytasks user allow %[1]s %[2]s`",
 			s.Owner, f.Task.Type)
 	}
-	return errors.New(problem.String())
+	return errors.New(problem.Error())
 }
 
 // startPlan sets f.Task or f.Workflow to what a plan starts now, after the same checks as for a

@@ -35,61 +35,55 @@ type rerunView struct {
 // rerunWorkflow is POST /workflows/:id/rerun. It gives new tasks to some steps of a finished
 // workflow, and to all steps that wait for them. They run on the current release of their pack; for
 // a script, that is the newest version that the owner of the workflow has run.
-func (c *call) rerunWorkflow() {
+func (c *call) rerunWorkflow() (any, error) {
 	var body rerunRequest
-	if c.r.ContentLength != 0 && !c.readStruct(&body) {
-		return
+	if c.r.ContentLength != 0 {
+		if err := c.readStruct(&body); err != nil {
+			return nil, err
+		}
 	}
 	if body.From != "" && body.Only != "" || !slices.Contains([]string{"", "failed", "changed"}, body.Only) {
-		c.badQuery(`Send {"from": STEP}, {"only": "failed"} or {"only": "changed"}.`)
-		return
+		return nil, badRequest(`Send {"from": STEP}, {"only": "failed"} or {"only": "changed"}.`)
 	}
 	// A node that is behind may miss the end of the workflow and the newest code, and may have parts that a
 	// purge has deleted.
-	w, ok := c.changeableWorkflow("cancel", Linearizable)
-	if !ok {
-		return
+	w, err := c.changeableWorkflow("cancel", Linearizable)
+	if err != nil {
+		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
 	if !w.Status.Final() {
-		c.refuseUnfinished(w.Workflow)
-		return
+		return nil, c.refuseUnfinished(w.Workflow)
 	}
 	if w.Reruns >= maxReruns {
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("This workflow was already run again %d times. Start a new one.", w.Reruns),
-		})
-		return
+		}
 	}
 	r := rerun{call: c, w: w, body: body}
 	if p := r.choose(); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	command, p := r.command()
 	switch {
 	case p != nil:
-		c.refuse(p)
-		return
+		return nil, p
 	case len(command.Steps) == 0:
-		c.sendRerun(id, w.Status, nil)
-		return
+		return c.sendRerun(id, w.Status, nil)
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if _, err := c.api.Workflows.RerunWorkflow(c.withActor(ctx), command); err != nil {
-		c.failWorkflowWrite(err, id)
-		return
+		return nil, c.failWorkflowWrite(err, id)
 	}
-	c.sendRerun(id, fsm.Status_STARTED, r.names())
+	return c.sendRerun(id, fsm.Status_STARTED, r.names())
 }
 
-func (c *call) sendRerun(id string, status fsm.Status, steps []string) {
+func (c *call) sendRerun(id string, status fsm.Status, steps []string) (any, error) {
 	b := appendString(append(c.buf[:0], `{"id":`...), id)
 	b = appendText(b, "status", status.String())
-	c.buf = c.appendWarnings(append(appendStrings(append(b, `,"steps":`...), steps), '}'))
-	c.sendJSON(http.StatusOK)
+	return c.json(http.StatusOK, c.appendWarnings(append(appendStrings(append(b, `,"steps":`...), steps), '}'))), nil
 }
 
 // refuseStep returns a problem for tasks of workflows, because they cannot be retried alone. It

@@ -16,56 +16,52 @@ import (
 // had submitted it. So the args must be valid for the release that releaseFor chooses. The retry
 // has the same options as the old task, but its expiry and its deadline begin again, and it does
 // not use a cached result. If the task was already retried, the answer is the earlier retry.
-func (c *call) retry() {
+func (c *call) retry() (any, error) {
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	if c.tokenProblem != nil {
-		c.refuse(c.tokenProblem)
-		return
+		return nil, c.tokenProblem
 	}
-	old, ok := c.finishedTask(c.params.ByName("id"), "retried")
-	if !ok {
-		return
+	old, err := c.finishedTask(c.params.ByName("id"), "retried")
+	if err != nil {
+		return nil, err
 	}
 	if p := c.refuseStep(old); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	if p := c.reserveArgs(old); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	if c.query.Get("release") == latestRelease {
 		c.catchUp() // the newest version may have been sent through another node
 	}
-	k, ok := c.idempotencyKey()
-	if !ok {
-		return
+	k, err := c.idempotencyKey()
+	if err != nil {
+		return nil, err
 	}
 	n, p, err := c.retryOf(old)
 	switch {
 	case err != nil:
-		c.failRead(err)
-		return
+		return nil, err
 	case p != nil:
-		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
-			c.sendQueued(out, old.Type, wait)
+		out, err := c.repeated(k, p, p)
+		if err != nil {
+			return nil, err
 		}
-		return
+		return c.sendQueued(out, old.Type, wait)
 	}
 
 	s := &fsm.Submit{Tasks: []*fsm.NewTask{n}, IdempotencyKey: k.key, BodyHash: k.hash, KeepKeyMs: k.keepMs}
 	out, err := c.commit(s)
 	switch {
 	case errors.Is(err, fsm.ErrIDTaken):
-		c.sendEarlierRetry(n, wait)
+		return c.sendEarlierRetry(n, wait)
 	case err != nil:
-		c.failSubmit(s, out, err)
+		return nil, c.failSubmit(s, out, err)
 	default:
-		c.sendRetry(out, n, wait)
+		return c.sendRetry(out, n, wait)
 	}
 }
 
@@ -142,7 +138,7 @@ const retriedByOther = "Another user has already retried this task. To run it ag
 
 // sendEarlierRetry answers if there already is a task with the id of the retry n. Callers can
 // choose ids, so that task is not necessarily a retry.
-func (c *call) sendEarlierRetry(n *fsm.NewTask, wait time.Duration) {
+func (c *call) sendEarlierRetry(n *fsm.NewTask, wait time.Duration) (any, error) {
 	ctx, cancel := c.context()
 	defer cancel()
 	t, err := c.api.Tasks.Task(ctx, n.CustomId, Default)
@@ -150,17 +146,17 @@ func (c *call) sendEarlierRetry(n *fsm.NewTask, wait time.Duration) {
 		bytes.Equal(t.ArgsBlob.GetDigest(), n.ArgsBlob.GetDigest())
 	switch {
 	case err != nil && codeOf(err) != codeNotFound:
-		c.failRead(err)
+		return nil, err
 	case same && c.maySee(t):
-		c.sendRetry(&fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n, wait)
+		return c.sendRetry(&fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n, wait)
 	default:
-		c.refuse(&problem{code: "id_taken", message: retriedByOther})
+		return nil, &problem{code: "id_taken", message: retriedByOther}
 	}
 }
 
 // sendRetry answers with the retry of a task. If an earlier request queued the retry, the answer
 // can have a warning: that the retry has finished, or that it runs other code than n.
-func (c *call) sendRetry(out *fsm.Outcome, n *fsm.NewTask, wait time.Duration) {
+func (c *call) sendRetry(out *fsm.Outcome, n *fsm.NewTask, wait time.Duration) (any, error) {
 	id := out.Ids[0]
 	if out.Status.Final() {
 		c.warnings = []string{fmt.Sprintf("nothing was queued, because the task was already retried: the retry %s is %s; "+
@@ -171,32 +167,29 @@ func (c *call) sendRetry(out *fsm.Outcome, n *fsm.NewTask, wait time.Duration) {
 				"runs other code; cancel that one, then retry it", id)}
 		}
 	}
-	c.sendQueued(out, n.Type, wait)
+	return c.sendQueued(out, n.Type, wait)
 }
 
-// finishedTask returns a finished task that the caller may see. If ok is false, it has already
-// answered with an error. purpose is what the caller wants, such as "retried".
-func (c *call) finishedTask(id, purpose string) (t *fsm.Task, ok bool) {
-	if t, ok = c.visibleTask(id); !ok || t.Status.Final() {
-		return t, ok
+// finishedTask returns a finished task that the caller may see. purpose is what the caller wants, such as "retried".
+func (c *call) finishedTask(id, purpose string) (t *fsm.Task, err error) {
+	if t, err = c.visibleTask(id); err != nil || t.Status.Final() {
+		return t, err
 	}
 	// This node may be behind, so ask the leader before refusing.
 	ctx, cancel := c.context()
 	defer cancel()
-	t, err := c.api.Tasks.Task(ctx, id, Linearizable)
+	t, err = c.api.Tasks.Task(ctx, id, Linearizable)
 	if err != nil {
-		c.failTask(err, id)
-		return nil, false
+		return nil, c.failTask(err, id)
 	}
 	if t.Status.Final() {
-		return t, true
+		return t, nil
 	}
-	c.sendError(errorBody{
-		Message: fmt.Sprintf("This task is %s. Only finished tasks can be %s; cancel it first with "+
+	return nil, &problem{
+		message: fmt.Sprintf("This task is %s. Only finished tasks can be %s; cancel it first with "+
 			"POST /task/%s/cancel or `pytasks task cancel`.", t.Status, purpose, id),
-		Code: codeUnfinished, ID: id, Status: t.Status.String(),
-	})
-	return nil, false
+		code: codeUnfinished, ids: []string{id}, status: t.Status.String(),
+	}
 }
 
 // reserveArgs reserves memory for the large args of tasks until releaseBody.

@@ -14,7 +14,11 @@ type route struct {
 	method  string
 	pattern string // in the syntax of httprouter
 	needs   permission
-	handle  func(*call)
+	// handle returns an error, a *reply, or a value that is sent as JSON with the status 200. It returns
+	// nil if it has written the answer itself. An error after the answer has begun closes the connection.
+	handle func(*call) (any, error)
+	// reads means that the route changes nothing, although its method is not GET.
+	reads bool
 	// catchUp makes the node catch up with the leader before it answers, which writes a log entry.
 	// Routes that show nodes, packs, users or keys need it, so that a change made through one node
 	// is visible on all others at once. Clients that poll can avoid the wait with
@@ -246,7 +250,7 @@ func (a *api) routes() []route {
 			errors: codes(readErrors, writeErrors, "bad_cursor", "upgrade_needed"),
 		},
 		{
-			method: "POST", pattern: "/tasks/wait", needs: tokenOrSubmit, handle: (*call).waitTasks,
+			method: "POST", pattern: "/tasks/wait", needs: tokenOrSubmit, handle: (*call).waitTasks, reads: true,
 			id: "waitTasks", summary: "Wait for up to 10,000 tasks, and get each one as soon as it is finished",
 			doc: "Each line of the answer is a Task in JSON, as `GET /task/{id}` returns it, but without the args. " +
 				"If there is no such task, the line has its `id`, a `code` and a `message`. " +
@@ -544,8 +548,11 @@ func (a *api) routes() []route {
 		},
 		{
 			method: "GET", pattern: "/metrics", needs: auth.MetricsRead,
-			handle: func(c *call) { metrics.ServeHTTP(c, c.r) },
-			id:     "metrics", summary: "Get metrics for Prometheus, which may use HTTP Basic instead of a token",
+			handle: func(c *call) (any, error) {
+				metrics.ServeHTTP(c, c.r)
+				return nil, nil
+			},
+			id: "metrics", summary: "Get metrics for Prometheus, which may use HTTP Basic instead of a token",
 			params: metricsParams, answer: plainText, errors: codes(readErrors, wire.CodeCredentials),
 		},
 	})

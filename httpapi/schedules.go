@@ -129,14 +129,14 @@ func (c *call) viewRun(r *fsm.ScheduleRun, zone *time.Location) ScheduleRunView 
 
 // schedules is GET /schedules. It returns the caller's schedules, or all if the caller has the scope
 // tasks:read.
-func (c *call) schedules() {
+func (c *call) schedules() (any, error) {
 	list := []ScheduleView{}
 	for _, s := range c.api.Schedules.Schedules() {
 		if c.maySeeSchedule(s) {
 			list = append(list, c.view(s, 1, 1))
 		}
 	}
-	c.sendView(scheduleListView{list})
+	return scheduleListView{list}, nil
 }
 
 func (c *call) maySeeSchedule(s *fsm.Schedule) bool {
@@ -144,61 +144,51 @@ func (c *call) maySeeSchedule(s *fsm.Schedule) bool {
 }
 
 // schedule is GET /schedules/:name.
-func (c *call) schedule() {
-	if s, ok := c.findSchedule(); ok {
-		c.sendView(c.view(s, shownTicks, shownRuns))
+func (c *call) schedule() (any, error) {
+	s, err := c.findSchedule()
+	if err != nil {
+		return nil, err
 	}
+	return c.view(s, shownTicks, shownRuns), nil
 }
 
-// findSchedule returns the schedule in the path if the caller may see it. If ok is false, it has
-// already answered with an error.
-func (c *call) findSchedule() (s *fsm.Schedule, ok bool) {
+// findSchedule returns the schedule in the path if the caller may see it.
+func (c *call) findSchedule() (s *fsm.Schedule, err error) {
 	name := c.params.ByName("name")
 	if s = c.api.Schedules.Schedule(name); s != nil && c.maySeeSchedule(s) {
-		return s, true
+		return s, nil
 	}
-	if c.tokenProblem != nil {
-		c.refuse(c.tokenProblem)
-	} else {
-		c.refuse(&problem{
-			code: wire.CodeNotFound, message: "There is no schedule " + name + ". GET /schedules lists the schedules.",
-		})
-	}
-	return nil, false
+	return nil, c.failFind(fsm.ErrNotFound, &problem{
+		code: wire.CodeNotFound, message: "There is no schedule " + name + ". GET /schedules lists the schedules.",
+	})
 }
 
 // scheduleToChange is findSchedule for a caller who wants to change the schedule. It first catches
 // up, so that it returns the latest version.
-func (c *call) scheduleToChange() (s *fsm.Schedule, ok bool) {
-	if c.refuseTask() {
-		return nil, false
+func (c *call) scheduleToChange() (s *fsm.Schedule, err error) {
+	if c.task != nil {
+		return nil, errTaskToken
 	}
 	c.catchUp()
-	if s, ok = c.findSchedule(); !ok {
-		return nil, false
+	if s, err = c.findSchedule(); err != nil {
+		return nil, err
 	}
-	p := c.tokenProblem
-	if p == nil && !c.mayChangeSchedule(s) {
-		p = forbidden("This is another user's schedule. To change it, you need the `" + auth.TasksWrite + "` scope.")
+	if c.tokenProblem != nil {
+		return nil, c.tokenProblem
 	}
-	if p != nil {
-		c.refuse(p)
+	if !c.mayChangeSchedule(s) {
+		return nil, forbidden("This is another user's schedule. To change it, you need the `" + auth.TasksWrite + "` scope.")
 	}
-	return s, p == nil
+	return s, nil
 }
 
 func (c *call) mayChangeSchedule(s *fsm.Schedule) bool {
 	return c.caller.Owns(s.Owner) || c.caller.May(auth.TasksWrite)
 }
 
-// refuseTask refuses a request that a running task has sent, and reports whether it did. The token
-// of a task ends with the task, but a schedule would go on acting for the task's owner.
-func (c *call) refuseTask() bool {
-	if c.task != nil {
-		c.refuse(forbidden("The token of a running task cannot change schedules."))
-	}
-	return c.task != nil
-}
+// errTaskToken refuses a request that a running task has sent. The token of a task ends with the task,
+// but a schedule would go on acting for the task's owner.
+var errTaskToken = forbidden("The token of a running task cannot change schedules.")
 
 // scheduleChange is the body of POST /schedules.
 type scheduleChange struct {
@@ -258,42 +248,43 @@ func (s *scheduleChange) plan(now time.Time) (*fsm.SchedulePlan, []taskpacks.Fau
 }
 
 // putSchedule is POST /schedules. It creates or replaces a schedule, which then belongs to the caller.
-func (c *call) putSchedule() {
+func (c *call) putSchedule() (any, error) {
 	if c.tokenProblem != nil { // otherwise the schedule would belong to nobody
-		c.refuse(c.tokenProblem)
-		return
+		return nil, c.tokenProblem
+	}
+	if c.task != nil {
+		return nil, errTaskToken
 	}
 	var change scheduleChange
-	if c.refuseTask() || !c.readStruct(&change) || !c.hasAccount() {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
+	}
+	if err := c.hasAccount(); err != nil {
+		return nil, err
 	}
 	plan, faults := change.plan(c.api.Now())
 	if faults != nil {
-		c.refuse(&problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults}
 	}
 	if p := c.startPlan(c.r.Context(), plan, new(fsm.ScheduleFire), c.api.Now()); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	put := &fsm.SchedulePut{Name: change.Name, Plan: plan, Owner: c.caller.Sub}
 	c.catchUp()
 	if old := c.api.Schedules.Schedule(change.Name); old != nil {
 		if !c.mayChangeSchedule(old) {
-			c.refuse(&problem{
+			return nil, &problem{
 				code:    "conflict",
 				message: "Another user has a schedule with the name " + change.Name + ". Choose another name.",
-			})
-			return
+			}
 		}
 		put.Version, put.Paused = old.Version, old.Paused
 	} else if !c.caller.May(auth.TasksWrite) && c.ownSchedules() >= maxOwnSchedules {
-		c.refuse(&problem{code: wire.CodeInvalid, message: fmt.Sprintf(
+		return nil, &problem{code: wire.CodeInvalid, message: fmt.Sprintf(
 			"You already have %d schedules. Remove those that you do not need. With the scope `%s`, you can have more.",
-			maxOwnSchedules, auth.TasksWrite)})
-		return
+			maxOwnSchedules, auth.TasksWrite)}
 	}
-	c.sendSchedulePut(put)
+	return c.sendSchedulePut(put)
 }
 
 // ownSchedules returns how many schedules the caller has, except for those in packs.
@@ -306,112 +297,111 @@ func (c *call) ownSchedules() (n int) {
 	return n
 }
 
-// hasAccount reports whether the caller can own a schedule: each run checks what its owner may do
-// at that time, so the owner must be a user of the cluster, or anonymous. If it returns false, it
-// has already answered with an error.
-func (c *call) hasAccount() bool {
+// hasAccount checks that the caller can own a schedule: each run checks what its owner may do
+// at that time, so the owner must be a user of the cluster, or anonymous.
+func (c *call) hasAccount() error {
 	ctx, cancel := c.context()
 	defer cancel()
 	if c.caller.Sub == "" {
-		return true // each run checks what anonymous callers may do
+		return nil // each run checks what anonymous callers may do
 	}
-	u, ok := c.findUser(ctx, c.caller.Sub)
-	if ok && u == nil {
-		c.refuse(forbidden("There is no user " + c.caller.Sub + " in this cluster. A schedule must belong to a user, " +
-			"because each run checks the permissions of its owner."))
+	u, err := c.api.Users.Find(ctx, c.caller.Sub)
+	if err == nil && u == nil {
+		return forbidden("There is no user " + c.caller.Sub + " in this cluster. A schedule must belong to a user, " +
+			"because each run checks the permissions of its owner.")
 	}
-	return ok && u != nil
+	return err
 }
 
 // sendSchedulePut changes a schedule and answers with it.
-func (c *call) sendSchedulePut(put *fsm.SchedulePut) {
-	if _, ok := c.doSchedule(put.Name, &fsm.Command{Kind: &fsm.Command_SchedulePut{SchedulePut: put}}); !ok {
-		return
+func (c *call) sendSchedulePut(put *fsm.SchedulePut) (any, error) {
+	if err := c.doSchedule(put.Name, &fsm.Command{Kind: &fsm.Command_SchedulePut{SchedulePut: put}}); err != nil {
+		return nil, err
 	}
 	s := c.api.Schedules.Schedule(put.Name)
 	if s == nil { // another request has just removed it
-		c.failSchedule(fsm.ErrNotFound, put.Name)
-		return
+		return nil, c.failSchedule(fsm.ErrNotFound, put.Name)
 	}
-	c.sendView(c.view(s, shownTicks, shownRuns))
+	return c.view(s, shownTicks, shownRuns), nil
 }
 
-// doSchedule sends a command about a schedule. If ok is false, it has already answered with an
-// error.
-func (c *call) doSchedule(name string, cmd *fsm.Command) (out *fsm.Outcome, ok bool) {
+// doSchedule sends a command about a schedule.
+func (c *call) doSchedule(name string, cmd *fsm.Command) error {
 	ctx, cancel := c.context()
 	defer cancel()
-	out, err := c.api.Schedules.Do(c.withActor(ctx), cmd)
+	_, err := c.api.Schedules.Do(c.withActor(ctx), cmd)
 	if err != nil {
-		c.failSchedule(err, name)
+		return c.failSchedule(err, name)
 	}
-	return out, err == nil
+	return nil
 }
 
-func (c *call) failSchedule(err error, name string) {
+func (c *call) failSchedule(err error, name string) error {
 	switch code := codeOf(err); code {
 	case wire.CodeNotFound:
-		c.refuse(&problem{code: wire.CodeNotFound, message: "There is no schedule " + name + " any more."})
+		return &problem{code: wire.CodeNotFound, message: "There is no schedule " + name + " any more."}
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		c.refuse(&problem{
+		return &problem{
 			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d schedules.", fsm.MaxSchedules),
-		})
+		}
 	case "conflict", fsm.ErrStale.Code():
-		c.refuse(&problem{code: "conflict", message: "The schedule " + name + " was changed during this request. Try again."})
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("GET /schedules/" + name + " shows the schedule.")
+		return &problem{code: "conflict", message: "The schedule " + name + " was changed during this request. Try again."}
 	default:
-		c.failWrite(err)
+		return ofChange(err, "GET /schedules/"+name+" shows the schedule.")
 	}
 }
 
 // removeSchedule is DELETE /schedules/:name.
-func (c *call) removeSchedule() {
-	s, ok := c.scheduleToChange()
-	if !ok {
-		return
+func (c *call) removeSchedule() (any, error) {
+	s, err := c.scheduleToChange()
+	if err != nil {
+		return nil, err
 	}
 	if s.Plan.Pack != "" {
-		c.refuse(&problem{code: "conflict", message: "This schedule is part of the code of the pack " + s.Plan.Pack +
-			". You can pause it, or remove it from the code and install the pack again."})
-		return
+		return nil, &problem{code: "conflict", message: "This schedule is part of the code of the pack " + s.Plan.Pack +
+			". You can pause it, or remove it from the code and install the pack again."}
 	}
 	remove := &fsm.ScheduleRemove{Name: s.Name, Version: s.Version}
-	if _, ok := c.doSchedule(s.Name, &fsm.Command{Kind: &fsm.Command_ScheduleRemove{ScheduleRemove: remove}}); ok {
-		c.sendView(doneView{s.Name, "removed"})
+	if err := c.doSchedule(s.Name, &fsm.Command{Kind: &fsm.Command_ScheduleRemove{ScheduleRemove: remove}}); err != nil {
+		return nil, err
 	}
+	return doneView{s.Name, "removed"}, nil
 }
 
 // pauseSchedule is POST /schedules/:name/pause.
-func (c *call) pauseSchedule() { c.setPaused(true) }
+func (c *call) pauseSchedule() (any, error) {
+	return c.setPaused(true)
+}
 
 // resumeSchedule is POST /schedules/:name/resume.
-func (c *call) resumeSchedule() { c.setPaused(false) }
+func (c *call) resumeSchedule() (any, error) {
+	return c.setPaused(false)
+}
 
-func (c *call) setPaused(paused bool) {
-	if s, ok := c.scheduleToChange(); ok {
-		c.sendSchedulePut(&fsm.SchedulePut{
-			Name: s.Name, Plan: s.Plan, Owner: s.Owner, Paused: paused, Version: s.Version,
-		})
+func (c *call) setPaused(paused bool) (any, error) {
+	s, err := c.scheduleToChange()
+	if err != nil {
+		return nil, err
 	}
+	return c.sendSchedulePut(&fsm.SchedulePut{
+		Name: s.Name, Plan: s.Plan, Owner: s.Owner, Paused: paused, Version: s.Version,
+	})
 }
 
 // runSchedule is POST /schedules/:name/run. The task is the same as at the next time of the schedule.
-func (c *call) runSchedule() {
+func (c *call) runSchedule() (any, error) {
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
-	s, ok := c.scheduleToChange()
-	if !ok {
-		return
+	s, err := c.scheduleToChange()
+	if err != nil {
+		return nil, err
 	}
 	fire := &fsm.ScheduleFire{Name: s.Name, Version: s.Version}
 	if err := c.api.Planner.Start(s, fire, c.api.Now()); err != nil {
-		c.refuse(&problem{code: wire.CodeInvalid, message: "The schedule cannot run: " + err.Error()})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: "The schedule cannot run: " + err.Error()}
 	}
 	// The owner may run these tasks, but perhaps not the caller: another user, or a token with
 	// fewer rights.
@@ -421,8 +411,7 @@ func (c *call) runSchedule() {
 			release = quoted(n.Release)
 		}
 		if _, _, p := c.specOf(c.r.Context(), n.Type, release); p != nil {
-			c.refuse(p)
-			return
+			return nil, p
 		}
 	}
 	ctx, cancel := c.context()
@@ -430,15 +419,15 @@ func (c *call) runSchedule() {
 	out, err := c.api.Schedules.Do(c.withActor(ctx), &fsm.Command{Kind: &fsm.Command_ScheduleFire{ScheduleFire: fire}})
 	switch {
 	case errors.Is(err, fsm.ErrConflict) && len(out.GetIds()) > 0:
-		c.sendError(errorBody{
-			Message: "The schedule allows one task at a time, and this one is unfinished. Wait for it, or cancel it.",
-			Code:    "conflict", ID: out.Ids[0],
-		})
+		return nil, &problem{
+			message: "The schedule allows one task at a time, and this one is unfinished. Wait for it, or cancel it.",
+			code:    "conflict", ids: []string{out.Ids[0]},
+		}
 	case err != nil:
-		c.failSchedule(err, s.Name)
+		return nil, c.failSchedule(err, s.Name)
 	case fire.Workflow != nil:
-		c.sendStarted(out.Ids[0], out.Status, wait)
+		return c.sendStarted(out.Ids[0], out.Status, wait)
 	default:
-		c.sendQueued(out, fire.Task.Type, wait)
+		return c.sendQueued(out, fire.Task.Type, wait)
 	}
 }

@@ -96,38 +96,34 @@ type codeView struct {
 }
 
 // makeLoginCode is POST /token/code.
-func (c *call) makeLoginCode() {
+func (c *call) makeLoginCode() (any, error) {
 	lifetime := codeLifetime
 	if text := c.query.Get("lifetime"); text != "" {
 		var ok bool
 		if lifetime, ok = parseDuration(text); !ok || lifetime <= 0 || lifetime > maxCodeLifetime {
-			c.badQuery("lifetime must be a length of time up to 1h, such as 10m")
-			return
+			return nil, badRequest("lifetime must be a length of time up to 1h, such as 10m")
 		}
 	}
 	if _, p := c.renewedToken(); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	now := c.api.Now()
 	code := c.api.codes.add(loginCode{c.caller, c.claims, now.Add(lifetime)}, now)
 	if code == "" {
-		c.refuse(&problem{code: wire.CodeTooMany, message: "You have too many unused login codes. Try again later."})
-		return
+		return nil, &problem{code: wire.CodeTooMany, message: "You have too many unused login codes. Try again later."}
 	}
 	c.w.Header()["Cache-Control"] = []string{"no-store"}
-	c.sendView(codeView{code})
+	return codeView{code}, nil
 }
 
 // loginCode is GET /token/code. The code is in a header, because proxies write paths into their
 // logs.
-func (c *call) loginCode() {
+func (c *call) loginCode() (any, error) {
 	code := bearer(c.r)
 	if !c.api.codes.valid(code, c.api.Now()) {
-		c.refuse(&problem{code: wire.CodeNotFound, message: "This code was already used, or has expired."})
-		return
+		return nil, &problem{code: wire.CodeNotFound, message: "This code was already used, or has expired."}
 	}
-	c.sendView(codeView{code})
+	return codeView{code}, nil
 }
 
 // bearer returns the token in the Authorization header, or "".
@@ -147,27 +143,24 @@ func renews(r *http.Request) bool {
 }
 
 // renew answers POST /token for a request with a token or a login code.
-func (c *call) renew() {
+func (c *call) renew() (any, error) {
 	if code := bearer(c.r); strings.HasPrefix(code, codePrefix) {
 		from, ok := c.api.codes.take(code, c.api.Now())
 		if !ok {
-			c.refuse(&problem{
+			return nil, &problem{
 				code: wire.CodeCredentials, challenge: "Bearer",
 				message: "This link was already used, or has expired. Run `pytasks dashboard` to get a new one.",
-			})
-			return
+			}
 		}
 		c.caller, c.claims = from.caller, from.claims
 	} else if p := c.authorize(anyToken); p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	token, p := c.renewedToken()
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
-	c.sendView(token)
+	return token, nil
 }
 
 // renewedToken returns a new token with the same permissions as the caller's. The LocalToken counts

@@ -58,15 +58,14 @@ const (
 )
 
 // stats is GET /stats.
-func (c *call) stats() {
+func (c *call) stats() (any, error) {
 	step := defaultStep
 	if text := c.query.Get("step"); text != "" {
 		var ok bool
 		step, ok = parseDuration(text)
 		if !ok || step < minStep || step%minStep != 0 || time.Hour%step != 0 {
-			c.badQuery("step must be a multiple of 10 seconds that divides an hour, such as 30s, 1m or 10m")
-			return
+			return nil, badRequest("step must be a multiple of 10 seconds that divides an hour, such as 30s, 1m or 10m")
 		}
 	}
-	c.sendView(c.api.Stats.LastHour(step))
+	return c.api.Stats.LastHour(step), nil
 }

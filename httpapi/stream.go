@@ -10,43 +10,55 @@ import (
 	"time"
 )
 
-// This file has what all answers that take a while need to get through a proxy.
-
 // answerPulse is how often an answer that has nothing to send shows that it is alive. Proxies close
 // silent connections.
 const answerPulse = 5 * time.Second
 
+// streamIdleTimeout is how long a client may take to read one part of a stream.
+const streamIdleTimeout = time.Minute
+
 // acceptsLines reports whether the caller has asked for JSON lines.
 func (c *call) acceptsLines() bool { return strings.Contains(c.r.Header.Get("Accept"), typeLines[0]) }
 
-// streamWriter sends an answer in parts. It sends the headers with the first part, so that an
+// stream sends an answer in parts, in a way that gets through proxies. It sends the headers with the first part, so that an
 // earlier error can still have its own status, and gives the client time to read each part.
-type streamWriter struct {
-	*call
+type stream struct {
+	c           *call
 	contentType []string
-	idle        time.Duration // how long the client may take to read a part
-	flush       bool          // send each part at once
+	buffered    bool // collect parts until Flush is called, instead of sending each at once
 }
 
-func (w *streamWriter) Write(part []byte) (int, error) {
-	if w.status == 0 {
-		w.w.Header()["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects parts before it passes them on
-		w.beginAnswer(http.StatusOK, w.contentType)
+// stream returns a stream for the answer.
+func (c *call) stream(contentType []string) *stream { return &stream{c: c, contentType: contentType} }
+
+// setLastLine makes a stream of lines end with what line returns if the token ends, instead of with a
+// closed connection.
+func (w *stream) setLastLine(line func(*problem) []byte) {
+	if g, ok := w.c.w.(*guard); ok {
+		g.lastLine = line
 	}
-	control := http.NewResponseController(w.w)
-	if err := control.SetWriteDeadline(time.Now().Add(w.idle)); err != nil && !errors.Is(err, http.ErrNotSupported) {
+}
+
+// Write sends a part of the answer.
+func (w *stream) Write(part []byte) (int, error) {
+	if !w.c.began() {
+		w.c.Header()["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects parts before it passes them on
+		w.c.beginAnswer(http.StatusOK, w.contentType)
+	}
+	control := http.NewResponseController(w.c.w)
+	if err := control.SetWriteDeadline(time.Now().Add(streamIdleTimeout)); err != nil && !errors.Is(err, http.ErrNotSupported) {
 		return 0, err
 	}
-	n, err := w.call.Write(part)
-	if err == nil && w.flush {
+	n, err := w.c.Write(part)
+	if err == nil && !w.buffered {
 		err = w.Flush()
 	}
 	return n, err
 }
 
 // Flush sends what is still in the server's buffer.
-func (w *streamWriter) Flush() error {
-	err := http.NewResponseController(w.w).Flush()
+func (w *stream) Flush() error {
+	err := http.NewResponseController(w.c.w).Flush()
 	if errors.Is(err, http.ErrNotSupported) {
 		return nil
 	}
@@ -64,7 +76,7 @@ func (c *call) pulseDuring(received <-chan struct{}, work func()) {
 	done := make(chan struct{})
 	var pulsing sync.WaitGroup
 	pulsing.Go(func() {
-		out := &streamWriter{call: c, contentType: typeLines, idle: lineIdleTimeout, flush: true}
+		out := c.stream(typeLines)
 		select {
 		case <-received:
 		case <-done:

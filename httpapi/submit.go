@@ -42,13 +42,13 @@ const (
 )
 
 // submit is POST /task.
-func (c *call) submit() {
-	body, object, ok := c.readObject("type", needType, maxDepth+1) // the args are inside the object
-	if !ok {
-		return
+func (c *call) submit() (any, error) {
+	body, object, err := c.readObject("type", needType, maxDepth+1) // the args are inside the object
+	if err != nil {
+		return nil, err
 	}
 	request := readTask(object)
-	c.submitOne(&request, body)
+	return c.submitOne(&request, body)
 }
 
 // runPattern is the route that runs a task of any type.
@@ -56,52 +56,53 @@ const runPattern = "/run/:type"
 
 // run is POST /run/:type. It does the same as POST /task, for generated clients, which have one
 // function for each task type: the body has only the args, and options are query parameters.
-func (c *call) run() {
+func (c *call) run() (any, error) {
 	body, args, p := c.readJSON("args", needArgs, maxDepth)
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	request := readQueryTask(c.query)
 	request.taskType, request.args = quoted(c.params.ByName("type")), args
 	options := maps.Clone(c.query)
 	delete(options, "wait") // does not change what is queued
-	c.submitOne(&request, body, []byte("\n?"+options.Encode()))
+	return c.submitOne(&request, body, []byte("\n?"+options.Encode()))
 }
 
 // submitOne checks and queues one task, and answers. content is what must be the same when the
 // client repeats an Idempotency-Key.
-func (c *call) submitOne(request *taskRequest, content ...[]byte) {
+func (c *call) submitOne(request *taskRequest, content ...[]byte) (any, error) {
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
-	k, ok := c.idempotencyKey(content...)
-	if !ok {
-		return
+	k, err := c.idempotencyKey(content...)
+	if err != nil {
+		return nil, err
 	}
 	n := new(fsm.NewTask)
 	if p := c.newTask(c.r.Context(), request, n); p != nil {
-		if out := c.refuseUnlessRepeated(k, p, c.refuse); out != nil {
-			name, _ := rawjson.Text(request.taskType)
-			c.sendQueued(out, string(name), wait)
+		out, err := c.repeated(k, p, p)
+		if err != nil {
+			return nil, err
 		}
-		return
+		name, _ := rawjson.Text(request.taskType)
+		return c.sendQueued(out, string(name), wait)
 	}
 	key := fsm.NewKey(c.api.Now())
 	n.Key = key[:]
-	if out := c.enqueue([]*fsm.NewTask{n}, k); out != nil {
-		c.sendQueued(out, n.Type, wait)
+	out, err := c.enqueue([]*fsm.NewTask{n}, k)
+	if err != nil {
+		return nil, err
 	}
+	return c.sendQueued(out, n.Type, wait)
 }
 
 // submitBatch is POST /tasks/batch.
-func (c *call) submitBatch() {
+func (c *call) submitBatch() (any, error) {
 	const depth = maxDepth + 3 // the args are inside a task, a list and the object
-	body, object, ok := c.readObject("tasks", needTasks, depth)
-	if !ok {
-		return
+	body, object, err := c.readObject("tasks", needTasks, depth)
+	if err != nil {
+		return nil, err
 	}
 	var list []byte
 	var other taskRequest // fields next to "tasks"
@@ -114,12 +115,11 @@ func (c *call) submitBatch() {
 	}
 	count, p := c.checkBatch(list, &other)
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
-	k, ok := c.idempotencyKey(body)
-	if !ok {
-		return
+	k, err := c.idempotencyKey(body)
+	if err != nil {
+		return nil, err
 	}
 
 	// A batch may be large, so all records and all keys are one allocation each.
@@ -147,15 +147,15 @@ func (c *call) submitBatch() {
 	}
 	var out *fsm.Outcome
 	if refused == nil {
-		out = c.enqueue(tasks, k)
+		out, err = c.enqueue(tasks, k)
 	} else {
-		out = c.refuseUnlessRepeated(k, refused[0].problem, func(*problem) { c.refuseBatch(refused) })
+		out, err = c.repeated(k, refused[0].problem, c.refuseBatch(refused))
 	}
-	if out != nil {
-		c.buf = appendStrings(append(c.buf[:0], `{"ids":`...), out.Ids)
-		c.buf = c.appendWarnings(append(c.buf, '}'))
-		c.sendJSON(http.StatusOK)
+	if err != nil {
+		return nil, err
 	}
+	b := appendStrings(append(c.buf[:0], `{"ids":`...), out.Ids)
+	return c.json(http.StatusOK, c.appendWarnings(append(b, '}'))), nil
 }
 
 // checkBatch checks a batch as a whole and returns how many tasks it has. other contains the fields
@@ -216,13 +216,12 @@ type batchFault struct {
 	taskpacks.Fault
 }
 
-// refuseBatch answers with the status and message of the first refused task, and lists the faults
+// refuseBatch returns an error with the status and message of the first refused task, and lists the faults
 // of all of them.
-func (c *call) refuseBatch(refused []batchProblem) {
+func (c *call) refuseBatch(refused []batchProblem) error {
 	first := refused[0]
 	if first.err != nil {
-		c.refuse(first.problem)
-		return
+		return first.problem
 	}
 	message := first.message
 	if first.field != "" {
@@ -234,42 +233,34 @@ func (c *call) refuseBatch(refused []batchProblem) {
 			faults = append(faults, batchFault{p.task, f})
 		}
 	}
-	c.sendError(errorBody{Message: message, Code: first.code, Errors: faults[:min(len(faults), maxFaults)]})
+	return &problem{message: message, code: first.code, partFaults: faults[:min(len(faults), maxFaults)]}
 }
 
-// enqueue queues tasks, all or none. If it returns nil, it has already answered with an error.
-func (c *call) enqueue(tasks []*fsm.NewTask, k idempotencyKey) *fsm.Outcome {
+// enqueue queues tasks, all or none.
+func (c *call) enqueue(tasks []*fsm.NewTask, k idempotencyKey) (*fsm.Outcome, error) {
 	s := &fsm.Submit{Tasks: tasks, IdempotencyKey: k.key, BodyHash: k.hash, KeepKeyMs: k.keepMs}
 	out, err := c.commit(s)
 	if err != nil {
-		c.failSubmit(s, out, err)
-		return nil
+		return nil, c.failSubmit(s, out, err)
 	}
-	return out
+	return out, nil
 }
 
-// refuseUnlessRepeated answers an invalid submission. The client may be repeating a request that was
+// repeated handles a submission that has the problem p. The client may be repeating a request that was
 // valid when the cluster accepted it, for example because the pack has been removed since. Then
-// refuseUnlessRepeated returns the first outcome, because after an error, the client would believe
-// that its tasks never ran. If the submission is new, refuseUnlessRepeated calls refuse and returns
-// nil. It also returns nil if it has answered with another error.
-func (c *call) refuseUnlessRepeated(k idempotencyKey, p *problem, refuse func(*problem)) *fsm.Outcome {
+// repeated returns the first outcome, because after an error, the client would believe that its
+// tasks never ran. If the submission is new, it returns refusal.
+func (c *call) repeated(k idempotencyKey, p *problem, refusal error) (*fsm.Outcome, error) {
 	if k.key == "" || errors.Is(p.err, fsm.ErrNoLeader) { // after a 503, the client tries again anyway
-		refuse(p)
-		return nil
+		return nil, refusal
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	out, err := c.api.Tasks.Repeated(c.withActor(ctx), &fsm.Submit{IdempotencyKey: k.key, BodyHash: k.hash})
-	switch {
-	case err != nil && !errors.Is(err, fsm.ErrKeyReused):
-		c.failRead(err)
-		return nil
-	case out == nil || err != nil:
-		refuse(p)
-		return nil
+	if errors.Is(err, fsm.ErrKeyReused) || err == nil && out == nil {
+		return nil, refusal
 	}
-	return out
+	return out, err
 }
 
 // idempotencyKey is the Idempotency-Key of a request.
@@ -280,12 +271,11 @@ type idempotencyKey struct {
 }
 
 // idempotencyKey reads the Idempotency-Key header, and hashes what must be the same when the client
-// repeats the request: its method, its path and content. If ok is false, it has already answered
-// with an error.
-func (c *call) idempotencyKey(content ...[]byte) (k idempotencyKey, ok bool) {
+// repeats the request: its method, its path and content.
+func (c *call) idempotencyKey(content ...[]byte) (k idempotencyKey, err error) {
 	header, ok := c.r.Header["Idempotency-Key"]
 	if !ok {
-		return k, true
+		return k, nil
 	}
 	key := header[0]
 	valid := len(header) == 1 && len(key) >= 1 && len(key) <= maxIdempotencyKey
@@ -293,25 +283,23 @@ func (c *call) idempotencyKey(content ...[]byte) (k idempotencyKey, ok bool) {
 		valid = valid && key[i] >= 0x20 && key[i] < 0x7F
 	}
 	if !valid {
-		c.refuse(&problem{
+		return k, &problem{
 			code: wire.CodeBadRequest,
 			message: fmt.Sprintf(
 				"Send one Idempotency-Key header of 1 to %d printable ASCII characters.", maxIdempotencyKey),
-		})
-		return k, false
+		}
 	}
 	if c.tokenProblem != nil {
 		// Keys belong to users. If the token expired before a client repeats its request, the key
 		// would count as a new one of an anonymous caller, and the task would run twice.
-		c.refuse(c.tokenProblem)
-		return k, false
+		return k, c.tokenProblem
 	}
 	h := sha256.New()
 	h.Write([]byte(c.r.Method + " " + c.r.URL.Path + "\n"))
 	for _, part := range content {
 		h.Write(part)
 	}
-	return idempotencyKey{key, h.Sum(nil), idempotencyTTL.Milliseconds()}, true
+	return idempotencyKey{key, h.Sum(nil), idempotencyTTL.Milliseconds()}, nil
 }
 
 // commit hands a submission to the queue and waits until the cluster has committed it.
@@ -328,16 +316,16 @@ func (c *call) commit(s *fsm.Submit) (*fsm.Outcome, error) {
 	return out, nil
 }
 
-// failSubmit answers a submission that failed with err.
-func (c *call) failSubmit(s *fsm.Submit, out *fsm.Outcome, err error) {
+// failSubmit returns the error for a submission that failed with err.
+func (c *call) failSubmit(s *fsm.Submit, out *fsm.Outcome, err error) error {
 	switch code := codeOf(err); {
 	case code == wire.CodeUnknown || code == wire.CodeTimeout:
-		c.failWrite(err, idsOf(s.Tasks)...)
+		return ofWrite(err, idsOf(s.Tasks)...)
 	case code == wire.CodeDiskFull && out.GetNode() != 0:
-		c.failWrite(fsm.ErrDiskFull.WithMessage("The disk of node " + c.api.Tasks.NodeName(out.GetNode()) +
+		return ofWrite(fsm.ErrDiskFull.WithMessage("The disk of node " + c.api.Tasks.NodeName(out.GetNode()) +
 			" is nearly full. Nothing was queued; free or add some space there, then try again."))
 	default:
-		c.failWrite(err, out.GetIds()...)
+		return ofWrite(err, out.GetIds()...)
 	}
 }
 
@@ -354,13 +342,15 @@ func idsOf(tasks []*fsm.NewTask) []string {
 
 // sendQueued answers a submission: with the task and its result if it finishes within wait,
 // otherwise with its id.
-func (c *call) sendQueued(out *fsm.Outcome, taskType string, wait time.Duration) {
+func (c *call) sendQueued(out *fsm.Outcome, taskType string, wait time.Duration) (any, error) {
 	id := out.Ids[0]
 	c.w.Header()["Location"] = []string{"/task/" + id}
 	status := http.StatusOK
 	if wait > 0 {
-		if t, err := c.waitFor(id, wait); err == nil && c.sendTask(t, waitStatus(t), true) == nil {
-			return
+		if t, err := c.waitFor(id, wait); err == nil {
+			if v, err := c.sendTask(t, waitStatus(t), true); err == nil || c.began() {
+				return v, err
+			}
 		}
 		status = http.StatusAccepted // the task is queued, so the caller must get its id even if waiting failed
 	}
@@ -369,8 +359,7 @@ func (c *call) sendQueued(out *fsm.Outcome, taskType string, wait time.Duration)
 	b = appendText(b, "type", taskType)
 	b = append(b, `,"status":"`...)
 	b = append(b, out.Status.String()...)
-	c.buf = c.appendWarnings(append(b, '"', '}'))
-	c.sendJSON(status)
+	return c.json(status, c.appendWarnings(append(b, '"', '}'))), nil
 }
 
 // appendWarnings adds the warnings to the JSON object at the end of b.

@@ -21,21 +21,19 @@ const (
 )
 
 // getTask is GET /task/:id.
-func (c *call) getTask() {
+func (c *call) getTask() (any, error) {
 	id := c.params.ByName("id")
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	consistency, err := parseConsistency(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
-	omitArgs, ok := c.queryFlag("omit_args")
-	if !ok {
-		return
+	omitArgs, err := c.queryFlag("omit_args")
+	if err != nil {
+		return nil, err
 	}
 	var t *fsm.Task
 	status := http.StatusOK
@@ -51,12 +49,14 @@ func (c *call) getTask() {
 	if err == nil && !c.maySee(t) {
 		err = fsm.ErrNotFound
 	}
+	var v any
 	if err == nil {
-		err = c.sendTask(t, status, !omitArgs)
+		v, err = c.sendTask(t, status, !omitArgs)
 	}
 	if err != nil {
-		c.failTask(err, id)
+		return nil, c.failTask(err, id)
 	}
+	return v, nil
 }
 
 // waitFor waits until a task is finished and returns it. If that takes longer than wait, it returns
@@ -73,34 +73,34 @@ func waitStatus(t *fsm.Task) int {
 	return http.StatusAccepted
 }
 
-// visibleTask returns a task that the caller may see. If ok is false, it has already answered with
-// an error.
-func (c *call) visibleTask(id string) (t *fsm.Task, ok bool) {
+// visibleTask returns a task that the caller may see.
+func (c *call) visibleTask(id string) (t *fsm.Task, err error) {
 	ctx, cancel := c.context()
 	defer cancel()
-	t, err := c.api.Tasks.Task(ctx, id, Default)
+	t, err = c.api.Tasks.Task(ctx, id, Default)
 	if err == nil && !c.maySee(t) {
 		err = fsm.ErrNotFound
 	}
 	if err != nil {
-		c.failTask(err, id)
-		return nil, false
+		return nil, c.failTask(err, id)
 	}
-	return t, true
+	return t, nil
 }
 
-// failTask answers a failed read of one task.
-func (c *call) failTask(err error, id string) { c.failFind(err, noSuchTask(id)) }
+// failTask returns the error for a failed read of one task.
+func (c *call) failTask(err error, id string) error {
+	return c.failFind(err, noSuchTask(id))
+}
 
-// failFind answers a failed read of one record. notFound is the answer if there is no such record.
-func (c *call) failFind(err error, notFound *problem) {
+// failFind returns the error for a failed read of one record. notFound is the answer if there is no such record.
+func (c *call) failFind(err error, notFound *problem) error {
 	switch {
 	case codeOf(err) != wire.CodeNotFound:
-		c.failRead(err)
+		return err
 	case c.tokenProblem != nil: // with a valid token, the caller might see the record
-		c.refuse(c.tokenProblem)
+		return c.tokenProblem
 	default:
-		c.refuse(notFound)
+		return notFound
 	}
 }
 
@@ -116,10 +116,10 @@ type revokedView struct {
 
 // cancel is POST /task/:id/cancel. Cancelling a task twice succeeds, so that a caller who got no
 // answer can repeat the request.
-func (c *call) cancel() {
+func (c *call) cancel() (any, error) {
 	id := c.params.ByName("id")
-	if !c.mayCancel(id) {
-		return
+	if err := c.mayCancel(id); err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
@@ -130,51 +130,41 @@ func (c *call) cancel() {
 		if status = out.GetStatus(); !status.Final() {
 			t, err := c.api.Tasks.Task(ctx, id, Default)
 			if err != nil {
-				c.failTask(err, id)
-				return
+				return nil, c.failTask(err, id)
 			}
 			status = t.Status
 		}
 	case code == wire.CodeNotFound:
-		c.failTask(err, id)
-		return
+		return nil, c.failTask(err, id)
 	case err != nil:
-		c.failWrite(err, id)
-		return
+		return nil, ofWrite(err, id)
 	}
 	if status != fsm.Status_REVOKED {
-		c.sendError(errorBody{
-			Message: "The task has already finished.", Code: wire.CodeFinished, ID: id, Status: status.String(),
-		})
-		return
+		return nil, &problem{
+			message: "The task has already finished.", code: wire.CodeFinished, ids: []string{id}, status: status.String(),
+		}
 	}
-	c.sendView(revokedView{id, statusShape(status.String())})
+	return revokedView{id, statusShape(status.String())}, nil
 }
 
-// mayCancel reports whether the caller may cancel a task. If it returns false, it has already
-// answered with an error.
-func (c *call) mayCancel(id string) bool {
+// mayCancel returns nil if the caller may cancel a task, otherwise the reason.
+func (c *call) mayCancel(id string) error {
 	if p := c.mayChangeAny("cancel"); p != nil {
-		c.refuse(p)
-		return false
+		return p
 	}
 	if c.caller.May(auth.TasksWrite) {
-		return true
+		return nil
 	}
-	t, ok := c.visibleTask(id)
-	if !ok {
-		return false
+	t, err := c.visibleTask(id)
+	if err != nil {
+		return err
 	}
-	p := c.mayChangeTask(t, "cancel")
-	if p != nil {
-		c.refuse(p)
-	}
-	return p == nil
+	return c.mayChangeTask(t, "cancel")
 }
 
 // mayChangeAny returns nil if the caller can cancel or delete tasks at all, otherwise the reason.
 // how is "cancel" or "delete".
-func (c *call) mayChangeAny(how string) *problem {
+func (c *call) mayChangeAny(how string) error {
 	if c.tokenProblem != nil {
 		return c.tokenProblem
 	}
@@ -186,7 +176,7 @@ func (c *call) mayChangeAny(how string) *problem {
 
 // mayChangeTask returns nil if the caller may cancel or delete this task: their own, or any with
 // the scope tasks:write.
-func (c *call) mayChangeTask(t *fsm.Task, how string) *problem {
+func (c *call) mayChangeTask(t *fsm.Task, how string) error {
 	if c.caller.May(auth.TasksWrite) || c.caller.Owns(t.Owner) {
 		return nil
 	}
@@ -196,7 +186,7 @@ func (c *call) mayChangeTask(t *fsm.Task, how string) *problem {
 // list is GET /task. It returns the caller's tasks, or all tasks if the caller has the scope
 // tasks:read. Args and results may be large, so items include them only with ?fields=, and a page
 // ends early when it has maxListBytes of them.
-func (c *call) list() {
+func (c *call) list() (any, error) {
 	var show shownFields
 	for name := range strings.FieldsFuncSeq(c.query.Get("fields"), func(r rune) bool { return r == ',' }) {
 		switch name {
@@ -209,14 +199,13 @@ func (c *call) list() {
 		case "retried_as":
 			show.retriedAs = true
 		default:
-			c.badQuery("fields must be any of args, result, preview and retried_as, separated by commas; " +
+			return nil, badRequest("fields must be any of args, result, preview and retried_as, separated by commas; " +
 				"all other fields are always included")
-			return
 		}
 	}
-	f, consistency, ok := c.listFilter(defaultLimit)
-	if !ok {
-		return
+	f, consistency, err := c.listFilter(defaultLimit)
+	if err != nil {
+		return nil, err
 	}
 	if show.args || show.result {
 		f.Bytes = maxListBytes
@@ -228,8 +217,7 @@ func (c *call) list() {
 	defer cancel()
 	page, err := c.api.Tasks.List(ctx, f, consistency)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	b := append(c.buf[:0], `{"items":[`...)
 	for i, t := range page.Tasks {
@@ -242,14 +230,11 @@ func (c *call) list() {
 	if page.Next != "" {
 		b = appendText(b, "next_cursor", page.Next)
 	}
-	c.buf = append(b, '}')
-	if err := c.sendTasks(http.StatusOK); err != nil {
-		c.failRead(err)
-	}
+	return c.sendTasks(http.StatusOK, append(b, '}'))
 }
 
 // listTypes is GET /tasks.
-func (c *call) listTypes() {
+func (c *call) listTypes() (any, error) {
 	b := append(c.buf[:0], '{')
 	for i, spec := range c.api.Catalog.Specs() {
 		if i > 0 {
@@ -273,6 +258,5 @@ func (c *call) listTypes() {
 		}
 		b = append(b, '}')
 	}
-	c.buf = append(b, '}')
-	c.sendJSON(http.StatusOK)
+	return c.json(http.StatusOK, append(b, '}')), nil
 }

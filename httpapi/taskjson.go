@@ -247,44 +247,40 @@ func (a *api) appendPast(b []byte, p *fsm.PastAttempt) []byte {
 	return append(b, '}')
 }
 
-// sendTask answers with a task, and with its args on request. If it returns an error, it has sent
-// nothing.
-func (c *call) sendTask(t *fsm.Task, status int, args bool) error {
+// sendTask answers with a task, and with its args on request.
+func (c *call) sendTask(t *fsm.Task, status int, args bool) (any, error) {
 	b := c.appendTask(c.buf[:0], t, args)
-	c.buf = c.appendWarnings(append(c.appendRetriedAs(b[:len(b)-1], t), '}'))
-	return c.sendTasks(status)
+	return c.sendTasks(status, c.appendWarnings(append(c.appendRetriedAs(b[:len(b)-1], t), '}')))
 }
 
 // minSendTime is how long a client may take to read an answer with large args or results, plus a
 // second per 64 KiB.
 const minSendTime = time.Minute
 
-// sendTasks answers with the tasks in c.buf and copies large args and results from disk into the
-// gaps. If it returns an error, it has sent nothing.
-func (c *call) sendTasks(status int) error {
+// sendTasks answers with the tasks in b, and copies large args and results from disk into the
+// gaps.
+func (c *call) sendTasks(status int, b []byte) (any, error) {
 	if len(c.gaps) == 0 {
-		c.sendJSON(status)
-		return nil
+		return c.json(status, b), nil
 	}
 	blobs, closeBlobs, err := c.openBlobs()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer closeBlobs()
-	c.buf = append(c.buf, '\n')
+	c.buf = append(b, '\n')
 	size, known := c.gapBytes()
 	if !known {
 		c.beginAnswer(status, typeJSON)
-		if c.writeFilled(&streamWriter{call: c, idle: lineIdleTimeout}, blobs) != nil {
-			panic(http.ErrAbortHandler) // closes the connection, so that the client notices that something is missing
-		}
-		return nil
+		out := c.stream(typeJSON)
+		out.buffered = true
+		return nil, c.writeFilled(out, blobs)
 	}
 
 	control := http.NewResponseController(c.w)
 	limit := minSendTime + time.Duration(size)*time.Second/(64<<10)
 	if err := control.SetWriteDeadline(time.Now().Add(limit)); err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return err
+		return nil, err
 	}
 	defer control.SetWriteDeadline(time.Time{}) // for the next request on this connection
 	c.w.Header()["Content-Length"] = []string{strconv.FormatInt(int64(len(c.buf))+size, 10)}
@@ -293,7 +289,7 @@ func (c *call) sendTasks(status int) error {
 		// The client has gone, or notices that the answer is shorter than Content-Length.
 		c.api.Logger.Debug("answer cut off", "path", c.r.URL.Path, "err", err)
 	}
-	return nil
+	return nil, nil
 }
 
 // gapBytes returns the size of the blobs that belong in the gaps. known is false if there are also

@@ -172,7 +172,7 @@ type limitListView struct {
 }
 
 // limits is GET /limits.
-func (c *call) limits() {
+func (c *call) limits() (any, error) {
 	list := []TypeLimitView{}
 	for _, l := range c.api.Limits.TypeLimits() {
 		v := TypeLimitView{
@@ -184,7 +184,7 @@ func (c *call) limits() {
 		}
 		list = append(list, v)
 	}
-	c.sendView(limitListView{list})
+	return limitListView{list}, nil
 }
 
 // limitChange is the body of PUT /limits/:type. Fields that are left out do not change.
@@ -225,63 +225,56 @@ func (l *limitChange) command(taskType string) (*fsm.LimitPut, []taskpacks.Fault
 }
 
 // setLimit is PUT /limits/:type.
-func (c *call) setLimit() {
+func (c *call) setLimit() (any, error) {
 	taskType := c.params.ByName("type")
 	var change limitChange
-	if !c.readStruct(&change) {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
 	}
 	put, faults := change.command(taskType)
 	switch {
 	case auth.CheckAllowed([]string{taskType}) != nil:
-		c.refuse(&problem{code: wire.CodeInvalid, message: taskType + " is not a task type. " +
-			"Limit a type such as pack.main.task, pack.* for all tasks of a pack together, or * for all tasks."})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: taskType + " is not a task type. " +
+			"Limit a type such as pack.main.task, pack.* for all tasks of a pack together, or * for all tasks."}
 	case faults != nil:
-		c.refuse(&problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: faults[0].Message, faults: faults}
 	case put.KeepRunning && put.KeepRate && put.KeepPaused:
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeInvalid,
 			message: `The body changes nothing. Send {"running": 5}, {"rate": "100/m"} or {"paused": true}.`,
-		})
-		return
+		}
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Limits.PutLimit(c.withActor(ctx), put); err != nil {
-		c.failLimit(err, taskType)
-		return
+		return nil, c.failLimit(err, taskType)
 	}
-	c.sendView(doneView{taskType, "changed"})
+	return doneView{taskType, "changed"}, nil
 }
 
 // removeLimit is DELETE /limits/:type.
-func (c *call) removeLimit() {
+func (c *call) removeLimit() (any, error) {
 	taskType := c.params.ByName("type")
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Limits.RemoveLimit(c.withActor(ctx), taskType); err != nil {
-		c.failLimit(err, taskType)
-		return
+		return nil, c.failLimit(err, taskType)
 	}
-	c.sendView(doneView{taskType, "removed"})
+	return doneView{taskType, "removed"}, nil
 }
 
-func (c *call) failLimit(err error, taskType string) {
+func (c *call) failLimit(err error, taskType string) error {
 	switch codeOf(err) {
 	case wire.CodeNotFound:
-		c.refuse(&problem{
+		return &problem{
 			code: wire.CodeNotFound, message: "There is no limit for " + taskType + ". GET /limits lists the limits.",
-		})
+		}
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		c.refuse(&problem{
+		return &problem{
 			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits),
-		})
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("Repeating the request is safe.")
+		}
 	default:
-		c.failWrite(err)
+		return ofChange(err, "Repeating the request is safe.")
 	}
 }

@@ -49,40 +49,28 @@ type userListView struct {
 }
 
 // users is GET /users.
-func (c *call) users() {
+func (c *call) users() (any, error) {
 	list := []userView{}
 	for _, u := range c.api.Users.Users() {
 		list = append(list, viewUser(u))
 	}
-	c.sendView(userListView{list})
+	return userListView{list}, nil
 }
 
 // user is GET /users/:name.
-func (c *call) user() {
+func (c *call) user() (any, error) {
 	u := c.api.Users.User(c.params.ByName("name"))
 	if u == nil {
-		c.noSuchUser()
-		return
+		return nil, c.noSuchUser()
 	}
-	c.sendView(viewUser(u))
+	return viewUser(u), nil
 }
 
-// findUser returns a user, or nil if there is none. If ok is false, it has already answered with an
-// error.
-func (c *call) findUser(ctx context.Context, name string) (u *fsm.User, ok bool) {
-	u, err := c.api.Users.Find(ctx, name)
-	if err != nil {
-		c.failRead(err)
-		return nil, false
-	}
-	return u, true
-}
-
-func (c *call) noSuchUser() {
-	c.refuse(&problem{
+func (c *call) noSuchUser() error {
+	return &problem{
 		code:    wire.CodeNotFound,
 		message: "There is no user " + c.params.ByName("name") + ". GET /users lists the users.",
-	})
+	}
 }
 
 // userChange is the body of POST /users. Fields that are nil stay as they are. allowed_tasks may
@@ -97,49 +85,40 @@ type userChange struct {
 }
 
 // putUser is POST /users. It creates or changes a user.
-func (c *call) putUser() {
+func (c *call) putUser() (any, error) {
 	var change userChange
-	if !c.readStruct(&change) {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
-	old, ok := c.findUser(ctx, change.Name)
-	if !ok {
-		return
+	old, err := c.api.Users.Find(ctx, change.Name)
+	if err != nil {
+		return nil, err
 	}
 	put, p := change.command(old)
 	if p == nil {
 		p = c.mayGrant(old, put)
 	}
 	if p != nil {
-		c.refuse(p)
-		return
+		return nil, p
 	}
 	if change.Password != nil {
-		if put.PasswordHash, ok = c.hash(ctx, *change.Password); !ok {
-			return
+		if put.PasswordHash, err = c.api.hasher.Hash(ctx, *change.Password); err != nil {
+			return nil, hashProblem(err)
 		}
 	}
 	if err := c.api.Users.UserPut(c.withActor(ctx), put); err != nil {
-		c.failUser(err)
-		return
+		return nil, c.failUser(err)
 	}
-	u, ok := c.findUser(ctx, change.Name)
-	if ok && u == nil { // another request has just removed the user
-		c.noSuchUser()
-	} else if ok {
-		c.sendView(viewUser(u))
-	}
-}
-
-// hash returns the hash of a password. If ok is false, it has already answered with an error.
-func (c *call) hash(ctx context.Context, password string) (text string, ok bool) {
-	text, err := c.api.hasher.Hash(ctx, password)
+	u, err := c.api.Users.Find(ctx, change.Name)
 	if err != nil {
-		c.refuse(hashProblem(err))
+		return nil, err
 	}
-	return text, err == nil
+	if u == nil { // another request has just removed the user
+		return nil, c.noSuchUser()
+	}
+	return viewUser(u), nil
 }
 
 // hashProblem says why a password could not be hashed.
@@ -219,47 +198,41 @@ func (c *call) mayGrant(old *fsm.User, put *fsm.UserPut) *problem {
 	return forbidden("You do not have " + missing + ", so you cannot grant it or change a user who has it.")
 }
 
-// mayChange reports whether the user exists and the caller has all rights of that user. If it
-// returns false, it has already answered with an error.
-func (c *call) mayChange(ctx context.Context, name string) bool {
-	u, ok := c.findUser(ctx, name)
-	if !ok {
-		return false
+// mayChange checks that the user exists and the caller has all rights of that user.
+func (c *call) mayChange(ctx context.Context, name string) error {
+	u, err := c.api.Users.Find(ctx, name)
+	if err != nil {
+		return err
 	}
 	if u == nil {
-		c.noSuchUser()
-		return false
+		return c.noSuchUser()
 	}
 	if p := c.mayGrant(u, &fsm.UserPut{}); p != nil {
-		c.refuse(p)
-		return false
+		return p
 	}
-	return true
+	return nil
 }
 
 // removeUser is DELETE /users/:name.
-func (c *call) removeUser() {
+func (c *call) removeUser() (any, error) {
 	ctx, cancel := c.context()
 	defer cancel()
 	name := c.params.ByName("name")
-	if !c.mayChange(ctx, name) {
-		return
+	if err := c.mayChange(ctx, name); err != nil {
+		return nil, err
 	}
 	if err := c.api.Users.UserRemove(c.withActor(ctx), name); err != nil {
-		c.failUser(err)
-		return
+		return nil, c.failUser(err)
 	}
-	c.sendView(doneView{name, "removed"})
+	return doneView{name, "removed"}, nil
 }
 
-func (c *call) failUser(err error) {
+func (c *call) failUser(err error) error {
 	switch code := codeOf(err); code {
 	case wire.CodeNotFound:
-		c.noSuchUser()
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("Ask GET /users, or try again.")
+		return c.noSuchUser()
 	default:
-		c.failWrite(err)
+		return ofChange(err, "Ask GET /users, or try again.")
 	}
 }
 
@@ -271,43 +244,38 @@ type passwordChange struct {
 
 // changePassword is POST /users/:name/password. To change their own password, users must send the
 // old one. To change another user's password, they need the scope users:write.
-func (c *call) changePassword() {
+func (c *call) changePassword() (any, error) {
 	var change passwordChange
-	if !c.readStruct(&change) {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
 	}
 	name := c.params.ByName("name")
 	own := name == c.caller.Sub
 	switch {
 	case change.New == nil, own && change.Old == nil:
-		c.badQuery(`write {"old": "...", "new": "..."}; for another user, leave out old`)
-		return
+		return nil, badRequest(`write {"old": "...", "new": "..."}; for another user, leave out old`)
 	case !own && !c.caller.May(auth.UsersWrite):
-		c.refuse(forbidden("To change another user's password, you need the `" + auth.UsersWrite + "` scope."))
-		return
+		return nil, forbidden("To change another user's password, you need the `" + auth.UsersWrite + "` scope.")
 	}
 	if err := auth.CheckPassword(*change.New); err != nil {
-		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: err.Error()}
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if own {
 		if _, p := c.login(name, *change.Old, basicChallenge); p != nil {
-			c.refuse(p)
-			return
+			return nil, p
 		}
-	} else if !c.mayChange(ctx, name) {
-		return
+	} else if err := c.mayChange(ctx, name); err != nil {
+		return nil, err
 	}
-	hash, ok := c.hash(ctx, *change.New)
-	if !ok {
-		return
+	hash, err := c.api.hasher.Hash(ctx, *change.New)
+	if err != nil {
+		return nil, hashProblem(err)
 	}
 	put := &fsm.UserPut{Name: name, PasswordHash: hash, KeepRights: true}
 	if err := c.api.Users.UserPut(c.withActor(ctx), put); err != nil {
-		c.failUser(err)
-		return
+		return nil, c.failUser(err)
 	}
-	c.sendView(doneView{name, "changed"})
+	return doneView{name, "changed"}, nil
 }

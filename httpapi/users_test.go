@@ -14,9 +14,10 @@ import (
 // TestBusy: if too many passwords are being hashed, the answer is a 429.
 func TestBusy(t *testing.T) {
 	w := httptest.NewRecorder()
-	c := &call{api: &api{hasher: &auth.Hasher{}}, w: w, r: httptest.NewRequest("POST", "/", nil)}
-	if _, ok := c.hash(t.Context(), "long enough"); ok || w.Code != http.StatusTooManyRequests || w.Header().Get("Retry-After") == "" {
-		t.Errorf("got %t, %d %v", ok, w.Code, w.Header())
+	c := &call{w: w, r: httptest.NewRequest("POST", "/", nil)}
+	_, err := new(auth.Hasher).Hash(t.Context(), "long enough")
+	if c.refuse(hashProblem(err)); w.Code != http.StatusTooManyRequests || w.Header().Get("Retry-After") == "" {
+		t.Errorf("got %d %v", w.Code, w.Header())
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
@@ -22,49 +21,45 @@ const (
 	maxWatched = 2_000_000
 	// sendLinesAt is how many bytes of finished tasks are collected before they are sent.
 	sendLinesAt = 32 << 10
-	// lineIdleTimeout is how long a client may take to read a part of the answer.
-	lineIdleTimeout = time.Minute
 )
 
 // waitTasks is POST /tasks/wait.
-func (c *call) waitTasks() {
+func (c *call) waitTasks() (any, error) {
 	var body waitShape
 	c.bodyLimit = maxWaitBody
-	if !c.readStruct(&body) {
-		return
+	if err := c.readStruct(&body); err != nil {
+		return nil, err
 	}
 	c.releaseBody() // now, because waiting may take long
 	if len(body.IDs) > maxWaitIDs {
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeTooLarge,
 			message: fmt.Sprintf("One request can wait for up to %d tasks. Send several requests.", maxWaitIDs),
-		})
-		return
+		}
 	}
 	ctx := c.r.Context()
 	if text := c.query.Get("timeout"); text != "" {
 		timeout, ok := parseDuration(text)
 		if !ok || timeout <= 0 {
-			c.badQuery("timeout must be a time such as 10m or 1.5 (seconds)")
-			return
+			return nil, badRequest("timeout must be a time such as 10m or 1.5 (seconds)")
 		}
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	if !c.api.watched.TryAcquire(int64(len(body.IDs))) {
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeBusy,
 			message: "Too many clients wait for tasks at this node. Try again later, or use another node.",
-		})
-		return
+		}
 	}
 	defer c.api.watched.Release(int64(len(body.IDs)))
 	c.api.streams.Inc()
 	defer c.api.streams.Dec()
 
-	c.setLastLine(problemLine)
-	out := &taskLines{call: c, out: streamWriter{call: c, contentType: typeLines, idle: lineIdleTimeout}}
+	out := &taskLines{call: c, out: c.stream(typeLines)}
+	out.out.buffered = true
+	out.out.setLastLine(problemLine)
 	err := c.api.Tasks.WaitEach(ctx, body.IDs, out)
 	switch {
 	case err == nil:
@@ -74,22 +69,23 @@ func (c *call) waitTasks() {
 	case c.r.Context().Err() != nil: // the client has gone, or its token has ended
 	case errors.Is(err, context.DeadlineExceeded):
 		out.end(wire.CodeUnfinished, "The other tasks did not finish within the timeout.")
-	case c.status == 0:
-		c.failRead(err)
+	case !c.began():
+		return nil, err
 	case errors.Is(err, fsm.ErrNoLeader):
 		out.end(codeOf(err), "This node is shutting down, or has lost contact with the cluster. "+
 			"Send the remaining ids again, to another node if possible.")
 	default:
 		c.api.Logger.Error("cannot go on waiting for tasks", "request", c.requestID(), "err", err)
-		panic(http.ErrAbortHandler)
+		return nil, err
 	}
+	return nil, nil
 }
 
 // taskLines sends finished tasks as lines of JSON. It implements TaskReceiver. Lines are collected
 // in call.buf, and sent by Flush or when there are enough of them.
 type taskLines struct {
 	*call
-	out    streamWriter
+	out    *stream
 	broken bool // a line could not be sent completely
 }
 
@@ -115,7 +111,7 @@ func (l *taskLines) Finished(t *fsm.Task) error {
 		blobs[i] = lineReader{b}
 	}
 	l.buf = append(l.buf, '\n')
-	err = l.writeFilled(&l.out, blobs)
+	err = l.writeFilled(l.out, blobs)
 	l.buf, l.broken = l.buf[:0], err != nil
 	return err
 }

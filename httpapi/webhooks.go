@@ -129,29 +129,30 @@ func webhookState(w *fsm.Webhook) string {
 }
 
 // webhooks is GET /webhooks.
-func (c *call) webhooks() {
+func (c *call) webhooks() (any, error) {
 	list := []WebhookView{}
 	for _, w := range c.api.Webhooks.Webhooks() {
 		list = append(list, c.api.viewWebhook(w))
 	}
-	c.sendView(webhookListView{list})
+	return webhookListView{list}, nil
 }
 
 // webhook is GET /webhooks/:name.
-func (c *call) webhook() {
-	if w, ok := c.findWebhook(); ok {
-		c.sendView(c.api.viewWebhook(w))
+func (c *call) webhook() (any, error) {
+	w, err := c.findWebhook()
+	if err != nil {
+		return nil, err
 	}
+	return c.api.viewWebhook(w), nil
 }
 
-// findWebhook returns the webhook in the path. If ok is false, it has already answered with an
-// error.
-func (c *call) findWebhook() (w *fsm.Webhook, ok bool) {
+// findWebhook returns the webhook in the path.
+func (c *call) findWebhook() (w *fsm.Webhook, err error) {
 	name := c.params.ByName("name")
 	if w = c.api.Webhooks.Webhook(name); w == nil {
-		c.refuse(noSuchWebhook(name))
+		return nil, noSuchWebhook(name)
 	}
-	return w, w != nil
+	return w, nil
 }
 
 func noSuchWebhook(name string) *problem {
@@ -208,18 +209,17 @@ func (w *webhookChange) check() error {
 func namesIn(statuses []fsm.Status) []string { return strings.Split(namesOf(statuses), ", ") }
 
 // putWebhook is PUT /webhooks/:name.
-func (c *call) putWebhook() {
+func (c *call) putWebhook() (any, error) {
 	name := c.params.ByName("name")
 	if !webhookName.MatchString(name) {
-		c.refuse(&problem{
+		return nil, &problem{
 			code:    wire.CodeInvalid,
 			message: "The name of a webhook can have up to 64 letters, digits, dots, hyphens and underscores.",
-		})
-		return
+		}
 	}
 	var change webhookChange
-	if !c.readStruct(&change) {
-		return
+	if err := c.readStruct(&change); err != nil {
+		return nil, err
 	}
 	err := change.check()
 	var key []byte
@@ -227,51 +227,46 @@ func (c *call) putWebhook() {
 		key, err = change.key(c.api.Webhooks.Webhook(name) != nil)
 	}
 	if err != nil {
-		c.refuse(&problem{code: wire.CodeInvalid, message: err.Error()})
-		return
+		return nil, &problem{code: wire.CodeInvalid, message: err.Error()}
 	}
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Webhooks.Put(c.withActor(ctx), name, change.URL, change.Filter, key); err != nil {
-		c.failWebhook(err, name)
-		return
+		return nil, c.failWebhook(err, name)
 	}
-	w, ok := c.findWebhook()
-	if !ok {
-		return
+	w, err := c.findWebhook()
+	if err != nil {
+		return nil, err
 	}
 	v := c.api.viewWebhook(w)
 	if key != nil {
 		v.Secret = secretPrefix + base64.StdEncoding.EncodeToString(key)
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 // removeWebhook is DELETE /webhooks/:name.
-func (c *call) removeWebhook() {
+func (c *call) removeWebhook() (any, error) {
 	name := c.params.ByName("name")
 	ctx, cancel := c.context()
 	defer cancel()
 	if err := c.api.Webhooks.Remove(c.withActor(ctx), name); err != nil {
-		c.failWebhook(err, name)
-		return
+		return nil, c.failWebhook(err, name)
 	}
-	c.sendView(doneView{name, "removed"})
+	return doneView{name, "removed"}, nil
 }
 
-func (c *call) failWebhook(err error, name string) {
+func (c *call) failWebhook(err error, name string) error {
 	switch codeOf(err) {
 	case wire.CodeNotFound:
-		c.refuse(noSuchWebhook(name))
+		return noSuchWebhook(name)
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		c.refuse(&problem{
+		return &problem{
 			code:    wire.CodeInvalid,
 			message: fmt.Sprintf("There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks),
-		})
-	case wire.CodeUnknown, wire.CodeTimeout:
-		c.failUnknown("Repeating the request is safe.")
+		}
 	default:
-		c.failWrite(err)
+		return ofChange(err, "Repeating the request is safe.")
 	}
 }
 
@@ -285,10 +280,10 @@ type webhookTestView struct {
 
 // testWebhook is POST /webhooks/:name/test. If the webhook was disabled and works again, it gets
 // events again.
-func (c *call) testWebhook() {
-	w, ok := c.findWebhook()
-	if !ok {
-		return
+func (c *call) testWebhook() (any, error) {
+	w, err := c.findWebhook()
+	if err != nil {
+		return nil, err
 	}
 	c.extendDeadline(time.Minute)
 	began := time.Now()
@@ -300,9 +295,8 @@ func (c *call) testWebhook() {
 		var f event.Filter
 		_ = json.Unmarshal(w.Filter, &f) // an error does not matter: see viewWebhook
 		if err := c.api.Webhooks.Put(c.withActor(c.r.Context()), w.Name, w.Url, f, nil); err != nil {
-			c.failWebhook(err, w.Name)
-			return
+			return nil, c.failWebhook(err, w.Name)
 		}
 	}
-	c.sendView(v)
+	return v, nil
 }

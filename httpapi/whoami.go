@@ -37,7 +37,7 @@ type canView struct {
 
 // whoami is GET /whoami. It uses the same checks as other requests, so it says exactly what they
 // allow.
-func (c *call) whoami() {
+func (c *call) whoami() (any, error) {
 	who := c.caller
 	v := whoamiView{
 		User: who.Sub, Anonymous: c.claims == nil && who.Sub == "", Scopes: []string{}, AllowedTasks: c.allowedTasks(),
@@ -66,7 +66,7 @@ func (c *call) whoami() {
 	if who != nobody {
 		v.Node = c.api.Cluster.Status().Node
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 // allowedTasks returns the patterns of the protected tasks that the caller may run.

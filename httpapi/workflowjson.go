@@ -39,7 +39,7 @@ func (c *call) stepName(step *fsm.StepRef) string {
 }
 
 // sendWorkflow answers with a workflow and the state of its steps.
-func (c *call) sendWorkflow(w *fsm.WorkflowState, status int, results bool) {
+func (c *call) sendWorkflow(w *fsm.WorkflowState, status int, results bool) (any, error) {
 	b := append(c.buf[:0], `{"id":`...)
 	b = appendString(b, fsm.Key(w.Key).String())
 	if w.Name != "" {
@@ -60,12 +60,10 @@ func (c *call) sendWorkflow(w *fsm.WorkflowState, status int, results bool) {
 		}
 		var err error
 		if b, err = c.appendStep(b, w, i, results, &left); err != nil {
-			c.failRead(err)
-			return
+			return nil, err
 		}
 	}
-	c.buf = c.appendWarnings(append(b, ']', '}'))
-	c.sendJSON(status)
+	return c.json(status, c.appendWarnings(append(b, ']', '}'))), nil
 }
 
 const (

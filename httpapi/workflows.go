@@ -38,23 +38,21 @@ type Workflows interface {
 }
 
 // getWorkflow is GET /workflows/:id.
-func (c *call) getWorkflow() {
+func (c *call) getWorkflow() (any, error) {
 	id := c.params.ByName("id")
 	wait, err := parseWait(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	consistency, err := parseConsistency(c.query)
 	if err != nil {
-		c.badQuery(err.Error())
-		return
+		return nil, err
 	}
 	results := true
 	if c.query.Get("results") != "" {
-		var ok bool
-		if results, ok = c.queryFlag("results"); !ok {
-			return
+
+		if results, err = c.queryFlag("results"); err != nil {
+			return nil, err
 		}
 	}
 	var w *fsm.WorkflowState
@@ -69,14 +67,13 @@ func (c *call) getWorkflow() {
 		err = fsm.ErrNotFound
 	}
 	if err != nil {
-		c.failWorkflow(err, id)
-		return
+		return nil, c.failWorkflow(err, id)
 	}
 	status := http.StatusOK
 	if wait > 0 && !w.Status.Final() {
 		status = http.StatusAccepted
 	}
-	c.sendWorkflow(w, status, results)
+	return c.sendWorkflow(w, status, results)
 }
 
 // waitForWorkflow waits until a workflow is finished and returns it. If that takes longer than wait, it
@@ -90,24 +87,24 @@ func (c *call) waitForWorkflow(id string, wait time.Duration) (*fsm.WorkflowStat
 // maySeeWorkflow is maySee for a workflow.
 func (c *call) maySeeWorkflow(w *fsm.Workflow) bool { return c.maySee(&fsm.Task{Owner: w.Owner}) }
 
-// visibleWorkflow returns a workflow that the caller may see. If ok is false, it has already
-// answered with an error.
-func (c *call) visibleWorkflow(id string, consistency Consistency) (w *fsm.WorkflowState, ok bool) {
+// visibleWorkflow returns a workflow that the caller may see.
+func (c *call) visibleWorkflow(id string, consistency Consistency) (w *fsm.WorkflowState, err error) {
 	ctx, cancel := c.context()
 	defer cancel()
-	w, err := c.api.Workflows.ReadWorkflow(ctx, id, consistency)
+	w, err = c.api.Workflows.ReadWorkflow(ctx, id, consistency)
 	if err == nil && !c.maySeeWorkflow(w.Workflow) {
 		err = fsm.ErrNotFound
 	}
 	if err != nil {
-		c.failWorkflow(err, id)
-		return nil, false
+		return nil, c.failWorkflow(err, id)
 	}
-	return w, true
+	return w, nil
 }
 
-// failWorkflow answers a failed read of one workflow.
-func (c *call) failWorkflow(err error, id string) { c.failFind(err, noSuchWorkflow(id)) }
+// failWorkflow returns the error for a failed read of one workflow.
+func (c *call) failWorkflow(err error, id string) error {
+	return c.failFind(err, noSuchWorkflow(id))
+}
 
 // workflowSummaryView is a workflow in a list.
 type workflowSummaryView struct {
@@ -129,10 +126,10 @@ type workflowListView struct {
 
 // listWorkflows is GET /workflows. It returns the caller's workflows, or all if the caller has the
 // scope tasks:read.
-func (c *call) listWorkflows() {
-	f, consistency, ok := c.listFilter(defaultLimit)
-	if !ok {
-		return
+func (c *call) listWorkflows() (any, error) {
+	f, consistency, err := c.listFilter(defaultLimit)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := c.context()
 	defer cancel()
@@ -141,8 +138,7 @@ func (c *call) listWorkflows() {
 		Limit: f.Limit, Cursor: f.Cursor,
 	}, consistency)
 	if err != nil {
-		c.failRead(err)
-		return
+		return nil, err
 	}
 	v := workflowListView{Workflows: []workflowSummaryView{}, NextCursor: page.Next}
 	for _, w := range page.Workflows {
@@ -156,15 +152,15 @@ func (c *call) listWorkflows() {
 		}
 		v.Workflows = append(v.Workflows, s)
 	}
-	c.sendView(v)
+	return v, nil
 }
 
 // cancelWorkflow is POST /workflows/:id/cancel. Cancelling a workflow twice succeeds, so that a
 // caller who got no answer can repeat the request.
-func (c *call) cancelWorkflow() {
-	w, ok := c.changeableWorkflow("cancel", Default)
-	if !ok {
-		return
+func (c *call) cancelWorkflow() (any, error) {
+	w, err := c.changeableWorkflow("cancel", Default)
+	if err != nil {
+		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
 	ctx, cancel := c.context()
@@ -175,55 +171,46 @@ func (c *call) cancelWorkflow() {
 	case code == wire.CodeFinished:
 		status = cmp.Or(out.GetStatus(), w.Status)
 	case code == wire.CodeNotFound:
-		c.failWorkflow(err, id)
-		return
+		return nil, c.failWorkflow(err, id)
 	case err != nil:
-		c.failWorkflowWrite(err, id)
-		return
+		return nil, c.failWorkflowWrite(err, id)
 	}
 	if status != fsm.Status_REVOKED {
-		c.sendError(errorBody{
-			Message: "The workflow has already finished.", Code: wire.CodeFinished, ID: id, Status: status.String(),
-		})
-		return
+		return nil, &problem{
+			message: "The workflow has already finished.", code: wire.CodeFinished, ids: []string{id}, status: status.String(),
+		}
 	}
-	c.sendView(revokedView{id, statusShape(status.String())})
+	return revokedView{id, statusShape(status.String())}, nil
 }
 
 // changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
-// or "delete". If ok is false, it has already answered with an error.
-func (c *call) changeableWorkflow(how string, consistency Consistency) (w *fsm.WorkflowState, ok bool) {
+// or "delete".
+func (c *call) changeableWorkflow(how string, consistency Consistency) (w *fsm.WorkflowState, err error) {
 	if p := c.mayChangeAny(how); p != nil {
-		c.refuse(p)
-		return nil, false
+		return nil, p
 	}
-	if w, ok = c.visibleWorkflow(c.params.ByName("id"), consistency); !ok {
-		return nil, false
+	if w, err = c.visibleWorkflow(c.params.ByName("id"), consistency); err != nil {
+		return nil, err
 	}
 	if !c.caller.May(auth.TasksWrite) && !c.caller.Owns(w.Owner) {
-		c.refuse(forbidden("This is another user's workflow. To change it, you need the `" + auth.TasksWrite + "` scope."))
-		return nil, false
+		return nil, forbidden("This is another user's workflow. To change it, you need the `" + auth.TasksWrite + "` scope.")
 	}
-	return w, true
+	return w, nil
 }
 
-// refuseUnfinished answers a request that needs a finished workflow.
-func (c *call) refuseUnfinished(w *fsm.Workflow) {
+// refuseUnfinished returns the error for a request that needs a finished workflow.
+func (c *call) refuseUnfinished(w *fsm.Workflow) error {
 	id := fsm.Key(w.Key).String()
-	c.sendError(errorBody{
-		Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
+	return &problem{
+		message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
 			"/cancel or `pytasks workflow cancel`.",
-		Code: wire.CodeUnfinished, ID: id, Status: w.Status.String(),
-	})
+		code: wire.CodeUnfinished, ids: []string{id}, status: w.Status.String(),
+	}
 }
 
-// failWorkflowWrite answers a change of a workflow that failed with err.
-func (c *call) failWorkflowWrite(err error, id string) {
-	if code := codeOf(err); code == wire.CodeUnknown || code == wire.CodeTimeout {
-		c.failUnknown("GET /workflows/" + id + " shows its state.")
-		return
-	}
-	c.failWrite(err)
+// failWorkflowWrite returns the error for a change of a workflow that failed with err.
+func (c *call) failWorkflowWrite(err error, id string) error {
+	return ofChange(err, "GET /workflows/"+id+" shows its state.")
 }
 
 // checkStep returns nil if the workflow exists and the caller may see it. If name is not empty, the
