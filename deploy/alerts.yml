@@ -1,5 +1,5 @@
-# Alerts for a cluster of pytasks. Each is tested in alerts_test.yml; monitoring.md says more. Critical: tasks are not taken or not
-# run. Warning: that is near, or some fail. Info: look when there is time.
+# Alerts for a cluster of pytasks. Each is tested in alerts_test.yml, and listed in docs/operate/monitoring.md.
+# Critical: tasks are not taken or not run. Warning: that is near, or some fail. Info: look when there is time.
 groups:
   - name: pytasks-cluster
     rules:

@@ -1,4 +1,4 @@
-# Three nodes on one host; with `--profile monitoring` also Prometheus and Grafana. See README.md.
+# Three nodes on one host; with `--profile monitoring` also Prometheus and Grafana. See docs/operate/deploy.md.
 #
 # The nodes are replicas of one service and share a volume. Each takes a free folder in it, which has the
 # node's identity. So you can run any number of them, and recreate them with other addresses.
@@ -9,12 +9,14 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
     environment:
-      PYTASKS_SECRET: ${PYTASKS_SECRET:-} # from .env
+      # From .env. Compose mounts secret files with their owner and mode on the host, so either the node
+      # could not read one, or everyone could. Tasks do not see this variable.
+      PYTASKS_SECRET: ${PYTASKS_SECRET:-}
       PYTASKS_BOOTSTRAP_EXPECT: 3 # the first three nodes create the cluster together
       PYTASKS_JOIN: node:7946 # resolves to the addresses of all replicas
       PYTASKS_DRAIN_TIMEOUT: 30s
       PYTASKS_ANONYMOUS: ${PYTASKS_ANONYMOUS:-read} # no token needed. Set this to none if other machines can reach the ports
-      # Settings of the Python implementation, from .env or the shell; see README.md.
+      # Settings of the Python implementation, from .env or the shell; see docs/operate/deploy.md.
       FRONTEND_URL: ${FRONTEND_URL:-}
       JWT_PRIVATE_PEM: ${JWT_PRIVATE_PEM:-}
       JWT_PUBLIC_PEM: ${JWT_PUBLIC_PEM:-}

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.27 or later. Create the Secret first, and set your image below: see README.md.
+# Three nodes on Kubernetes 1.27 or later. Create the Secret first, and set your image below: see docs/operate/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# Prometheus configuration for the nodes of a cluster, made for compose.yaml. See monitoring.md.
+# Prometheus configuration for the nodes of a cluster, made for compose.yaml. See docs/operate/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -67,7 +67,7 @@ var tracing = []string{
 	"attack_processes.trace",
 }
 
-// gaps lists attacks that work if tasks run as the node's user. The table in SECURITY.md has them,
+// gaps lists attacks that work if tasks run as the node's user. docs/operate/isolation.md has them,
 // too.
 var gaps = []string{
 	"attack_files.change_modes", "attack_files.change_times", "attack_processes.slow_down",
@@ -79,7 +79,7 @@ var unscoped = []string{
 	"attack_processes.send_signals", "attack_processes.send_signals_to_threads", "attack_sharing.connect_to_abstract_socket",
 }
 
-// isGap reports whether SECURITY.md says that an attack on a target works on this platform.
+// isGap reports whether docs/operate/isolation.md says that an attack on a target works on this platform.
 func (p platform) isGap(attack, target string) bool {
 	if attack == "attack_sharing.connect_to_abstract_socket" && !p.scopesSignals() {
 		return true // these sockets have no owner, so other users do not help

@@ -131,7 +131,7 @@ func TestChangedSecretFile(t *testing.T) {
 	}
 }
 
-// TestNewSecretInAllFiles replaces a leaked secret the way SECURITY.md describes, while tasks run.
+// TestNewSecretInAllFiles replaces a leaked secret as docs/operate/access.md describes, while tasks run.
 // Before that, it rotates the secret once while a node is down. That node comes back with the new
 // secret in its file. The files of the other nodes still have the old one.
 func TestNewSecretInAllFiles(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 )
 
 // TestSecurity attacks a cluster of three nodes from outside, over every port, and checks the
-// promises of SECURITY.md.
+// promises of docs/operate/access.md.
 func TestSecurity(t *testing.T) {
 	theSecret := secret.New()
 	ps := harness.StartCluster(t, 3, "--secret-file", harness.WriteSecretFile(t, theSecret), "--anonymous", "submit",

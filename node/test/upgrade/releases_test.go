@@ -25,7 +25,7 @@ var releases = []release{
 }
 
 // stableReleases returns the releases whose interfaces must keep working. Those of the first one
-// changed in the second; CHANGELOG.md says how.
+// changed in the second; docs/operate/upgrades.md says how.
 func stableReleases() []release { return releases[1:] }
 
 // forEach runs a subtest for each of the releases.

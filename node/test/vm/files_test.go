@@ -35,7 +35,7 @@ func image(t *testing.T, suite string) string {
 func payload(t *testing.T) string {
 	dir, repository := t.TempDir(), harness.Repository(t)
 	must(t, os.CopyFS(dir, os.DirFS("testdata")))
-	must(t, os.Symlink(filepath.Join(repository, "deploy", "README.md"), filepath.Join(dir, "README.md")))
+	must(t, os.Symlink(filepath.Join(repository, "docs", "operate", "deploy.md"), filepath.Join(dir, "page")))
 	must(t, os.Symlink(releasePackage(t), filepath.Join(dir, "release.deb")))
 	command(t, repository, "cp", buildPackage(t, repository), filepath.Join(dir, "pytasks.deb"))
 	for _, pkg := range []string{"node/test/isolation", "taskpacks/sandbox"} {

@@ -8,9 +8,9 @@ cd /root/work
 
 cgroup=/sys/fs/cgroup/system.slice/pytasks.service
 
-# documented runs a command that must be a line of deploy/README.md.
+# documented runs a command that must be a line of docs/operate/deploy.md.
 documented() {
-	sed 's/^ *//' /payload/README.md | grep -xF -- "$1" >/dev/null || fail "deploy/README.md does not have: $1"
+	sed 's/^ *//' /payload/page | grep -xF -- "$1" >/dev/null || fail "docs/operate/deploy.md does not have: $1"
 	eval "$1"
 }
 
@@ -59,7 +59,7 @@ failure() {
 
 api() { curl --silent --show-error --fail --header "Authorization: Bearer $(cat token)" "$PYTASKS_ADDR$1"; }
 
-# install_node installs a package as deploy/README.md says, as the only node of a cluster.
+# install_node installs a package as docs/operate/deploy.md says, as the only node of a cluster.
 install_node() {
 	ip address replace 192.0.2.1/32 dev lo
 	printf '[Match]\nName=lo\n[Network]\nAddress=192.0.2.1/32\n' >/etc/systemd/network/00-node.network

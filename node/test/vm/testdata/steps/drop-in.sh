@@ -1,4 +1,4 @@
-# The drop-ins that deploy/README.md describes, and gossip on all interfaces. The GPU is a mock.
+# The drop-ins that docs/operate/deploy.md describes, and gossip on all interfaces. The GPU is a mock.
 cat >/usr/local/bin/nvidia-modprobe <<'END'
 #!/bin/sh
 [ "$*" = '-u -c0' ] && for name in nvidia0 nvidiactl nvidia-uvm; do mknod -m 0666 /dev/$name c 1 3; done
