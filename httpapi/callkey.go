@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
@@ -34,8 +35,8 @@ func (p *optionParser) cacheOption(value []byte) time.Duration {
 // the option false, the task runs, and later calls get its result instead of the earlier one.
 func (r *taskRequest) readCache(p *optionParser, spec *taskpacks.Spec) {
 	age := spec.Cache
-	if isSet(r.cache) {
-		age = p.cacheOption(r.cache)
+	if v := r.options[wire.OptionCache]; isSet(v) {
+		age = p.cacheOption(v)
 	}
 	if age != 0 || spec.Cache != 0 {
 		r.cacheRule = &fsm.Cache{MaxAgeMs: max(0, age.Milliseconds()), Renew: age == 0}

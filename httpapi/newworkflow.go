@@ -164,10 +164,8 @@ func (s *submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 	refuse := func(param, message string) {
 		faults = append(faults, taskpacks.Fault{Param: param, Code: "option", Message: message})
 	}
-	for _, option := range []string{"id", "delay", "eta"} {
-		if isSet(*request.field(option)) {
-			refuse(option, "steps have no "+option+": a step starts when the steps before it have finished")
-		}
+	for _, option := range request.optionsOutside(wire.InStep) {
+		refuse(option, "steps have no "+option+": a step starts when the steps before it have finished")
 	}
 	if step.Each != nil {
 		if len(request.args) > maxEachArgs {

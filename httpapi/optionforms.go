@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
 	"pytasks/taskpacks/forms"
@@ -119,22 +120,26 @@ func PortableWorkflow(definition []byte) []byte {
 
 // portableOption rewrites one field of a task or a step. It does not change an invalid value.
 func portableOption(key string, value []byte) []byte {
+	var kind wire.OptionKind
+	if i := wire.FieldIndex(key); i >= 0 && wire.TaskOptions[i].In&wire.InStep != 0 {
+		kind = wire.TaskOptions[i].Kind
+	}
 	text := valueText(value)
 	portable, err := text, error(nil)
-	switch key {
-	case "retry", "limit":
+	switch {
+	case kind == wire.KindObject, kind == wire.KindLimit:
 		return rawjson.Replace(value, func(field string, v []byte) []byte { return portableOption(key+"."+field, v) })
-	case "timeout", "retry.initial", "retry.max":
+	case kind == wire.KindDuration, key == "retry.initial", key == "retry.max":
 		portable, err = forms.PortableDuration(text)
-	case "expires", "deadline":
+	case kind == wire.KindMoment:
 		portable, err = forms.PortableMoment(text, nil)
-	case "cache":
+	case kind == wire.KindAge:
 		portable, err = forms.PortableAge(text)
-	case "memory":
+	case kind == wire.KindSize:
 		portable, err = forms.PortableSize(text)
-	case "limit.rate":
+	case key == "limit.rate":
 		portable = PortableRate(text)
-	case "cpu":
+	case kind == wire.KindCPU:
 		if n, err := forms.CPU(text); err == nil && value[0] == '"' {
 			return strconv.AppendFloat(nil, n, 'f', -1, 64)
 		}

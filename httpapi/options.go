@@ -11,23 +11,14 @@ import (
 	"unicode/utf8"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/typo"
 )
 
-// Limits of the options of a task.
-const (
-	maxDuration = 87_600 * time.Hour // ten years
-	maxTags     = 16
-	maxTagLen   = 64  // characters
-	maxIDLen    = 128 // characters
-	maxAttempts = 100
-	maxFactor   = 1000
-)
-
-// defaultAttempts is max_attempts of a retry option without it.
-const defaultAttempts = 3
+// maxDuration limits the options that are durations to ten years.
+const maxDuration = 87_600 * time.Hour
 
 // optionParser parses the options of a task and collects everything that is wrong with them.
 type optionParser struct{ faults []taskpacks.Fault }
@@ -49,67 +40,88 @@ func clipped(value []byte) string {
 	return strings.ToValidUTF8(string(value[:most]), "") + "..."
 }
 
-// readOptions parses the options of a task into n. The defaults for the timeout, the number of
-// attempts, the resources and the labels come from the task type.
+// readOptions parses the options of a task into n. Their defaults come from the task type. The order here
+// is the order of the faults.
 func (r *taskRequest) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.Fault {
 	var p optionParser
-	n.TimeoutMs = spec.Timeout.Milliseconds()
-	n.Expires, n.Deadline = inFuture(spec.Expires), inFuture(spec.Deadline)
 	n.Priority = fsm.DefaultPriority
-	if spec.MaxAttempts > 0 || spec.RetryOn != nil {
+	if v := r.options[wire.OptionPriority]; isSet(v) {
+		n.Priority = p.priority(v)
+	}
+	delay := r.options[wire.OptionDelay]
+	if isSet(delay) {
+		n.DelayMs = p.duration("delay", delay, 0)
+	}
+	if v := r.options[wire.OptionETA]; isSet(v) {
+		n.EtaMs = p.time("eta", v)
+		if isSet(delay) {
+			p.refuse("eta", v, "left out when delay is given")
+		}
+	}
+	n.TimeoutMs = spec.Timeout.Milliseconds()
+	if v := r.options[wire.OptionTimeout]; isSet(v) {
+		n.TimeoutMs = p.duration("timeout", v, time.Millisecond)
+	}
+	expires, deadline := r.options[wire.OptionExpires], r.options[wire.OptionDeadline]
+	n.Expires, n.Deadline = inFuture(spec.Expires), inFuture(spec.Deadline)
+	if isSet(expires) {
+		n.Expires = p.moment("expires", expires)
+	}
+	if isSet(deadline) {
+		n.Deadline = p.moment("deadline", deadline)
+	}
+	p.checkEnd("expires", expires, n.Expires, n)
+	p.checkEnd("deadline", deadline, n.Deadline, n)
+	if v := r.options[wire.OptionRetry]; isSet(v) {
+		n.Retry = p.retry(v, spec)
+	} else if spec.MaxAttempts > 0 || spec.RetryOn != nil {
 		n.Retry = newRetry(max(1, spec.MaxAttempts))
 		n.Retry.On = retryOn(spec.RetryOn)
 	}
-
-	if isSet(r.priority) {
-		if len(r.priority) == 1 && isDigit(r.priority[0]) {
-			n.Priority = uint32(r.priority[0] - '0')
-		} else {
-			p.refuse("priority", r.priority, "a whole number from 0 to 9")
-		}
+	if v := r.options[wire.OptionID]; isSet(v) {
+		n.CustomId = p.id(v)
 	}
-	if isSet(r.delay) {
-		n.DelayMs = p.duration("delay", r.delay, 0)
-	}
-	if isSet(r.eta) {
-		n.EtaMs = p.time("eta", r.eta)
-		if isSet(r.delay) {
-			p.refuse("eta", r.eta, "left out when delay is given")
-		}
-	}
-	if isSet(r.timeout) {
-		n.TimeoutMs = p.duration("timeout", r.timeout, time.Millisecond)
-	}
-	if isSet(r.expires) {
-		n.Expires = p.moment("expires", r.expires)
-	}
-	if isSet(r.deadline) {
-		n.Deadline = p.moment("deadline", r.deadline)
-	}
-	p.checkEnd("expires", r.expires, n.Expires, n)
-	p.checkEnd("deadline", r.deadline, n.Deadline, n)
-	if isSet(r.retry) {
-		n.Retry = p.retry(r.retry, spec)
-	}
-	if isSet(r.id) {
-		id, ok := rawjson.Text(r.id)
-		if n.CustomId = string(id); !ok || !validID(n.CustomId) {
-			p.refuse("id", r.id, fmt.Sprintf("1 to %d characters of A-Z a-z 0-9 . _ : -, and not . or ..", maxIDLen))
-		}
-	}
-	if isSet(r.tags) {
-		n.Tags = p.tags(r.tags)
+	if v := r.options[wire.OptionTags]; isSet(v) {
+		n.Tags = p.tags(v)
 	}
 	n.Where = formatWhere(spec.Where)
-	if isSet(r.where) {
-		n.Where = p.where(r.where)
+	if v := r.options[wire.OptionWhere]; isSet(v) {
+		n.Where = p.where(v)
 	}
 	n.Resources = p.resources(r, &spec.Resources)
 	r.readCache(&p, spec)
-	if isSet(r.limit) {
-		n.Limit = p.limit(r.limit)
+	if v := r.options[wire.OptionLimit]; isSet(v) {
+		n.Limit = p.limit(v)
 	}
 	return p.faults
+}
+
+// keepOptions gives the retry n of a task the options that have wire.InRetry. Its expiry and its deadline
+// begin again at nowMs.
+func keepOptions(n *fsm.NewTask, old *fsm.Task, nowMs int64) {
+	n.Priority, n.TimeoutMs, n.Retry, n.Tags = old.Priority, old.TimeoutMs, old.Retry, old.Tags
+	n.Where, n.Resources, n.Limit = old.Where, old.Resources, old.Limit
+	n.Expires, n.Deadline = old.Expires.Again(nowMs), old.Deadline.Again(nowMs)
+	if n.Cache != nil {
+		n.Cache.Renew = true // the caller wants a new run
+	}
+}
+
+func (p *optionParser) priority(value []byte) uint32 {
+	if len(value) != 1 || !isDigit(value[0]) {
+		p.refuse("priority", value, "a whole number from 0 to 9")
+		return fsm.DefaultPriority
+	}
+	return uint32(value[0] - '0')
+}
+
+func (p *optionParser) id(value []byte) string {
+	text, ok := rawjson.Text(value)
+	id := string(text)
+	if !ok || !validID(id) {
+		p.refuse("id", value, fmt.Sprintf("1 to %d characters of A-Z a-z 0-9 . _ : -, and not . or ..", wire.MaxIDLen))
+	}
+	return id
 }
 
 var null = []byte("null")
@@ -118,7 +130,7 @@ var null = []byte("null")
 func isSet(value []byte) bool { return value != nil && !bytes.Equal(value, null) }
 
 func newRetry(attempts int) *fsm.Retry {
-	return fsm.NewRetry(uint32(min(attempts, maxAttempts)))
+	return fsm.NewRetry(uint32(min(attempts, wire.MaxAttempts)))
 }
 
 // inFuture returns the moment when a duration has passed, or nil if the duration is 0.
@@ -139,7 +151,7 @@ func (p *optionParser) checkEnd(option string, value []byte, end *fsm.Moment, n 
 }
 
 func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
-	r := newRetry(defaultAttempts)
+	r := newRetry(wire.DefaultAttempts)
 	if spec.MaxAttempts > 0 {
 		r = newRetry(spec.MaxAttempts)
 	}
@@ -156,8 +168,8 @@ func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
 		switch string(key) {
 		case "max_attempts":
 			n, err := strconv.ParseUint(string(v), 10, 32)
-			if err != nil || n < 1 || n > maxAttempts {
-				p.refuse("retry.max_attempts", v, fmt.Sprintf("a whole number from 1 to %d", maxAttempts))
+			if err != nil || n < 1 || n > wire.MaxAttempts {
+				p.refuse("retry.max_attempts", v, fmt.Sprintf("a whole number from 1 to %d", wire.MaxAttempts))
 			}
 			r.MaxAttempts, attemptsGiven = uint32(n), true
 		case "on":
@@ -168,7 +180,7 @@ func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
 			r.MaxMs = p.duration("retry.max", v, 0)
 			maxGiven = true
 		case "factor":
-			r.Factor = p.number("retry.factor", v, 1, maxFactor)
+			r.Factor = p.number("retry.factor", v, 1, wire.MaxFactor)
 		case "jitter":
 			r.Jitter = p.number("retry.jitter", v, 0, 1)
 		default:
@@ -184,9 +196,6 @@ func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
 	return r
 }
 
-// maxRetryOn limits how many failures the option retry.on can have.
-const maxRetryOn = 32
-
 // exceptionName matches the name of an exception's class, maybe with its module.
 var exceptionName = regexp.MustCompile(`^[\pL_][\pL\pN_.]{0,199}$`)
 
@@ -194,7 +203,7 @@ var exceptionName = regexp.MustCompile(`^[\pL_][\pL\pN_.]{0,199}$`)
 func (p *optionParser) retryOn(value []byte) *fsm.RetryOn {
 	reasons := taskpacks.RetryReasons()
 	want := fmt.Sprintf(`a list of at most %d exceptions, such as "ConnectionError", or of %s`,
-		maxRetryOn, strings.Join(reasons, ", "))
+		wire.MaxRetryOn, strings.Join(reasons, ", "))
 	names := []string{}
 	if value[0] != '[' {
 		p.refuse("retry.on", value, want)
@@ -207,7 +216,7 @@ func (p *optionParser) retryOn(value []byte) *fsm.RetryOn {
 			p.refuse("retry.on", v, meant)
 			return nil
 		}
-		if !ok || !exceptionName.MatchString(name) || len(names) == maxRetryOn {
+		if !ok || !exceptionName.MatchString(name) || len(names) == wire.MaxRetryOn {
 			p.refuse("retry.on", value, want)
 			return nil
 		}
@@ -240,7 +249,7 @@ func (p *optionParser) number(option string, value []byte, least, most float64) 
 
 // tags reads the list of tags and drops duplicates.
 func (p *optionParser) tags(value []byte) []string {
-	want := fmt.Sprintf("a list of at most %d strings of 1 to %d characters", maxTags, maxTagLen)
+	want := fmt.Sprintf("a list of at most %d strings of 1 to %d characters", wire.MaxTags, wire.MaxTagLen)
 	if value[0] != '[' {
 		p.refuse("tags", value, want)
 		return nil
@@ -249,7 +258,7 @@ func (p *optionParser) tags(value []byte) []string {
 	n := 0
 	for v := range rawjson.Elements(value) {
 		tag, ok := rawjson.Text(v)
-		if n++; !ok || len(tag) == 0 || utf8.RuneCount(tag) > maxTagLen || n > maxTags {
+		if n++; !ok || len(tag) == 0 || utf8.RuneCount(tag) > wire.MaxTagLen || n > wire.MaxTags {
 			p.refuse("tags", value, want)
 			return nil
 		}
@@ -283,7 +292,7 @@ func (p *optionParser) where(value []byte) string {
 }
 
 func validID(id string) bool {
-	if len(id) < 1 || len(id) > maxIDLen || id == "." || id == ".." { // clients remove these two from paths
+	if len(id) < 1 || len(id) > wire.MaxIDLen || id == "." || id == ".." { // clients remove these two from paths
 		return false
 	}
 	for i := 0; i < len(id); i++ {

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -238,5 +240,24 @@ func TestOptionsRefused(t *testing.T) {
 	}
 	if len(s.tasks.submits) > 0 {
 		t.Errorf("%d refused tasks were submitted", len(s.tasks.submits))
+	}
+}
+
+// TestTableAgreesWithFSM checks the numbers that package wire repeats, because it must not import fsm.
+func TestTableAgreesWithFSM(t *testing.T) {
+	for option, wants := range map[int][]string{
+		wire.OptionPriority: {fmt.Sprintf(`"maximum":%d,"default":%d,`, fsm.MaxPriority, fsm.DefaultPriority)},
+		wire.OptionWhere:    {fmt.Sprintf(`"maxProperties":%d,`, fsm.MaxWhere)},
+		wire.OptionGPU:      {fmt.Sprintf(`"maximum":%d,`, fsm.MaxGPUs)},
+		wire.OptionRetry: {
+			fmt.Sprintf(`"default":"%v",`, fsm.RetryInitial), fmt.Sprintf(`"default":"%v",`, fsm.RetryMax),
+			fmt.Sprintf(`"default":%v}`, fsm.RetryFactor), fmt.Sprintf(`"default":%v}`, fsm.RetryJitter),
+		},
+	} {
+		for _, want := range wants {
+			if o := &wire.TaskOptions[option]; !strings.Contains(o.Schema(), want) {
+				t.Errorf("%s: got the schema %s, want %s in it", o.Name, o.Schema(), want)
+			}
+		}
 	}
 }

@@ -135,10 +135,8 @@ func (s *submitter) startPlan(
 	if r.args == nil {
 		r.args = []byte("{}")
 	}
-	for _, name := range []string{"id", "delay", "eta"} {
-		if isSet(*r.field(name)) {
-			return &problem{code: wire.CodeInvalid, message: "The task of a schedule cannot have the option " + name + "."}
-		}
+	if names := r.optionsOutside(wire.InSchedule); names != nil {
+		return &problem{code: wire.CodeInvalid, message: "The task of a schedule cannot have the option " + names[0] + "."}
 	}
 	return s.newTask(ctx, &r, f.Task)
 }

@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -22,10 +24,8 @@ const maxDepth = 100
 // or nil if the caller left it out. Each route that queues tasks builds taskRequests, and newTask
 // checks them.
 type taskRequest struct {
-	taskType, args, release                               []byte
-	priority, delay, eta, timeout, retry, id, tags, where []byte
-	cpu, memory, gpu, limit                               []byte
-	expires, deadline, cache                              []byte
+	taskType, args []byte
+	options        [len(wire.TaskOptions)][]byte
 
 	unknown []unknownField // at most maxUnknown
 
@@ -42,10 +42,15 @@ type taskRequest struct {
 type unknownField struct{ name, value []byte }
 
 // taskFields are the names of the fields of a taskRequest.
-var taskFields = []string{
-	"type", "args", "priority", "delay", "eta", "timeout", "retry", "id", "tags", "where", "release",
-	"cpu", "memory", "gpu", "limit", "expires", "deadline", "cache",
-}
+var taskFields = func() []string {
+	names := []string{"type", "args"}
+	for _, o := range wire.OptionsIn(wire.InBody) {
+		if o.IsField() {
+			names = append(names, o.Name)
+		}
+	}
+	return names
+}()
 
 // maxUnknown limits how many unknown fields of a task are checked, because a body may have any
 // number.
@@ -58,40 +63,25 @@ func (r *taskRequest) field(name string) *[]byte {
 		return &r.taskType
 	case "args":
 		return &r.args
-	case "priority":
-		return &r.priority
-	case "delay":
-		return &r.delay
-	case "eta":
-		return &r.eta
-	case "timeout":
-		return &r.timeout
-	case "retry":
-		return &r.retry
-	case "id":
-		return &r.id
-	case "tags":
-		return &r.tags
-	case "where":
-		return &r.where
-	case "release":
-		return &r.release
-	case "cpu":
-		return &r.cpu
-	case "memory":
-		return &r.memory
-	case "gpu":
-		return &r.gpu
-	case "limit":
-		return &r.limit
-	case "expires":
-		return &r.expires
-	case "deadline":
-		return &r.deadline
-	case "cache":
-		return &r.cache
+	}
+	if i := wire.FieldIndex(name); i >= 0 {
+		return &r.options[i]
 	}
 	return nil
+}
+
+// optionsOutside returns the names of the options that the request has, but that do not exist in a place.
+func (r *taskRequest) optionsOutside(place wire.Place) (names []string) {
+	for i, value := range &r.options {
+		switch o := &wire.TaskOptions[i]; {
+		case o.In&place != 0 || !isSet(value):
+		case i == wire.OptionID: // its fault comes first
+			names = slices.Insert(names, 0, o.Name)
+		default:
+			names = append(names, o.Name)
+		}
+	}
+	return names
 }
 
 // set stores a member of the task's object. If a field occurs twice, the last value counts.
@@ -114,38 +104,46 @@ func readTask(object []byte) (r taskRequest) {
 // readQueryTask reads the options of a task from query parameters. It converts them to the form
 // that they have in JSON, so that newTask checks both the same way.
 func readQueryTask(q url.Values) (r taskRequest) {
-	numbers := []string{"priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "cpu", "memory", "gpu"}
-	for _, name := range numbers { // some of them may also be strings, such as 10s
-		if text := q.Get(name); text != "" {
-			*r.field(name) = numberOrString(restorePlus(text))
+	for i := range wire.TaskOptions {
+		o := &wire.TaskOptions[i]
+		texts := q[o.Param()]
+		if o.In&wire.InQuery == 0 || len(texts) == 0 || texts[0] == "" && !o.Repeats() {
+			continue
 		}
-	}
-	for _, name := range []string{"id", "release"} {
-		if text := q.Get(name); text != "" {
-			*r.field(name) = quoted(text)
+		value := queryValue(o.Kind, texts)
+		if parent, name, isPart := strings.Cut(o.Path, "."); isPart {
+			object := r.field(parent)
+			*object = withMember(*object, name, value)
+		} else {
+			r.options[i] = value
 		}
-	}
-	if text, on := q.Get("max_attempts"), q["retry_on"]; text != "" || on != nil {
-		attempts := null
-		if text != "" {
-			attempts = numberOrString(text)
-		}
-		r.retry = append([]byte(`{"max_attempts":`), attempts...)
-		if on != nil {
-			r.retry = appendStrings(append(r.retry, `,"on":`...), on)
-		}
-		r.retry = append(r.retry, '}')
-	}
-	if tags := q["tag"]; tags != nil {
-		r.tags = appendStrings(nil, tags)
-	}
-	if labels := q["where"]; labels != nil {
-		r.where = labelObject(labels)
-	}
-	if text := q.Get("limit"); text != "" {
-		r.limit = LimitObject(text)
 	}
 	return r
+}
+
+// queryValue converts the values of a query parameter to JSON.
+func queryValue(kind wire.OptionKind, texts []string) []byte {
+	switch kind {
+	case wire.KindText:
+		return quoted(texts[0])
+	case wire.KindList, wire.KindFailures:
+		return appendStrings(nil, texts)
+	case wire.KindLabels:
+		return labelObject(texts)
+	case wire.KindLimit:
+		return LimitObject(texts[0])
+	}
+	return numberOrString(restorePlus(texts[0])) // some may also be strings, such as 10s
+}
+
+// withMember adds a member to a JSON object, which may be nil.
+func withMember(object []byte, name string, value []byte) []byte {
+	if object == nil {
+		object = []byte("{")
+	} else {
+		object[len(object)-1] = ','
+	}
+	return append(append(appendKey(object, name), value...), '}')
 }
 
 // labelObject converts KEY=VALUE labels to a JSON object. It returns an invalid label as a string,
@@ -181,7 +179,7 @@ func (s *submitter) newTask(ctx context.Context, r *taskRequest, n *fsm.NewTask)
 	if p := s.rules.checkArgs(r.args); p != nil {
 		return p.hint(s.checkUnknown(r))
 	}
-	spec, release, p := s.specOf(ctx, string(name), r.release)
+	spec, release, p := s.specOf(ctx, string(name), r.options[wire.OptionRelease])
 	if p != nil {
 		return p
 	}
@@ -203,7 +201,7 @@ func (s *submitter) newTask(ctx context.Context, r *taskRequest, n *fsm.NewTask)
 	if p := s.setCache(ctx, r, n, spec); p != nil {
 		return p
 	}
-	if s.task != nil && !isSet(r.priority) {
+	if s.task != nil && !isSet(r.options[wire.OptionPriority]) {
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.
 		n.Priority = min(s.task.Priority+1, fsm.MaxPriority)

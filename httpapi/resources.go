@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
 )
@@ -13,28 +14,28 @@ import (
 // resources reads how many CPUs, GPUs and how much memory a task needs. The defaults come from the
 // task type. It returns nil for a task that needs only one CPU.
 func (p *optionParser) resources(r *taskRequest, defaults *taskpacks.Resources) *fsm.Resources {
-	if defaults.CPU == 0 && defaults.Memory == 0 && defaults.GPU == 0 &&
-		r.cpu == nil && r.memory == nil && r.gpu == nil {
+	cpus, size, gpus := r.options[wire.OptionCPU], r.options[wire.OptionMemory], r.options[wire.OptionGPU]
+	if defaults.CPU == 0 && defaults.Memory == 0 && defaults.GPU == 0 && cpus == nil && size == nil && gpus == nil {
 		return nil // most tasks
 	}
 	cpu, memory, gpu := int64(math.Round(1000*defaults.CPU)), int64(defaults.Memory), int64(defaults.GPU)
-	if isSet(r.cpu) {
-		n, err := forms.CPU(valueText(r.cpu))
+	if isSet(cpus) {
+		n, err := forms.CPU(valueText(cpus))
 		cpu = int64(math.Round(1000 * n))
 		if err != nil || cpu < 1 || cpu > fsm.MaxCPU {
-			p.refuse("cpu", r.cpu, fmt.Sprintf("a number of CPUs from 0.001 to %d", fsm.MaxCPU/1000))
+			p.refuse("cpu", cpus, fmt.Sprintf("a number of CPUs from 0.001 to %d", fsm.MaxCPU/1000))
 		}
 	}
-	if isSet(r.memory) {
+	if isSet(size) {
 		var err error
-		if memory, err = forms.Size(valueText(r.memory)); err != nil || memory < 0 || memory > fsm.MaxMemory {
-			p.refuse("memory", r.memory, `a size, such as "4GB", "512MiB" or a number of bytes; at most 1 PiB`)
+		if memory, err = forms.Size(valueText(size)); err != nil || memory < 0 || memory > fsm.MaxMemory {
+			p.refuse("memory", size, `a size, such as "4GB", "512MiB" or a number of bytes; at most 1 PiB`)
 		}
 	}
-	if isSet(r.gpu) {
+	if isSet(gpus) {
 		var err error
-		if gpu, err = strconv.ParseInt(string(r.gpu), 10, 64); err != nil || gpu < 0 || gpu > fsm.MaxGPUs {
-			p.refuse("gpu", r.gpu, fmt.Sprintf("a whole number from 0 to %d", fsm.MaxGPUs))
+		if gpu, err = strconv.ParseInt(string(gpus), 10, 64); err != nil || gpu < 0 || gpu > fsm.MaxGPUs {
+			p.refuse("gpu", gpus, fmt.Sprintf("a whole number from 0 to %d", fsm.MaxGPUs))
 		}
 	}
 	if (cpu == 0 || cpu == 1000) && memory == 0 && gpu == 0 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -75,7 +76,7 @@ func (c *call) retryOf(old *fsm.Task) (*fsm.NewTask, *problem, error) {
 	request := taskRequest{taskType: quoted(old.Type), args: args}
 	release := c.releaseFor(old)
 	if release != "" {
-		request.release = quoted(release)
+		request.options[wire.OptionRelease] = quoted(release)
 	}
 	c.rememberFiles(old)
 	n := new(fsm.NewTask)
@@ -88,13 +89,7 @@ func (c *call) retryOf(old *fsm.Task) (*fsm.NewTask, *problem, error) {
 	}
 	key := fsm.NewKey(c.api.Now())
 	n.Key, n.CustomId = key[:], fsm.RetryID(old.ID())
-	n.Priority, n.TimeoutMs, n.Retry, n.Tags = old.Priority, old.TimeoutMs, old.Retry, old.Tags
-	n.Where, n.Resources, n.Limit = old.Where, old.Resources, old.Limit
-	clock := c.api.Now().UnixMilli()
-	n.Expires, n.Deadline = old.Expires.Again(clock), old.Deadline.Again(clock)
-	if n.Cache != nil {
-		n.Cache.Renew = true // the caller wants a new run
-	}
+	keepOptions(n, old, c.api.Now().UnixMilli())
 	return n, nil, nil
 }
 

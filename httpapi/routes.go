@@ -101,7 +101,7 @@ func (a *api) routes() []route {
 		{
 			method: "POST", pattern: "/task", needs: tokenOrSubmit, handle: (*call).submit,
 			id: "submitTask", summary: "Submit a task; ?wait= waits for its result",
-			params: []openapi.Param{waitParam, idempotencyParam}, body: newTaskShape{},
+			params: []openapi.Param{waitParam, idempotencyParam}, body: wire.Submission{},
 			answer: taskShape{}, or202: true, errors: submitErrors,
 		},
 		{

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"pytasks/fsm"
 	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
 )
 
 // The types in this file exist only for the OpenAPI document. They describe JSON that has no struct
@@ -19,51 +19,10 @@ import (
 // If a type has a method JSONSchema, that method returns its schema. Otherwise the schema comes
 // from the fields and their tags.
 
-// durationShape is a length of time in a body.
-type durationShape struct{}
-
-func (durationShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"number"},{"type":"string"}],` +
-		`"description":"Seconds (1.5), or a string with a unit (\"90s\", \"1h30m\", \"7d\", \"PT90M\", \"01:30:00\")."}`
-}
-
-// timeShape is a point in time in a body.
-type timeShape struct{}
-
-func (timeShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"number"},{"type":"string"}],"description":"ISO 8601 with an offset, or seconds since 1970."}`
-}
-
-// newExpiresShape and newDeadlineShape describe when a new task ends by itself.
-type (
-	newExpiresShape  struct{}
-	newDeadlineShape struct{}
-)
-
-func (newExpiresShape) JSONSchema() string { return momentSchema(expiresDoc) }
-
-func (newDeadlineShape) JSONSchema() string { return momentSchema(deadlineDoc) }
-
-const (
-	expiresDoc  = "Revoke the task if it has not started by then."
-	deadlineDoc = "Time limit for the whole task, including all attempts and waiting times. After that, the task fails."
-	momentDoc   = " Seconds from now (90), a time with a unit (`1h30m`), or a point in time in RFC 3339 format."
-)
-
-// newCacheShape describes whether a new task may use an earlier result.
+// newCacheShape describes whether a task may use an earlier result.
 type newCacheShape struct{}
 
-func (newCacheShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"boolean"},{"type":"number"},{"type":"string"}],"description":"` + cacheDoc + `"}`
-}
-
-const cacheDoc = "With `true`, the task gets the result of an equal call, if there is one, and does not run. " +
-	"A time, such as `7d`, is how old that result may be. With `false`, the task always runs. " +
-	"The default comes from the task type."
-
-func momentSchema(doc string) string {
-	return `{"anyOf":[{"type":"number"},{"type":"string"}],"description":"` + doc + momentDoc + `"}`
-}
+func (newCacheShape) JSONSchema() string { return wire.TaskOptions[wire.OptionCache].Schema() }
 
 // anyObject is an object with any fields.
 type anyObject struct{}
@@ -77,133 +36,6 @@ func (statusShape) JSONSchema() string {
 	return `{"type":"string","enum":["` + strings.ReplaceAll(statusNames(), ", ", `","`) + `"]}`
 }
 
-// newTagsShape describes the tags of a new task.
-type newTagsShape struct{}
-
-func (newTagsShape) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"array","items":{"type":"string","minLength":1,"maxLength":%d},"maxItems":%d,`+
-		`"description":"Tags to find the task by."}`, maxTagLen, maxTags)
-}
-
-// newWhereShape describes the labels that a node must have to run a new task.
-type newWhereShape struct{}
-
-func (newWhereShape) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"object","maxProperties":%d,"additionalProperties":{"type":"string"},`+
-		`"description":"Run the task only on a node with these labels. It waits until there is one."}`, fsm.MaxWhere)
-}
-
-// newCPUShape describes how many CPUs a new task needs.
-type newCPUShape struct{}
-
-func (newCPUShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"number","minimum":0.001},{"type":"string"}],"default":1,` +
-		`"description":"How many CPUs the task needs: 2, 0.5 or, in thousandths, \"500m\"."}`
-}
-
-// newGPUShape describes how many GPUs a new task needs.
-type newGPUShape struct{}
-
-func (newGPUShape) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"integer","minimum":0,"maximum":%d,"default":0,`+
-		`"description":"How many GPUs the task needs."}`, fsm.MaxGPUs)
-}
-
-// sizeShape describes how much memory a new task needs.
-type sizeShape struct{}
-
-func (sizeShape) JSONSchema() string {
-	return `{"anyOf":[{"type":"integer","minimum":0},{"type":"string"}],` +
-		`"description":"How much memory the task needs: bytes, or with a unit (\"4GB\", \"512MiB\")."}`
-}
-
-// newLimitShape describes the limit of a new task.
-type newLimitShape struct{}
-
-func (newLimitShape) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"object","required":["key"],"additionalProperties":false,`+
-		`"description":"Limit the task together with all others that have the same key. `+
-		`The task waits until the limit allows it to start.",`+
-		`"properties":{`+
-		`"key":{"type":"string","minLength":1,"maxLength":%d,`+
-		`"description":"Any text, such as customer-42. All users share the keys."},`+
-		`"running":{"type":"integer","minimum":1,"maximum":%d,"description":"How many tasks with the key may run at once."},`+
-		`"rate":{"type":"string",`+
-		`"description":"How many tasks with the key may start in a period, such as 10/s, 10/m, 10/h or 10/30s."}}}`,
-		maxLimitKey, maxRunning)
-}
-
-// newIDShape describes the id that a caller chooses for a new task.
-type newIDShape struct{}
-
-func (newIDShape) JSONSchema() string {
-	return `{"type":"string","pattern":"` + idPattern + `",` +
-		`"description":"An id of your choice. The default is a new UUID."}`
-}
-
-var idPattern = fmt.Sprintf("^[A-Za-z0-9._:-]{1,%d}$", maxIDLen)
-
-// newPriorityShape describes the priority of a new task.
-type newPriorityShape struct{}
-
-func (newPriorityShape) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"integer","minimum":0,"maximum":9,"default":%d,`+
-		`"description":"Tasks with a higher priority start first. `+
-		`If another task submits this one, the default is one more than the priority of that task."}`, fsm.DefaultPriority)
-}
-
-// newRetryShape describes the retry option of a new task.
-type newRetryShape struct{}
-
-func (newRetryShape) JSONSchema() string {
-	wait := func(doc string, value time.Duration) string {
-		return fmt.Sprintf(`{"anyOf":[{"type":"number"},{"type":"string"}],`+
-			`"description":"%s In seconds, or with a unit.","default":"%v"}`, doc, value)
-	}
-	return `{"type":"object","additionalProperties":false,"properties":{` +
-		fmt.Sprintf(`"max_attempts":{"type":"integer","minimum":1,"maximum":%d,"default":%d},`,
-			maxAttempts, defaultAttempts) +
-		fmt.Sprintf(`"on":{"type":"array","items":{"type":"string"},"maxItems":%d,"description":"%s"},`,
-			maxRetryOn, retryOnDoc) +
-		`"initial":` + wait("Wait before the second attempt.", fsm.RetryInitial) + `,` +
-		`"max":` + wait("Longest wait.", fsm.RetryMax) + `,` +
-		fmt.Sprintf(`"factor":{"type":"number","minimum":1,"maximum":%d,"default":%d},`, maxFactor, fsm.RetryFactor) +
-		fmt.Sprintf(`"jitter":{"type":"number","minimum":0,"maximum":1,"default":%v}},`, fsm.RetryJitter) +
-		`"description":"Retry failed attempts, on another node if possible. The wait starts at initial, ` +
-		`grows by factor after each attempt up to max, and varies randomly by ±jitter."}`
-}
-
-const retryOnDoc = "Retry only after these failures: exceptions, such as ConnectionError, which include their " +
-	"subclasses, or the reasons error, timeout, memory, crash and worker_lost. If the list has only exceptions, " +
-	"the task is also retried after its process or its node has died. With an empty list, it never runs twice."
-
-// newTaskShape describes the body of POST /task, see taskRequest.
-type newTaskShape struct {
-	Type  string        `json:"type" required:"true" doc:"A task type from GET /tasks, such as test.main.add."`
-	Args  anyObject     `json:"args" required:"true" doc:"The arguments, as POST /run/{type} describes them."`
-	Delay durationShape `json:"delay"`
-	Eta   timeShape     `json:"eta"`
-	ID    newIDShape    `json:"id"`
-	taskOptionsShape
-}
-
-// taskOptionsShape describes the options that new tasks and steps of workflows have in common.
-type taskOptionsShape struct {
-	Priority newPriorityShape `json:"priority"`
-	Timeout  durationShape    `json:"timeout"`
-	Expires  newExpiresShape  `json:"expires"`
-	Deadline newDeadlineShape `json:"deadline"`
-	Cache    newCacheShape    `json:"cache"`
-	Retry    newRetryShape    `json:"retry"`
-	Tags     newTagsShape     `json:"tags"`
-	Where    newWhereShape    `json:"where"`
-	CPU      newCPUShape      `json:"cpu"`
-	Memory   sizeShape        `json:"memory"`
-	GPU      newGPUShape      `json:"gpu"`
-	Limit    newLimitShape    `json:"limit"`
-	Release  string           `json:"release" doc:"Run the task on this release of its pack instead of the current one."`
-}
-
 // labelChangeShape is the body of POST /nodes/:name/labels.
 type labelChangeShape struct{}
 
@@ -214,7 +46,7 @@ func (labelChangeShape) JSONSchema() string {
 
 // batchShape is the body of POST /tasks/batch.
 type batchShape struct {
-	Tasks []newTaskShape `json:"tasks" required:"true" doc:"Up to 10,000 tasks. Either all are queued, or none."`
+	Tasks []wire.Submission `json:"tasks" required:"true" doc:"Up to 10,000 tasks. Either all are queued, or none."`
 }
 
 // batchQueuedShape is the answer to POST /tasks/batch.
@@ -431,6 +263,16 @@ func shared(p openapi.Param) openapi.Param {
 	return p
 }
 
+// optionParams returns the query parameters that are options of a task.
+func optionParams() (params []openapi.Param) {
+	for _, o := range wire.OptionsIn(wire.InQuery) {
+		p := inQuery(o.Param(), o.TextDescription(), o.QuerySchema())
+		p.Many = o.Repeats()
+		params = append(params, shared(p))
+	}
+	return params
+}
+
 // eventsDoc describes the three formats in which clients can get events.
 const eventsDoc = "The answer is a stream of server-sent events. With `Accept: application/x-ndjson`, it is a " +
 	"stream of JSON lines, and with `?wait=`, a JSON object with a list of events. The events look the same in all three."
@@ -466,30 +308,7 @@ var (
 			"The cluster remembers a key for 24 h, unless there are too many newer ones (1,000,000 by default).",
 		Schema: openapi.MustParse(fmt.Sprintf(`{"type":"string","minLength":1,"maxLength":%d}`, maxIdempotencyKey)),
 	})
-	runParams = []openapi.Param{
-		waitParam,
-		shared(inQuery("priority", "0 to 9. Tasks with a higher priority start first.",
-			fmt.Sprintf(`{"type":"integer","minimum":0,"maximum":9,"default":%d}`, fsm.DefaultPriority))),
-		shared(inQuery("delay", "Start the task after this time: seconds, or with a unit.", anyString)),
-		shared(inQuery("eta", "Start the task at this time: RFC 3339, or seconds since 1970.", anyString)),
-		shared(inQuery("timeout", "Time limit of an attempt: seconds, or with a unit.", anyString)),
-		shared(inQuery("expires", expiresDoc+momentDoc, anyString)),
-		shared(inQuery("deadline", deadlineDoc+momentDoc, anyString)),
-		shared(inQuery("id", "An id of your choice. The default is a new UUID.",
-			`{"type":"string","pattern":"`+idPattern+`"}`)),
-		shared(repeatable("tag", "A tag to find the task by.")),
-		shared(repeatable("where", "Run the task only on a node with this label: KEY=VALUE.")),
-		shared(inQuery("cpu", "How many CPUs the task needs. The default is 1.", `{"type":"number","minimum":0.001}`)),
-		shared(inQuery("memory", "How much memory the task needs: bytes, or with a unit (`4GB`).", anyString)),
-		shared(inQuery("gpu", "How many GPUs the task needs.", `{"type":"integer","minimum":0}`)),
-		shared(inQuery("limit", "Limit the task together with all others that have the same key: `KEY=3` runs "+
-			"three of them at once, `KEY=10/m` starts ten in a minute, and `KEY=3,10/m` does both.", anyString)),
-		shared(inQuery("release", "Run the task on this release of its pack instead of the current one.", anyString)),
-		shared(repeatable("retry_on", retryOnDoc)),
-		shared(inQuery("max_attempts", "How often to try the task if it fails.",
-			fmt.Sprintf(`{"type":"integer","minimum":1,"maximum":%d}`, maxAttempts))),
-		idempotencyParam,
-	}
+	runParams = slices.Concat([]openapi.Param{waitParam}, optionParams(), []openapi.Param{idempotencyParam})
 	// filterParams select tasks.
 	filterParams = []openapi.Param{
 		inQuery("id", "Only tasks whose id begins with this.", anyString),

@@ -31,8 +31,6 @@ type Limits interface {
 }
 
 const (
-	maxLimitKey = 128 // characters
-	maxRunning  = 1_000_000
 	// maxKeyPeriod is the longest period of a rate for a key. Every node remembers the key for that
 	// long, and nobody can reset it.
 	maxKeyPeriod = 24 * time.Hour
@@ -56,7 +54,7 @@ func (p *optionParser) limit(value []byte) *fsm.Limit {
 		case "key":
 			key, ok := rawjson.Text(v)
 			if l.Key = string(key); !ok || !validLimitKey(l.Key) {
-				p.refuse("limit.key", v, fmt.Sprintf("a string of 1 to %d characters", maxLimitKey))
+				p.refuse("limit.key", v, fmt.Sprintf("a string of 1 to %d characters", wire.MaxLimitKey))
 			}
 		case "running":
 			l.Running = p.running("limit.running", v)
@@ -77,7 +75,7 @@ func (p *optionParser) limit(value []byte) *fsm.Limit {
 
 func (p *optionParser) running(option string, value []byte) uint32 {
 	n, err := strconv.ParseUint(string(value), 10, 32)
-	if err != nil || n < 1 || n > maxRunning {
+	if err != nil || n < 1 || n > wire.MaxRunning {
 		p.refuse(option, value, wantRunning)
 	}
 	return uint32(n)
@@ -94,7 +92,7 @@ func (p *optionParser) rate(option string, value []byte) *fsm.Rate {
 }
 
 func validLimitKey(key string) bool {
-	return key != "" && utf8.RuneCountInString(key) <= maxLimitKey && !strings.ContainsFunc(key, unicode.IsControl)
+	return key != "" && utf8.RuneCountInString(key) <= wire.MaxLimitKey && !strings.ContainsFunc(key, unicode.IsControl)
 }
 
 // LimitObject converts a limit that is written as text, such as customer-42=3,10/m, to JSON. It
@@ -202,7 +200,7 @@ func (limitChange) JSONSchema() string {
 		`"rate":{"type":["string","null"],`+
 		`"description":"How many of the tasks may start in a period, such as 10/s, 10/m, 10/h or 10/30s."},`+
 		`"paused":{"type":["boolean","null"],"description":"If true, no more tasks start. Running tasks finish."}}}`,
-		maxRunning)
+		wire.MaxRunning)
 }
 
 // command checks the change and returns its command.

@@ -15,7 +15,7 @@ const (
 	// maxWaitIDs is how many tasks one POST /tasks/wait may wait for.
 	maxWaitIDs = 10_000
 	// maxWaitBody is enough for that many ids, in bytes.
-	maxWaitBody = maxWaitIDs * (maxIDLen + 8)
+	maxWaitBody = maxWaitIDs * (wire.MaxIDLen + 8)
 	// maxWatched is how many tasks all requests together may wait for. Each takes about 200 bytes of
 	// memory.
 	maxWatched = 2_000_000

@@ -100,8 +100,9 @@ type newStepShape struct {
 	Each      eachShape      `json:"each"`
 	If        conditionShape `json:"if"`
 	OnFailure string         `json:"on_failure" enum:"stop,continue" doc:"With stop, which is the default, steps that wait for this one are skipped if it fails. With continue, they run with null as its result."`
-	taskOptionsShape
 }
+
+func (newStepShape) JSONProperties() string { return wire.OptionSchemas(wire.InStep) }
 
 // newWorkflowShape is the body of POST /workflows.
 type newWorkflowShape struct {

@@ -1,0 +1,248 @@
+package wire
+
+import (
+	"encoding/json"
+	"fmt"
+)
+
+// Limits of the options of a task.
+const (
+	MaxTags     = 16
+	MaxTagLen   = 64  // characters
+	MaxIDLen    = 128 // characters
+	MaxAttempts = 100
+	MaxFactor   = 1000
+	MaxRetryOn  = 32
+	MaxLimitKey = 128 // characters
+	MaxRunning  = 1_000_000
+
+	// DefaultAttempts is max_attempts of a retry option without it.
+	DefaultAttempts = 3
+)
+
+// The positions of the options in TaskOptions. They are not stored or sent.
+const (
+	OptionPriority = iota
+	OptionDelay
+	OptionETA
+	OptionTimeout
+	OptionExpires
+	OptionDeadline
+	OptionCache
+	OptionMaxAttempts
+	OptionRetryOn
+	OptionRetry
+	OptionID
+	OptionTags
+	OptionWhere
+	OptionCPU
+	OptionMemory
+	OptionGPU
+	OptionLimit
+	OptionRelease
+	OptionProtected
+	OptionName
+	OptionSecrets
+	OptionSchedule
+	OptionVersion
+)
+
+// TaskOptions declares every option of a task. Nodes and the command line read it when they run. The
+// other places are generated from it, so run `make generate` after a change. Do not change it at run time.
+var TaskOptions = [...]Option{
+	OptionPriority: {
+		Name: "priority", Kind: KindInt, In: anyCall | anyPlan | InRetry, Example: `7`, Default: `5`,
+		Rules: `"minimum":0,"maximum":9`,
+		Doc: "0 to 9. Tasks with a higher priority start first. " +
+			"If another task submits this one, the default is one more than the priority of that task.",
+		Usage: "0 to 9; higher priorities run first",
+		Label: "Priority", Hint: "0 to 9. Higher ones start first; the default is 5",
+	},
+	OptionDelay: {
+		Name: "delay", Kind: KindDuration, In: anyCall, Example: `"2s"`,
+		Doc:   "Start the task after this time.",
+		Usage: "wait at least this long before the task starts",
+		Label: "Start after", Hint: "such as 90s or 2h",
+	},
+	OptionETA: {
+		Name: "eta", Kind: KindTime, In: anyCall, Example: `"2099-01-31T12:00:00Z"`,
+		Doc:   "Start the task at this time. It cannot be used together with `delay`.",
+		Usage: "do not start before this time, such as 2030-01-31T12:00:00Z",
+		Label: "Start at", Hint: "such as 2030-01-31T12:00:00Z",
+	},
+	OptionTimeout: {
+		Name: "timeout", Kind: KindDuration, In: anyCall | anyPlan | InRetry | anyType, Example: `"90s"`,
+		Doc:   "Time limit of an attempt.",
+		Usage: "stop an attempt that runs longer than this",
+		Label: "Time limit of an attempt", Hint: "such as 30s or 5m",
+	},
+	OptionExpires: {
+		Name: "expires", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"10m"`,
+		Doc:   "Revoke the task if it has not started by then.",
+		Usage: "revoke the task if it has not started by then: 10m, or a time",
+		Label: "Give up unless it starts within", Hint: "such as 10m, or a time",
+	},
+	OptionDeadline: {
+		Name: "deadline", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"1d"`,
+		Doc:   "Time limit for the whole task, including all attempts and waiting times. After that, the task fails.",
+		Usage: "time limit for the whole task, with all attempts and waits: 1h, or a time",
+		Label: "Give up unless it ends within", Hint: "such as 2h, or a time",
+	},
+	OptionCache: {
+		Name: "cache", Kind: KindAge, In: anyCall | anyPlan | anyType, Example: `"7d"`,
+		Doc: "With `true`, the task gets the result of an equal call, if there is one, and does not run. " +
+			"A time, such as `7d`, is how old that result may be. With `false`, the task always runs.",
+		Usage: "use the result of an equal call if it is at most this old: 7d, or true for any age",
+		Label: "Use an earlier result", Hint: "true, false, or how old it may be, such as 7d",
+	},
+	OptionMaxAttempts: {
+		Name: "max_attempts", Path: "retry.max_attempts", Kind: KindInt, In: anyCall | anyPlan | InRetry | anyType,
+		Example: `4`, Rules: fmt.Sprintf(`"minimum":1,"maximum":%d`, MaxAttempts),
+		Doc:   "How often to try the task if it fails, including the first attempt.",
+		Usage: "how many times to try the task",
+		Label: "Attempts", Hint: "how often to try it if it fails",
+	},
+	OptionRetryOn: {
+		Name: "retry_on", Path: "retry.on", Kind: KindFailures, In: anyCall | anyPlan | InRetry | anyType,
+		Example: `["timeout","crash"]`, Rules: fmt.Sprintf(`"maxItems":%d`, MaxRetryOn),
+		Doc:   retryOnDoc,
+		Usage: "try again only after these failures, such as ConnectionError,timeout",
+		Label: "Try again only after", Hint: "such as ConnectionError, timeout; or: nothing",
+	},
+	OptionRetry: {
+		Name: "retry", Kind: KindObject, In: InBody | InPython | anyPlan | InRetry,
+		Example: `{"initial":2,"factor":3,"max":60,"jitter":0.5}`, Rules: retryRules,
+		Doc: "Retry failed attempts, on another node if possible. The wait starts at `initial`, " +
+			"grows by `factor` after each attempt up to `max`, and varies randomly by ±`jitter`.",
+	},
+	OptionID: {
+		Name: "id", Kind: KindText, In: anyCall, Example: `"order-42"`,
+		Rules: fmt.Sprintf(`"pattern":"^[A-Za-z0-9._:-]{1,%d}$"`, MaxIDLen),
+		Doc:   "An id of your choice. All users share the ids. The default is a new UUID.",
+		Usage: "id for the task (default: a random one)",
+		Label: "Id", Hint: "the default is a random one",
+	},
+	OptionTags: {
+		Name: "tags", Singular: "tag", Kind: KindList, In: anyCall | anyPlan | InRetry, Example: `["night","eu"]`,
+		Rules: fmt.Sprintf(`"items":{"type":"string","minLength":1,"maxLength":%d},"maxItems":%d`, MaxTagLen, MaxTags),
+		Doc:   "Tags to find the task by.",
+		Usage: "add a tag; can be repeated",
+		Label: "Tags", Hint: "to find the task by, with commas between them",
+	},
+	OptionWhere: {
+		Name: "where", Kind: KindLabels, In: anyCall | anyPlan | InRetry | anyType, Example: `{"zone":"eu"}`,
+		Rules: `"maxProperties":8`,
+		Doc:   "Run the task only on a node with these labels. It waits until there is one.",
+		Usage: "run only on nodes with these labels: KEY=VALUE[,...]",
+		Label: "Only on nodes with the labels", Hint: "such as zone=eu",
+	},
+	OptionCPU: {
+		Name: "cpu", Kind: KindCPU, In: anyCall | anyPlan | InRetry | anyType, Example: `0.5`, Default: `1`,
+		Doc:   "How many CPUs the task needs.",
+		Usage: "how many CPUs the task needs, such as 2 or 0.5",
+		Label: "CPUs", Hint: "such as 2 or 0.5",
+	},
+	OptionMemory: {
+		Name: "memory", Kind: KindSize, In: anyCall | anyPlan | InRetry | anyType, Example: `"256MiB"`,
+		Doc:   "How much memory the task needs.",
+		Usage: "how much memory the task needs, such as 4GB",
+		Label: "Memory", Hint: "such as 4GB",
+	},
+	OptionGPU: {
+		Name: "gpu", Kind: KindInt, In: anyCall | anyPlan | InRetry | anyType, Example: `1`, Default: `0`,
+		Rules: `"minimum":0,"maximum":1000`,
+		Doc:   "How many GPUs the task needs.",
+		Usage: "how many GPUs the task needs",
+		Label: "GPUs", Hint: "a whole number",
+	},
+	OptionLimit: {
+		Name: "limit", Kind: KindLimit, In: anyCall | anyPlan | InRetry,
+		Example: `{"key":"db","running":30,"rate":"1000/s"}`, Rules: limitRules,
+		Doc: "Limit the task together with all others that have the same key. " +
+			"The task waits until the limit allows it to start.",
+		Usage: "limit tasks with the same key: KEY=3 runs three at once, KEY=10/m starts ten a minute",
+		Label: "Shared limit", Hint: "such as db=3 or api=10/m",
+	},
+	OptionRelease: {
+		Name: "release", Kind: KindText, In: anyCall&^InForm | anyPlan, Example: `"1.0+5e40b02c08e6"`,
+		Doc:   "Run the task on this release of its pack instead of the current one.",
+		Usage: "run on this release of the pack (default: the current one)",
+	},
+
+	// Only the author of a task can set the others.
+	OptionProtected: {
+		Name: "protected", Kind: KindBool, In: anyType, Example: `true`,
+		Doc: "Callers need a token that allows this task.",
+	},
+	OptionName: {
+		Name: "name", Kind: KindText, In: InDecorator, Example: `"resize"`,
+		Doc: "The name of the task, instead of that of the function.",
+	},
+	OptionSecrets: {
+		Name: "secrets", Kind: KindList, In: anyType, Example: `["API_KEY"]`,
+		Doc: "The environment variables that the task needs. Set them with `pytasks env set`.",
+	},
+	OptionSchedule: {
+		Name: "schedule", Kind: KindSchedule, In: anyType, Example: `{"cron":"0 3 * * *","timezone":"Europe/Berlin"}`,
+		Doc: "When the task runs by itself, while its pack is installed.",
+	},
+	OptionVersion: {
+		Name: "version", Kind: KindVersion, In: InDecorator, Example: `"2"`,
+		Doc: "With a version, the cache ignores changes of the code: results stay valid until you change the version.",
+	},
+}
+
+const retryOnDoc = "Retry only after these failures: exceptions, such as ConnectionError, which include their " +
+	"subclasses, or the reasons error, timeout, memory, crash and worker_lost. If the list has only exceptions, " +
+	"the task is also retried after its process or its node has died. With an empty list, it never runs twice."
+
+var retryRules = fmt.Sprintf(`"additionalProperties":false,"properties":{
+	"max_attempts":{"type":"integer","minimum":1,"maximum":%d,"default":%d},
+	"on":{"type":"array","items":{"type":"string"},"maxItems":%d,"description":%q},
+	"initial":{%s,"default":"1s","description":"Wait before the second attempt. In seconds, or with a unit."},
+	"max":{%[5]s,"default":"5m0s","description":"Longest wait. In seconds, or with a unit."},
+	"factor":{"type":"number","minimum":1,"maximum":%d,"default":2},
+	"jitter":{"type":"number","minimum":0,"maximum":1,"default":0.2}}`,
+	MaxAttempts, DefaultAttempts, MaxRetryOn, retryOnDoc, numberOrText, MaxFactor)
+
+var limitRules = fmt.Sprintf(`"required":["key"],"additionalProperties":false,"properties":{
+	"key":{"type":"string","minLength":1,"maxLength":%d,
+		"description":"Any text, such as customer-42. All users share the keys."},
+	"running":{"type":"integer","minimum":1,"maximum":%d,"description":"How many tasks with the key may run at once."},
+	"rate":{"type":"string",
+		"description":"How many tasks with the key may start in a period, such as 10/s, 10/m, 10/h or 10/30s."}}`,
+	MaxLimitKey, MaxRunning)
+
+// Submission is the body of POST /task.
+type Submission struct {
+	Type     string                     `json:"type" required:"true" doc:"A task type from GET /tasks, such as test.main.add."`
+	Args     map[string]json.RawMessage `json:"args" required:"true" doc:"The arguments, as POST /run/{type} describes them."`
+	ID       string                     `json:"id,omitempty"`
+	Priority *int                       `json:"priority,omitempty"`
+	Delay    string                     `json:"delay,omitempty"`
+	ETA      string                     `json:"eta,omitempty"`
+	Timeout  string                     `json:"timeout,omitempty"`
+	Expires  string                     `json:"expires,omitempty"`  // a duration or a time
+	Deadline string                     `json:"deadline,omitempty"` // a duration or a time
+	Cache    string                     `json:"cache,omitempty"`    // "true", "false" or how old a result may be
+	Tags     []string                   `json:"tags,omitempty"`
+	Retry    *Retry                     `json:"retry,omitempty" jsonschema:"-"`
+	Where    map[string]string          `json:"where,omitempty"`
+	CPU      *float64                   `json:"cpu,omitempty"`
+	Memory   string                     `json:"memory,omitempty"` // such as 4GB
+	GPU      *int                       `json:"gpu,omitempty"`
+	Limit    json.RawMessage            `json:"limit,omitempty"`
+	Release  string                     `json:"release,omitempty"`
+}
+
+// SchemaName returns the name of the type in the OpenAPI document.
+func (Submission) SchemaName() string { return "NewTask" }
+
+// JSONProperties returns the schemas of the options, which accept more than their fields can hold.
+func (Submission) JSONProperties() string { return OptionSchemas(InBody) }
+
+// Retry is the part of a Submission that says how often, and after which failures, to try the task again.
+type Retry struct {
+	MaxAttempts int      `json:"max_attempts,omitempty"`
+	On          []string `json:"on,omitzero"` // nil means all failures
+}
