@@ -79,7 +79,7 @@ func TestIdempotencyKeysOfOwners(t *testing.T) {
 		m.gives(Code_KEY_REUSED, by(sub, keyed("once", "else", 1000, task(i+21))))
 	}
 	m.gives(Code_KEY_REUSED, keyed("once", "else", 1000, task(31)))
-	if r, err := m.idempotencyRecord("once"); err != nil || r == nil || r.Ids[0] != k(1).String() {
+	if r, err := m.mem.keys.get(m.State, "once"); err != nil || r == nil || r.Ids[0] != k(1).String() {
 		t.Errorf("nobody's key is %v, %v", r, err)
 	}
 	m.clock += 2000

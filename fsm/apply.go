@@ -80,7 +80,7 @@ func (s *State) flushIfNeeded(e *Entry) error {
 	if broken := s.broken.Load(); broken != nil {
 		return broken
 	}
-	needed := s.active.full(maxBehind)
+	needed := s.mem.full(maxBehind)
 	for _, c := range e.Commands {
 		if _, ok := c.Kind.(*Command_Purge); ok {
 			needed = true
@@ -99,7 +99,7 @@ func (s *State) advance(index uint64) {
 		s.hasWaiters = false
 		close(s.appliedChanged)
 	}
-	if s.active.size() > 0 {
+	if s.mem.size() > 0 {
 		s.scheduleFlush()
 	}
 }
@@ -159,13 +159,13 @@ func (a *applier) putTask(old, t *Task) {
 		a.keepError(a.cacheOutcome(t))
 	}
 	inStore := a.index.set(t)
-	a.active.tasks[Key(t.Key)] = taskChange{t, inStore}
-	a.active.bytes += len(t.Args) + len(t.Result) + len(t.Log)
+	a.mem.tasks.put(Key(t.Key), taskChange{t, inStore})
+	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log)
 	for _, past := range t.PastAttempts {
-		a.active.bytes += len(past.Log)
+		a.mem.bytes += len(past.Log)
 	}
 	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil {
-		a.active.addBlobs(t)
+		a.mem.addBlobs(t)
 	}
 	a.uploads.countTask(t, 1)
 	a.uploads.countTask(old, -1)

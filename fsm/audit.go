@@ -145,8 +145,8 @@ func (a *applier) storeAudits() {
 			continue
 		}
 		val := append(make([]byte, 0, len(buf)+store.ChecksumSize), buf...)
-		a.active.audits = append(a.active.audits, keyValue{auditKey(auditClass(class), a.changes.Index), val})
-		a.active.bytes += len(val)
+		a.mem.audits.add(auditKey(auditClass(class), a.changes.Index), val)
+		a.mem.bytes += len(val)
 		a.auditBytes[class] += int64(len(val))
 		a.audit.bufs[class] = buf[:0]
 	}
@@ -174,11 +174,7 @@ func auditTime(val []byte) (int64, error) {
 func (a *applier) purgeAudits(tx store.Tx, c *Purge) (most uint32, err error) {
 	for class := range a.auditBytes {
 		cur := tx.Bucket(bucketAudit).Cursor()
-		k, v := cur.Seek([]byte{byte(class)})
-		if purged := a.active.purgedAudits[class]; len(purged) > 0 { // see purgeTasks
-			cur.Seek(purged[len(purged)-1])
-			k, v = cur.Next()
-		}
+		k, v := a.mem.audits.oldest(cur, []byte{byte(class)})
 		for n := uint32(0); n < c.Limit && k != nil && int(k[0]) == class; {
 			ms, err := auditTime(v)
 			if err != nil {
@@ -188,7 +184,7 @@ func (a *applier) purgeAudits(tx store.Tx, c *Purge) (most uint32, err error) {
 				break
 			}
 			a.auditBytes[class] -= int64(len(v))
-			a.active.purgedAudits[class] = append(a.active.purgedAudits[class], slices.Clone(k))
+			a.mem.audits.delete(slices.Clone(k))
 			k, v = cur.Next()
 			n++
 			most = max(most, n)
@@ -197,32 +193,13 @@ func (a *applier) purgeAudits(tx store.Tx, c *Purge) (most uint32, err error) {
 	return most, nil
 }
 
-func (m *memtable) writeAudits(tx store.Tx) error {
-	audit := tx.Writer(bucketAudit)
-	audit.FillPages()
-	for _, class := range m.purgedAudits {
-		for _, k := range class {
-			if err := audit.Delete(k); err != nil {
-				return err
-			}
-		}
-	}
-	for _, e := range m.audits {
-		if err := audit.Put(e.key, e.val); err != nil {
-			return err
-		}
-	}
-	return audit.Done()
-}
-
-// loadAudits returns the size of each class in bytes.
-func loadAudits(tx store.Tx) (bytes [auditClasses]int64, err error) {
-	err = tx.Bucket(bucketAudit).Each(func(k, v []byte) error {
-		if len(k) != 9 || int(k[0]) >= len(bytes) {
+// loadAudits counts the size of each class.
+func (c *contents) loadAudits(tx store.Tx) error {
+	return tx.Bucket(bucketAudit).Each(func(k, v []byte) error {
+		if len(k) != 9 || int(k[0]) >= len(c.auditBytes) {
 			return store.Damaged("the audit log has a record with the key %x", k)
 		}
-		bytes[k[0]] += int64(len(v))
+		c.auditBytes[k[0]] += int64(len(v))
 		return nil
 	})
-	return bytes, err
 }

@@ -130,7 +130,7 @@ func TestAuditOfRefusedEntry(t *testing.T) {
 	m := openMachine(t, dir)
 	still(m.State)
 	m.gives(Code_NOT_FOUND, by("ann", userRemove("bob")))
-	if m.active.dirtySince.IsZero() {
+	if m.mem.dirtySince.IsZero() {
 		t.Error("nothing will write it")
 	}
 	if err := m.Close(); err != nil {

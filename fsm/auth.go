@@ -90,7 +90,8 @@ func (a *applier) secretRotate(c *SecretRotate) (*Outcome, error) {
 	a.changes.SecretRotation = true
 	if next == nil {
 		a.auditDetail = old.To
-		a.auth.secretRotation, a.active.auth[authRotation] = nil, nil
+		a.auth.secretRotation = nil
+		a.mem.auth.put(authRotation, nil)
 		return &Outcome{}, nil
 	}
 	started := a.clock()
@@ -114,12 +115,6 @@ func (r *SecretRotation) sameSecrets(other *SecretRotation) bool {
 	return r.From == other.From && r.To == other.To && bytes.Equal(r.Sealed, other.Sealed)
 }
 
-// vtMessage is a protobuf message.
-type vtMessage interface {
-	MarshalVT() ([]byte, error)
-	UnmarshalVT(data []byte) error
-}
-
 func sameBytes(a, b vtMessage) (bool, error) {
 	x, err := a.MarshalVT()
 	if err != nil {
@@ -136,18 +131,15 @@ func (a *applier) putAuth(name string, record, stored vtMessage) error {
 	if err != nil {
 		return err
 	}
-	a.active.auth[name] = val
-	a.active.bytes += len(val)
+	a.mem.auth.put(name, val)
+	a.mem.bytes += len(val)
 	return stored.UnmarshalVT(val)
 }
 
-func (m *memtable) writeAuth(tx store.Tx) error {
-	return writeRecords(tx, bucketAuth, m.auth, nameKey, func(val []byte) ([]byte, error) { return val, nil })
-}
-
-func loadAuth(tx store.Tx) (authState, error) {
-	a := authState{env: map[string]*EnvVariable{}, webhooks: map[string]*Webhook{}}
-	err := tx.Bucket(bucketAuth).Each(func(k, v []byte) error {
+func (c *contents) loadAuth(tx store.Tx) error {
+	a := &c.auth
+	a.env, a.envIndex, a.webhooks = map[string]*EnvVariable{}, c.applied, map[string]*Webhook{}
+	return tx.Bucket(bucketAuth).Each(func(k, v []byte) error {
 		switch string(k) {
 		case authKeys:
 			a.keys = new(SigningKeys)
@@ -168,7 +160,6 @@ func loadAuth(tx store.Tx) (authState, error) {
 		}
 		return store.Damaged("the bucket %s has a record %q", bucketAuth, k)
 	})
-	return a, err
 }
 
 // SigningKeys returns the keys that sign tokens, nil if there are none yet.

@@ -92,21 +92,20 @@ func (t *Task) blobBytes() int64 { return t.ArgsBlob.GetSize() + t.ResultBlob.Ge
 
 // addBlobs adds the references of a new record.
 func (m *memtable) addBlobs(t *Task) {
-	t.eachBlob(func(r blobRef, b *Blob) { m.blobs[r] = b })
+	t.eachBlob(func(r blobRef, b *Blob) { m.blobs.put(r, b) })
 }
 
 // removeBlobs removes the references of a deleted record.
 func (m *memtable) removeBlobs(t *Task) {
-	t.eachBlob(func(r blobRef, _ *Blob) { m.blobs[r] = nil })
+	t.eachBlob(func(r blobRef, _ *Blob) { m.blobs.put(r, nil) })
 }
 
-func (m *memtable) writeBlobs(tx store.Tx) error {
-	return writeRecords(tx, bucketBlobs, m.blobs, blobRef.key, func(b *Blob) ([]byte, error) {
-		if b == nil {
-			return nil, nil
-		}
-		return u64(uint64(b.Size)), nil
-	})
+// encodeSize returns the value of a reference in bucketBlobs.
+func (b *Blob) encodeSize() ([]byte, error) {
+	if b == nil {
+		return nil, nil
+	}
+	return u64(uint64(b.Size)), nil
 }
 
 // EachBlob calls f for every blob that a task or an upload refers to, in the order of the digests, once

@@ -5,8 +5,6 @@ import (
 	"fmt"
 
 	"github.com/google/btree"
-
-	"pytasks/fsm/store"
 )
 
 // A task with a Cache does not run if an equal task of the same user already has a result. Equal tasks
@@ -219,46 +217,21 @@ func (a *applier) cacheOutcome(t *Task) error {
 
 // setOutcome makes t the task whose outcome equal ones copy. nil means that there is none.
 func (a *applier) setOutcome(key string, t *Task) {
-	a.active.cache[key] = nil
+	a.mem.cache.put(key, nil)
 	if t != nil {
 		k := Key(t.Key)
-		a.active.cache[key] = &k
+		a.mem.cache.put(key, &k)
 	}
 }
 
 // lastOutcome returns the finished task whose outcome equal ones can copy, nil if there is none. key is
 // their callKey. mu is held.
 func (s *State) lastOutcome(key string) (*Task, error) {
-	k, err := s.outcomeKey(key)
+	k, err := s.mem.cache.get(s, key)
 	if k == nil || err != nil {
 		return nil, err
 	}
 	return s.task(*k)
-}
-
-// outcomeKey returns the key of the task that lastOutcome returns. mu is held.
-func (s *State) outcomeKey(key string) (*Key, error) {
-	for _, m := range []*memtable{s.active, s.flushing} {
-		if m == nil {
-			continue
-		}
-		if k, ok := m.cache[key]; ok {
-			return k, nil
-		}
-	}
-	var found *Key
-	err := s.view(func(tx store.Tx) error {
-		val, ok := tx.Bucket(bucketCache).Get([]byte(key))
-		if ok && len(val) != len(Key{}) {
-			return store.Damaged("a cached result refers to the invalid key %x", val)
-		}
-		if ok {
-			k := Key(val)
-			found = &k
-		}
-		return nil
-	})
-	return found, err
 }
 
 // purgeOutcome is called before t is deleted, and removes its outcome from the cache. If other tasks can
@@ -268,7 +241,7 @@ func (a *applier) purgeOutcome(t *Task, tooMany bool) (keep bool, err error) {
 	if t.Cache == nil {
 		return false, nil
 	}
-	last, err := a.outcomeKey(t.callKey())
+	last, err := a.mem.cache.get(a.State, t.callKey())
 	if err != nil || last == nil || *last != Key(t.Key) {
 		return false, err
 	}
@@ -277,13 +250,4 @@ func (a *applier) purgeOutcome(t *Task, tooMany bool) (keep bool, err error) {
 	}
 	a.setOutcome(t.callKey(), nil)
 	return false, nil
-}
-
-func (m *memtable) writeCache(tx store.Tx) error {
-	return writeRecords(tx, bucketCache, m.cache, nameKey, func(k *Key) ([]byte, error) {
-		if k == nil {
-			return nil, nil
-		}
-		return k[:], nil
-	})
 }

@@ -8,7 +8,8 @@ import (
 
 // taskDelete deletes a finished task. The task's entry in bucketFinished stays until a purge reaches it:
 // finding it now would mean searching the whole bucket. A copy of the entry in bucketDeleted says that
-// it no longer counts.
+// it no longer counts. A key can have several: if a Submit is applied again after its task was deleted,
+// the new task has the same key.
 func (a *applier) taskDelete(c *TaskDelete) (*Outcome, error) {
 	t, err := a.taskByID(c.Id)
 	switch {
@@ -29,13 +30,11 @@ func (a *applier) deleteFinished(t *Task) error {
 	if _, err := a.purgeOutcome(t, true); err != nil {
 		return err
 	}
-	err := a.view(func(tx store.Tx) error {
-		a.active.deleted[Key(t.Key)] = appendFinished(slices.Clone(a.deletedEntries(tx, Key(t.Key))), t)
-		return nil
-	})
+	entries, err := a.mem.deleted.get(a.State, Key(t.Key))
 	if err != nil {
 		return err
 	}
+	a.mem.deleted.put(Key(t.Key), appendFinished(slices.Clone(entries), t))
 	a.forgetTask(t)
 	a.changes.Deleted = true
 	return nil
@@ -43,38 +42,20 @@ func (a *applier) deleteFinished(t *Task) error {
 
 // forgetTask removes the record of a finished task and everything that refers to it.
 func (a *applier) forgetTask(t *Task) {
-	key := Key(t.Key)
-	a.active.tasks[key] = taskChange{}
-	a.active.purgedTasks = append(a.active.purgedTasks, key)
-	a.active.removeBlobs(t)
+	a.mem.tasks.delete(Key(t.Key))
+	a.mem.removeBlobs(t)
 	if t.CustomId != "" {
-		a.active.names[t.CustomId] = nil
+		a.mem.names.put(t.CustomId, nil)
 	}
 	a.finished.remove(t)
-}
-
-// deletedEntries returns the entries of bucketFinished with the key k that no longer count, in the format
-// of that bucket. There can be several: if a Submit is applied again after its task was deleted, the
-// new task has the same key. mu is held.
-func (s *State) deletedEntries(tx store.Tx, k Key) []byte {
-	for _, m := range []*memtable{s.active, s.flushing} {
-		if m == nil {
-			continue
-		}
-		if entries, ok := m.deleted[k]; ok {
-			return entries
-		}
-	}
-	entries, _ := tx.Bucket(bucketDeleted).Get(k[:])
-	return entries
 }
 
 // skipDeleted reports whether a purge must skip an entry of bucketFinished, because its task was deleted.
 // If so, it also removes the copy in bucketDeleted, because the purge deletes the entry itself.
 func (a *applier) skipDeleted(tx store.Tx, k Key, status Status, size int64) (skip bool, err error) {
-	entries := a.deletedEntries(tx, k)
+	entries, err := a.mem.deleted.read(tx, k)
 	if len(entries) == 0 {
-		return false, nil
+		return false, err
 	}
 	var others []byte
 	err = eachFinished(entries, func(_ Key, s Status, n int64) error {
@@ -86,12 +67,7 @@ func (a *applier) skipDeleted(tx store.Tx, k Key, status Status, size int64) (sk
 		return nil
 	})
 	if skip {
-		a.active.deleted[k] = others
+		a.mem.deleted.put(k, others)
 	}
 	return skip, err
-}
-
-func (m *memtable) writeDeleted(tx store.Tx) error {
-	return writeRecords(tx, bucketDeleted, m.deleted, func(k Key) []byte { return k[:] },
-		func(entries []byte) ([]byte, error) { return entries, nil })
 }

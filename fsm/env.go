@@ -74,7 +74,7 @@ func (a *applier) envRemove(c *EnvRemove) (*Outcome, error) {
 	for key, v := range a.auth.env {
 		if v.Name == c.Name && (c.Pack == "" || v.Pack == c.Pack) {
 			delete(a.auth.env, key)
-			a.active.auth[key] = nil
+			a.mem.auth.put(key, nil)
 			a.auth.envIndex, out.Code = a.changes.Index, Code_OK
 		}
 	}

@@ -83,8 +83,8 @@ func (a *applier) storeEvents() {
 		return
 	}
 	val := append(make([]byte, 0, len(buf)+store.ChecksumSize), buf...)
-	a.active.events = append(a.active.events, keyValue{u64(a.changes.Index), val})
-	a.active.bytes += len(val)
+	a.mem.events.add(u64(a.changes.Index), val)
+	a.mem.bytes += len(val)
 	a.events.bytes += int64(len(val))
 	a.events.buf = buf[:0]
 }
@@ -133,14 +133,11 @@ func (s *State) eachEventRecord(from uint64, f func(index uint64, val []byte) (m
 			return err
 		}
 	}
-	for _, m := range []*memtable{s.flushing, s.active} {
-		if m == nil {
-			continue
-		}
-		first, _ := slices.BinarySearchFunc(m.events, u64(from), func(r keyValue, key []byte) int {
+	for _, added := range [][]keyValue{s.mem.events.flushing.added, s.mem.events.active.added} {
+		first, _ := slices.BinarySearchFunc(added, u64(from), func(r keyValue, key []byte) int {
 			return bytes.Compare(r.key, key)
 		})
-		for _, r := range m.events[first:] {
+		for _, r := range added[first:] {
 			if !more {
 				return nil
 			}
@@ -268,12 +265,7 @@ func (a *applier) forgetEvents(tx store.Tx, index uint64) error {
 // space, it also deletes the oldest of those.
 func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error) {
 	cur := tx.Bucket(bucketEvents).Cursor()
-	k, val := cur.First()
-	if n := len(a.active.purgedEvents); n > 0 { // see purgeTasks
-		cur.Seek(a.active.purgedEvents[n-1])
-		k, val = cur.Next()
-	}
-	for ; k != nil && deleted < c.Limit; k, val = cur.Next() {
+	for k, val := a.mem.events.oldest(cur, nil); k != nil && deleted < c.Limit; k, val = cur.Next() {
 		if index := readU64(k); index > a.events.gone.Index {
 			isUncounted := c.KeepFromIndex != 0 && index >= c.KeepFromIndex
 			if c.MaxEventBytes == 0 || uint64(a.events.bytes) <= c.MaxEventBytes || isUncounted {
@@ -284,38 +276,22 @@ func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error)
 			}
 		}
 		a.events.bytes -= int64(len(val))
-		a.active.purgedEvents = append(a.active.purgedEvents, bytes.Clone(k))
+		a.mem.events.delete(bytes.Clone(k))
 		deleted++
 	}
 	return deleted, nil
 }
 
-func (m *memtable) writeEvents(tx store.Tx) error {
-	events := tx.Writer(bucketEvents)
-	events.FillPages()
-	for _, k := range m.purgedEvents {
-		if err := events.Delete(k); err != nil {
-			return err
-		}
-	}
-	for _, r := range m.events {
-		if err := events.Put(r.key, r.val); err != nil {
-			return err
-		}
-	}
-	return events.Done()
-}
-
 // loadEvents reads what the state keeps in memory about events.
-func loadEvents(tx store.Tx) (e eventState, err error) {
+func (c *contents) loadEvents(tx store.Tx) error {
 	if gone, _ := tx.Bucket(bucketMeta).Get(metaEventsGone); len(gone) == 12 {
-		e.gone = EventID{binary.BigEndian.Uint64(gone), binary.BigEndian.Uint32(gone[8:])}
+		c.events.gone = EventID{binary.BigEndian.Uint64(gone), binary.BigEndian.Uint32(gone[8:])}
 	}
-	return e, tx.Bucket(bucketEvents).Each(func(k, val []byte) error {
+	return tx.Bucket(bucketEvents).Each(func(k, val []byte) error {
 		if len(k) != 8 {
 			return store.Damaged("the events have a record with the key %x", k)
 		}
-		e.bytes += int64(len(val))
+		c.events.bytes += int64(len(val))
 		return nil
 	})
 }

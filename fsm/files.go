@@ -114,17 +114,12 @@ func (s *State) FindFile(digest [32]byte, user string, mayUse func(owner string)
 		t, err := s.task(r.task) // nil if the task was purged, but its references are still in the store
 		return t != nil && mayUse(t.Owner), err
 	}
-	for _, m := range []*memtable{s.active, s.flushing} {
-		if m == nil {
+	for r, b := range s.mem.blobs.changes {
+		if r.digest != digest || !r.kind.isFile() || b == nil {
 			continue
 		}
-		for r, b := range m.blobs {
-			if r.digest != digest || !r.kind.isFile() || b == nil {
-				continue
-			}
-			if ok, err := isVisible(r); ok || err != nil {
-				return b.Size, err
-			}
+		if ok, err := isVisible(r); ok || err != nil {
+			return b.Size, err
 		}
 	}
 	for from := digest[:]; from != nil; {

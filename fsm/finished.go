@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"strings"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"pytasks/fsm/store"
 )
 
@@ -317,7 +319,7 @@ func (a *applier) storeFinished() {
 		if r.key.mixed {
 			a.finished.mixed++
 		}
-		a.active.finished = append(a.active.finished, keyValue{r.key.bytes(), r.tasks})
+		a.mem.finished.add(r.key.bytes(), r.tasks)
 	}
 }
 
@@ -335,4 +337,32 @@ func (s *State) Kept() Usage {
 // all returns the kept and the pinned tasks together.
 func (f *finishedStats) all() Usage {
 	return Usage{f.total.kept.count + f.total.pinned.count, f.bytes, f.files.bytes}
+}
+
+// appendFinished appends a task to a value of bucketFinished: its key, status and size.
+func appendFinished(val []byte, t *Task) []byte {
+	return appendFinishedEntry(val, Key(t.Key), t.Status, t.storedBytes())
+}
+
+func appendFinishedEntry(val []byte, k Key, status Status, size int64) []byte {
+	return protowire.AppendVarint(append(append(val, k[:]...), byte(status)), uint64(size))
+}
+
+// eachFinished calls f for every task in a value of bucketFinished.
+func eachFinished(val []byte, f func(k Key, status Status, size int64) error) error {
+	for len(val) > 0 {
+		const head = len(Key{}) + 1
+		if len(val) < head {
+			return store.Damaged("the record of finished tasks is cut short")
+		}
+		size, n := protowire.ConsumeVarint(val[head:])
+		if n < 0 {
+			return store.Damaged("the record of finished tasks: %w", protowire.ParseError(n))
+		}
+		if err := f(Key(val), Status(val[head-1]), int64(size)); err != nil {
+			return err
+		}
+		val = val[head+n:]
+	}
+	return nil
 }

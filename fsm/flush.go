@@ -20,8 +20,8 @@ func (s *State) flusher() {
 		case <-s.wake:
 		}
 		s.mu.RLock()
-		wait := flushAge - time.Since(s.active.dirtySince)
-		if s.active.full(1) {
+		wait := flushAge - time.Since(s.mem.dirtySince)
+		if s.mem.full(1) {
 			wait = 0
 		}
 		s.mu.RUnlock()
@@ -42,13 +42,13 @@ func (s *State) flusher() {
 	}
 }
 
-// scheduleFlush wakes the flusher after the first change of a memtable, and when the memtable is
+// scheduleFlush wakes the flusher after the first change since a flush, and when the memtable is
 // full. mu is held.
 func (s *State) scheduleFlush() {
-	if s.active.dirtySince.IsZero() {
-		s.active.dirtySince = time.Now() // only for the flusher; not part of the state
+	if s.mem.dirtySince.IsZero() {
+		s.mem.dirtySince = time.Now() // only for the flusher; not part of the state
 		s.wakeFlusher()
-	} else if s.active.full(1) {
+	} else if s.mem.full(1) {
 		s.wakeFlusher()
 	}
 }
@@ -75,14 +75,11 @@ func (s *State) flushLocked() error {
 	if broken := s.broken.Load(); broken != nil {
 		return broken
 	}
-	m := s.active
+	m := s.mem
 	if s.crashed || m.size() == 0 && s.applied == s.storedIndex {
 		return nil
 	}
-	m.applied, m.lastOrder, m.level = s.applied, s.lastOrder, s.level.Load()
-	m.now, m.clockOffset, m.eventsGone = s.now, s.clockOffset, s.events.gone
 	s.swapMemtable()
-	s.flushDone = make(chan struct{})
 	db, done := s.db, s.flushDone
 	s.mu.Unlock()
 	written := disk.Watchdog{Timeout: flushHang, Load: s.cfg.MachineLoad}.Watch(func(err error) {
@@ -99,14 +96,15 @@ func (s *State) flushLocked() error {
 	if err != nil {
 		return s.stopStore("write state", err)
 	}
-	s.flushing, s.storedIndex = nil, m.applied
+	s.storedIndex = m.flushing.applied
+	m.written()
 	return nil
 }
 
 // awaitFlush waits until nothing is being written to the store. mu is held, but released while it
 // waits.
 func (s *State) awaitFlush() {
-	for s.flushing != nil && s.broken.Load() == nil {
+	for s.mem.flushing != nil && s.broken.Load() == nil {
 		done := s.flushDone
 		s.mu.Unlock()
 		<-done
@@ -150,10 +148,9 @@ type brokenError struct{ error }
 
 func (e *brokenError) Unwrap() error { return e.error }
 
-// swapMemtable starts a new memtable and keeps the old one in flushing until it is written. mu is
-// held.
+// swapMemtable hands the active changes to the flusher. mu is held.
 func (s *State) swapMemtable() {
-	for k, c := range s.active.tasks {
+	for k, c := range s.mem.tasks.active {
 		if bytes.Compare(k[:], s.newestKey[:]) > 0 {
 			s.newestKey = k
 		}
@@ -161,5 +158,9 @@ func (s *State) swapMemtable() {
 			l.inStore = true
 		}
 	}
-	s.flushing, s.active = s.active, newMemtable(len(s.active.tasks))
+	s.mem.swap(meta{
+		applied: s.applied, lastOrder: s.lastOrder, now: s.now, clockOffset: s.clockOffset,
+		level: s.level.Load(), eventsGone: s.events.gone,
+	})
+	s.flushDone = make(chan struct{})
 }

@@ -7,6 +7,33 @@ import (
 	"pytasks/fsm/store"
 )
 
+// expiryJournal has the changes of bucketKeyExpiry. It lists only the deleted records: write adds one for
+// each changed Idempotency-Key.
+type expiryJournal struct {
+	journal
+	keys *table[string, *IdempotencyRecord]
+}
+
+func (j *expiryJournal) write(tx store.Tx) error {
+	w := tx.Writer(bucketKeyExpiry)
+	for _, key := range j.flushing.deleted {
+		if err := w.Delete(key); err != nil {
+			return err
+		}
+	}
+	for key, r := range j.keys.flushing {
+		if r == nil {
+			continue
+		}
+		if err := w.Put(expiryKey(r.ExpiresMs, key), nil); err != nil {
+			return err
+		}
+	}
+	return w.Done()
+}
+
+func expiryKey(ms int64, key string) []byte { return append(u64(uint64(ms)), key...) }
+
 // keyUsage is the number and size of some Idempotency-Keys.
 type keyUsage struct {
 	count int64
@@ -80,7 +107,7 @@ func (a *applier) keyLimits(c *Purge) *fairLimits[ownerKeys] {
 func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
 	limits := a.keyLimits(c)
 	cur := tx.Bucket(bucketKeyExpiry).Cursor()
-	hasRoom := func() bool { return uint32(len(a.active.purgedExpiries)) < c.Limit }
+	hasRoom := func() bool { return uint32(a.mem.keyExpiries.size()) < c.Limit }
 	k, _ := cur.First()
 	for ; k != nil && hasRoom(); k, _ = cur.Next() {
 		if int64(readU64(k[:8])) > a.now && (a.byHolder || !limits.exceeded()) {
@@ -103,7 +130,7 @@ func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
 	for k, _ = cur.Seek(u64(uint64(atMs))); k != nil && hasRoom() && limits.exceeded(); k, _ = cur.Next() {
 		atMs = int64(readU64(k[:8]))
 		name := string(k[8:])
-		if _, changed := a.active.keys[name]; changed || !limits.isOver(ownerOfKey(name)) {
+		if _, changed := a.mem.keys.changed(name); changed || !limits.isOver(ownerOfKey(name)) {
 			continue
 		}
 		o := over[ownerOfKey(name)]
@@ -113,7 +140,7 @@ func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
 		}
 		deleted++
 	}
-	for name, r := range a.active.keys { // the cursor has not seen the keys of this log entry
+	for name, r := range a.mem.keys.changes { // the cursor has not seen the keys of this log entry
 		if o := over[ownerOfKey(name)]; o != nil && r != nil {
 			o.sinceMs = min(o.sinceMs, r.ExpiresMs)
 		}
@@ -123,18 +150,18 @@ func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
 
 // purgeKey deletes a record of bucketKeyExpiry, and its Idempotency-Key unless that was replaced since.
 func (a *applier) purgeKey(tx store.Tx, expiry []byte) error {
-	a.active.purgedExpiries = append(a.active.purgedExpiries, bytes.Clone(expiry))
+	a.mem.keyExpiries.delete(bytes.Clone(expiry))
 	name := string(expiry[8:])
-	if _, changed := a.active.keys[name]; changed {
+	if _, changed := a.mem.keys.changed(name); changed {
 		return nil
 	}
 	val, ok := tx.Bucket(bucketKeys).Get(expiry[8:])
 	if !ok {
 		return store.Damaged("Idempotency-Key %q expires, but has no record", name)
 	}
-	r, err := decodeIdempotencyRecord(val)
+	r, err := a.mem.keys.parse(val)
 	if err == nil && r.ExpiresMs == int64(readU64(expiry[:8])) {
-		a.active.keys[name] = nil
+		a.mem.keys.put(name, nil)
 		a.keyStats.remove(name, len(val))
 	}
 	return err

@@ -209,21 +209,16 @@ func (c *comparison) blobs(s *State, want *model) {
 	if err != nil {
 		c.t.Fatalf("read the blobs: %v", err)
 	}
-	for _, m := range []*memtable{s.flushing, s.active} {
-		if m == nil {
-			continue
+	for r, b := range s.mem.blobs.changes {
+		name := fmt.Sprintf("%x of %s, %d", r.digest, r.task, r.key()[48])
+		if delete(got, name); b != nil {
+			got[name] = b.Size
 		}
-		for r, b := range m.blobs {
-			name := fmt.Sprintf("%x of %s, %d", r.digest, r.task, r.key()[48])
-			if delete(got, name); b != nil {
-				got[name] = b.Size
-			}
-		}
-		for key, u := range m.uploads {
-			name := fmt.Sprintf("%x of %s, %d%s", key.digest, Key{}, 4, key.owner)
-			if delete(got, name); u != nil {
-				got[name] = u.size
-			}
+	}
+	for key, u := range s.mem.uploads.changes {
+		name := fmt.Sprintf("%x of %s, %d%s", key.digest, Key{}, 4, key.owner)
+		if delete(got, name); u != nil {
+			got[name] = u.size
 		}
 	}
 	if !maps.Equal(got, names) {

@@ -47,12 +47,9 @@ func (c *comparison) audits(s *State, want *model) {
 	dropped := map[string]bool{}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	tables := []*memtable{s.active}
-	if s.flushing != nil {
-		tables = []*memtable{s.flushing, s.active}
-	}
+	tables := []journalChanges{s.mem.audits.flushing, s.mem.audits.active}
 	for _, m := range tables {
-		for _, k := range slices.Concat(m.purgedAudits[0], m.purgedAudits[1]) {
+		for _, k := range m.deleted {
 			dropped[string(k)] = true
 		}
 	}
@@ -65,7 +62,7 @@ func (c *comparison) audits(s *State, want *model) {
 		})
 	})
 	for _, m := range tables {
-		for _, e := range m.audits {
+		for _, e := range m.added {
 			if !dropped[string(e.key)] && err == nil {
 				err = add(e.key, e.val)
 			}

@@ -135,7 +135,7 @@ func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
 	if limit.nextUs > 0 { // a higher rate applies at once: do not wait as long as the old one required
 		a.setNext(&limit.slots, min(limit.nextUs, next.Rate.nextAfter(a.index.rates.nowUs)))
 	}
-	a.active.limits[next.Type] = next
+	a.mem.limits.put(next.Type, next)
 	return &Outcome{}, nil
 }
 
@@ -150,10 +150,10 @@ func (a *applier) limitRemove(c *LimitRemove) (*Outcome, error) {
 func (a *applier) deleteLimit(taskType string) {
 	limit := a.index.limits[taskType]
 	if limit.nextUs > 0 {
-		a.active.rates[limit.id] = 0
+		a.mem.rates.put(limit.id, 0)
 	}
 	a.index.removeLimit(taskType)
-	a.active.limits[limit.record.Type] = nil
+	a.mem.limits.put(limit.record.Type, nil)
 }
 
 // auditText describes for the audit log what the command changes.
@@ -184,17 +184,15 @@ func (c *LimitPut) auditText() string {
 }
 
 // loadLimits adds the stored limits to an index that has no tasks yet.
-func loadLimits(tx store.Tx, x *index) error {
-	err := tx.Bucket(bucketLimits).Each(func(_, val []byte) error {
-		record := new(TypeLimit)
-		if err := record.UnmarshalVT(val); err != nil {
-			return store.Damaged("decode the limit of a task type: %w", err)
-		}
-		x.setLimit(record)
-		return nil
-	})
+func (c *contents) loadLimits(tx store.Tx) error {
+	x := c.index
+	x.rates.nowUs, x.byOwner = c.now*1000, storedLevel(tx) >= Level3
+	records, err := c.mem.limits.load(tx, nameOf)
 	if err != nil {
 		return err
+	}
+	for _, record := range records {
+		x.setLimit(record)
 	}
 	return tx.Bucket(bucketRates).Each(func(key, val []byte) error {
 		kind, name, _ := strings.Cut(string(key), "/")
@@ -344,7 +342,7 @@ func (a *applier) forgetRates() {
 // setNext changes when the next task under a limit is due. 0 means now.
 func (a *applier) setNext(s *slots, nextUs int64) {
 	a.index.rates.set(s, nextUs)
-	a.active.rates[s.id] = nextUs
+	a.mem.rates.put(s.id, nextUs)
 }
 
 // openRates updates the limits whose rate has allowed another task to start since the last log entry.

@@ -207,12 +207,7 @@ func killed(t failer, s *State, into string) string {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.flushing != nil { // a copy during a write would be incomplete, unlike after a kill
-		flushed := s.flushDone
-		s.mu.Unlock()
-		<-flushed
-		s.mu.Lock()
-	}
+	s.awaitFlush() // a copy during a write would be incomplete, unlike after a kill
 	if err := os.CopyFS(into, os.DirFS(s.cfg.Dir)); err != nil {
 		t.Fatalf("copy of %s: %v", s.cfg.Dir, err)
 	}

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
-
 	"pytasks/fsm/store"
 )
 
@@ -37,13 +35,8 @@ var (
 	bucketDeleted   = []byte("deleted")   // task key -> entries of bucketFinished to ignore, see taskDelete
 	bucketEvents    = []byte("events")    // log index -> time_ms and the events of the entry, see addEvent
 
-	// buckets has all buckets, in the order in which they are in snapshots. Only append to it.
-	buckets = [][]byte{
-		bucketMeta, bucketLive, bucketDone, bucketFinished, bucketFailed,
-		bucketNames, bucketKeys, bucketKeyExpiry, bucketNodes, bucketPacks, bucketBlobs,
-		bucketUsers, bucketAuth, bucketAudit, bucketSchedules, bucketWorkflows, bucketLimits, bucketRates,
-		bucketEvents, bucketCache, bucketDeleted,
-	}
+	// buckets has all buckets, in the order in which they are in snapshots: see newMemtable.
+	buckets = newMemtable().buckets
 	// bucketsV1 has the buckets of the first release, bucketsV2 those of the first release with
 	// packs, and bucketsV3 those of all states at Level1.
 	bucketsV1    = buckets[:9:9]
@@ -59,79 +52,87 @@ var (
 	metaEventsGone  = []byte("gone")    // eventState.gone; missing at Level1
 )
 
-// memtable has the changes that are not in the store yet. A nil value means that a record was
-// deleted.
+// memtable has the changes that are not in the store yet.
 type memtable struct {
-	tasks     map[Key]taskChange
-	names     map[string]*Key
-	keys      map[string]*IdempotencyRecord
-	nodes     map[uint32]*Node
-	packs     map[string]*Pack
-	blobs     map[blobRef]*Blob
-	uploads   map[uploadKey]*upload
-	users     map[string]*User
-	auth      map[string][]byte // records of bucketAuth
-	workflows map[Key]*Workflow
-	schedules map[string]*Schedule
-	limits    map[string]*TypeLimit
-	rates     map[string]int64 // 0 for a deleted record
-	cache     map[string]*Key
-	deleted   map[Key][]byte // see taskDelete
-	// Records to add.
-	finished []keyValue // to bucketFinished
-	audits   []keyValue // to bucketAudit
-	events   []keyValue // to bucketEvents
-	// Keys of records to delete before the others are written.
-	purgedTasks    []Key                  // finished tasks; one that a user deletes may still be in bucketLive
-	purgedFinished [][]byte               // from bucketFinished
-	purgedExpiries [][]byte               // from bucketKeyExpiry
-	purgedAudits   [auditClasses][][]byte // from bucketAudit, by class
-	purgedEvents   [][]byte               // from bucketEvents
-	// Values of the state when the memtable was complete, for bucketMeta.
-	applied, lastOrder uint64
-	now, clockOffset   int64
-	level              uint32
-	eventsGone         EventID
+	tasks       *taskTable
+	finished    *journal
+	names       *table[string, *Key]
+	keys        *table[string, *IdempotencyRecord]
+	keyExpiries *expiryJournal
+	nodes       *table[uint32, *Node]
+	packs       *table[string, *Pack]
+	blobs       *table[blobRef, *Blob]
+	uploads     *table[uploadKey, *upload]
+	users       *table[string, *User]
+	auth        *table[string, []byte]
+	audits      *journal
+	schedules   *table[string, *Schedule]
+	workflows   *table[Key, *Workflow]
+	limits      *table[string, *TypeLimit]
+	rates       *table[string, int64]
+	events      *journal
+	cache       *table[string, *Key]
+	deleted     *table[Key, []byte]
 
-	dirtySince time.Time // time of the first change
-	bytes      int       // size of the arguments, results, logs and packs in it
+	overlays []overlay // all of the above
+	buckets  [][]byte  // that they write to
+
+	dirtySince time.Time // time of the first active change
+	bytes      int       // size of the arguments, results, logs and packs in the active changes
+	flushing   *meta     // of the state at the last swap; nil when those changes are written
 }
 
-// taskChange is the latest record of a task. Task is nil if the task was purged.
-type taskChange struct {
-	*Task
-	inStore bool // bucketLive has a record of the task
+// newMemtable returns a memtable without changes. Its lines are in the order of the buckets in
+// snapshots, so only append to them. A new bucket also needs a new snapshot format: see formats.
+func newMemtable() *memtable {
+	m := &memtable{buckets: [][]byte{bucketMeta}}
+	m.tasks = addOverlay(m, newTaskTable(), bucketLive, bucketDone, bucketFinished, bucketFailed)
+	m.finished = addJournal(m, bucketFinished)
+	m.names = addTable(m, bucketNames, nameKey, taskKeyCodec)
+	m.keys = addTable(m, bucketKeys, nameKey, messageCodec[IdempotencyRecord]())
+	m.keyExpiries = addOverlay(m, &expiryJournal{keys: m.keys}, bucketKeyExpiry)
+	m.nodes = addTable(m, bucketNodes, nodeKey, messageCodec[Node]())
+	m.packs = addTable(m, bucketPacks, nameKey, messageCodec[Pack]())
+	m.blobs = addTable(m, bucketBlobs, blobRef.key, codec[*Blob]{encode: (*Blob).encodeSize})
+	m.uploads = addTable(m, bucketBlobs, uploadKey.key, codec[*upload]{encode: (*upload).encode})
+	m.users = addTable(m, bucketUsers, nameKey, messageCodec[User]())
+	m.auth = addTable(m, bucketAuth, nameKey, bytesCodec)
+	m.audits = addJournal(m, bucketAudit)
+	m.schedules = addTable(m, bucketSchedules, nameKey, messageCodec[Schedule]())
+	m.workflows = addTable(m, bucketWorkflows, Key.bytes, messageCodec[Workflow]())
+	m.limits = addTable(m, bucketLimits, nameKey, messageCodec[TypeLimit]())
+	m.rates = addTable(m, bucketRates, nameKey, numberCodec)
+	m.events = addJournal(m, bucketEvents)
+	m.cache = addTable(m, bucketCache, nameKey, taskKeyCodec)
+	m.deleted = addTable(m, bucketDeleted, Key.bytes, bytesCodec)
+	return m
 }
 
-// keyValue is a record for the store.
-type keyValue struct{ key, val []byte }
-
-// newMemtable returns a memtable with room for a number of tasks.
-func newMemtable(tasks int) *memtable {
-	return &memtable{
-		tasks:     make(map[Key]taskChange, tasks),
-		names:     map[string]*Key{},
-		keys:      map[string]*IdempotencyRecord{},
-		nodes:     map[uint32]*Node{},
-		packs:     map[string]*Pack{},
-		blobs:     map[blobRef]*Blob{},
-		uploads:   map[uploadKey]*upload{},
-		users:     map[string]*User{},
-		auth:      map[string][]byte{},
-		workflows: map[Key]*Workflow{},
-		schedules: map[string]*Schedule{},
-		limits:    map[string]*TypeLimit{},
-		rates:     map[string]int64{},
-		cache:     map[string]*Key{},
-		deleted:   map[Key][]byte{},
+// addOverlay adds an overlay to m, and those of the buckets that m does not have yet.
+func addOverlay[O overlay](m *memtable, o O, buckets ...[]byte) O {
+	m.overlays = append(m.overlays, o)
+	for _, name := range buckets {
+		if !slices.ContainsFunc(m.buckets, func(other []byte) bool { return bytes.Equal(other, name) }) {
+			m.buckets = append(m.buckets, name)
+		}
 	}
+	return o
 }
 
-func (m *memtable) size() int {
-	return len(m.tasks) + len(m.names) + len(m.keys) + len(m.nodes) + len(m.packs) + len(m.blobs) + len(m.uploads) +
-		len(m.users) + len(m.auth) + len(m.workflows) + len(m.schedules) + len(m.limits) + len(m.rates) +
-		len(m.audits) + len(m.purgedAudits[0]) + len(m.purgedAudits[1]) + len(m.purgedTasks) + len(m.purgedExpiries) +
-		len(m.events) + len(m.purgedEvents)
+func addTable[K comparable, V any](m *memtable, bucket []byte, key func(K) []byte, c codec[V]) *table[K, V] {
+	return addOverlay(m, &table[K, V]{bucket: bucket, key: key, codec: c, active: map[K]V{}}, bucket)
+}
+
+func addJournal(m *memtable, bucket []byte) *journal {
+	return addOverlay(m, &journal{bucket: bucket}, bucket)
+}
+
+// size returns the number of active changes.
+func (m *memtable) size() (n int) {
+	for _, o := range m.overlays {
+		n += o.size()
+	}
+	return n
 }
 
 // full reports whether the memtable has reached a multiple of its usual size.
@@ -139,70 +140,60 @@ func (m *memtable) full(times int) bool {
 	return m.size() >= times*flushSize || m.bytes >= times*flushBytes
 }
 
-// write writes the memtable to the store, in one transaction.
+// swap hands the active changes to the flusher, together with the state's values for bucketMeta.
+func (m *memtable) swap(at meta) {
+	for _, o := range m.overlays {
+		o.swap()
+	}
+	m.flushing, m.dirtySince, m.bytes = &at, time.Time{}, 0
+}
+
+// write writes the changes from before the last swap to the store, in one transaction. It does not need mu.
 func (m *memtable) write(db *store.DB) error {
 	return db.Update(func(tx store.Tx) error {
-		for _, write := range []func(store.Tx) error{
-			m.writeTasks, m.writeNames, m.writeKeys, m.writeNodes, m.writePacks,
-			m.writeBlobs, m.writeUploads, m.writeUsers, m.writeAuth, m.writeAudits,
-			m.writeSchedules, m.writeWorkflows, m.writeLimits, m.writeRates, m.writeEvents,
-			m.writeCache, m.writeDeleted,
-		} {
-			if err := write(tx); err != nil {
+		for _, o := range m.overlays {
+			if err := o.write(tx); err != nil {
 				return err
 			}
 		}
-		meta := tx.Writer(bucketMeta)
-		if m.level > Level1 { // at Level1, the store must be the same as in the previous release
-			err := errors.Join(
-				meta.Put(metaLevel, u64(uint64(m.level))),
-				meta.Put(metaClockOffset, u64(uint64(m.clockOffset))),
-				meta.Put(metaEventsGone, binary.BigEndian.AppendUint32(u64(m.eventsGone.Index), m.eventsGone.Position)),
-			)
-			if err != nil {
-				return err
-			}
-		}
-		return errors.Join(
-			meta.Put(metaApplied, u64(m.applied)),
-			meta.Put(metaNow, u64(uint64(m.now))),
-			meta.Put(metaLastOrder, u64(m.lastOrder)),
-			meta.Done(),
-		)
+		return m.flushing.write(tx)
 	})
 }
 
-// writeRecords writes the changed records of a bucket. encode returns nil for a deleted record.
-func writeRecords[K comparable, R any](
-	tx store.Tx, bucket []byte, records map[K]R, keyOf func(K) []byte, encode func(R) ([]byte, error),
-) error {
-	w := tx.Writer(bucket)
-	for k, record := range records {
-		val, err := encode(record)
-		switch {
-		case err != nil:
-		case val == nil:
-			err = w.Delete(keyOf(k))
-		default:
-			err = w.Put(keyOf(k), val)
-		}
+// written drops the changes that write has written.
+func (m *memtable) written() {
+	for _, o := range m.overlays {
+		o.written()
+	}
+	m.flushing = nil
+}
+
+// meta has the values in bucketMeta.
+type meta struct {
+	applied, lastOrder uint64
+	now, clockOffset   int64
+	level              uint32
+	eventsGone         EventID
+}
+
+func (m *meta) write(tx store.Tx) error {
+	w := tx.Writer(bucketMeta)
+	if m.level > Level1 { // at Level1, the store must be the same as in the previous release
+		err := errors.Join(
+			w.Put(metaLevel, u64(uint64(m.level))),
+			w.Put(metaClockOffset, u64(uint64(m.clockOffset))),
+			w.Put(metaEventsGone, binary.BigEndian.AppendUint32(u64(m.eventsGone.Index), m.eventsGone.Position)),
+		)
 		if err != nil {
 			return err
 		}
 	}
-	return w.Done()
-}
-
-// readRecords reads all records of a bucket.
-func readRecords[K comparable, R any, P interface {
-	*R
-	UnmarshalVT(val []byte) error
-}](tx store.Tx, bucket []byte, keyOf func([]byte) K, records map[K]P) error {
-	return tx.Bucket(bucket).Each(func(k, val []byte) error {
-		record := P(new(R))
-		records[keyOf(k)] = record
-		return record.UnmarshalVT(val)
-	})
+	return errors.Join(
+		w.Put(metaApplied, u64(m.applied)),
+		w.Put(metaNow, u64(uint64(m.now))),
+		w.Put(metaLastOrder, u64(m.lastOrder)),
+		w.Done(),
+	)
 }
 
 func nameKey(name string) []byte { return []byte(name) }
@@ -211,188 +202,7 @@ func nameOf(key []byte) string { return string(key) }
 
 func nodeKey(number uint32) []byte { return binary.BigEndian.AppendUint32(nil, number) }
 
-func (m *memtable) writeNodes(tx store.Tx) error {
-	return writeRecords(tx, bucketNodes, m.nodes, nodeKey, (*Node).MarshalVT)
-}
-
-func (m *memtable) writePacks(tx store.Tx) error {
-	return writeRecords(tx, bucketPacks, m.packs, nameKey, (*Pack).MarshalVT)
-}
-
-func (m *memtable) writeLimits(tx store.Tx) error {
-	return writeRecords(tx, bucketLimits, m.limits, nameKey, func(l *TypeLimit) ([]byte, error) {
-		if l == nil {
-			return nil, nil
-		}
-		return l.MarshalVT()
-	})
-}
-
-func (m *memtable) writeRates(tx store.Tx) error {
-	return writeRecords(tx, bucketRates, m.rates, nameKey, func(nextUs int64) ([]byte, error) {
-		if nextUs == 0 {
-			return nil, nil
-		}
-		return u64(uint64(nextUs)), nil
-	})
-}
-
-func (m *memtable) writeTasks(tx store.Tx) error {
-	live, done := tx.Writer(bucketLive), tx.Writer(bucketDone)
-	expiry, failed := tx.Writer(bucketFinished), tx.Writer(bucketFailed)
-	done.FillPages()
-	expiry.FillPages()
-	for _, k := range m.purgedFinished {
-		if err := expiry.Delete(k); err != nil {
-			return err
-		}
-	}
-	for _, k := range m.purgedTasks {
-		if err := errors.Join(live.Delete(k[:]), done.Delete(k[:]), failed.Delete(k[:])); err != nil {
-			return err
-		}
-	}
-	for _, e := range m.finished {
-		if err := expiry.Put(e.key, e.val); err != nil {
-			return err
-		}
-	}
-	keys := make([]Key, 0, len(m.tasks))
-	for k := range m.tasks {
-		keys = append(keys, k)
-	}
-	slices.SortFunc(keys, func(a, b Key) int { return bytes.Compare(a[:], b[:]) })
-	var arena []byte
-	for i := range keys {
-		k, t := keys[i][:], m.tasks[keys[i]]
-		if t.Task == nil {
-			continue // purged, deleted above
-		}
-		val, err := appendRecord(&arena, t.Task, len(keys)-i)
-		if err != nil {
-			return err
-		}
-		if !t.Status.Final() {
-			if err := live.Put(k, val); err != nil {
-				return err
-			}
-			continue
-		}
-		if t.inStore {
-			if err := live.Delete(k); err != nil {
-				return err
-			}
-		}
-		if err := done.Put(k, val); err != nil {
-			return err
-		}
-		if t.Status != Status_SUCCESS {
-			if err := failed.Put(k, nil); err != nil {
-				return err
-			}
-		}
-	}
-	return errors.Join(live.Done(), done.Done(), expiry.Done(), failed.Done())
-}
-
-func (m *memtable) writeNames(tx store.Tx) error {
-	return writeRecords(tx, bucketNames, m.names, nameKey, func(k *Key) ([]byte, error) {
-		if k == nil {
-			return nil, nil
-		}
-		return k[:], nil
-	})
-}
-
-func (m *memtable) writeKeys(tx store.Tx) error {
-	keys, until := tx.Writer(bucketKeys), tx.Writer(bucketKeyExpiry)
-	for _, k := range m.purgedExpiries {
-		if err := until.Delete(k); err != nil {
-			return err
-		}
-	}
-	for key, r := range m.keys {
-		if r == nil {
-			if err := keys.Delete([]byte(key)); err != nil {
-				return err
-			}
-			continue
-		}
-		val, err := r.MarshalVT()
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(keys.Put([]byte(key), val), until.Put(expiryKey(r.ExpiresMs, key), nil)); err != nil {
-			return err
-		}
-	}
-	return errors.Join(keys.Done(), until.Done())
-}
-
-// recordArena is the largest buffer that appendRecord allocates for several records, in bytes.
-const recordArena = 64 << 10
-
-// appendRecord encodes t into *buf and returns the record, with room for its checksum. left is the
-// number of records still to be encoded, including this one. If *buf is full, appendRecord
-// allocates a new one that is about large enough for them, because most writes have only a few
-// records.
-func appendRecord(buf *[]byte, t *Task, left int) ([]byte, error) {
-	size := t.SizeVT()
-	if need := size + store.ChecksumSize; cap(*buf)-len(*buf) < need {
-		*buf = make([]byte, 0, max(need, min(left*need, recordArena)))
-	}
-	n := len(*buf)
-	*buf = (*buf)[:n+size+store.ChecksumSize]
-	val := (*buf)[n : n+size : n+size+store.ChecksumSize]
-	_, err := t.MarshalToSizedBufferVT(val)
-	return val, err
-}
-
-func decodeTask(val []byte) (*Task, error) {
-	t := new(Task)
-	if err := t.UnmarshalVT(val); err != nil {
-		return nil, store.Damaged("decode task record: %w", err)
-	}
-	return t, nil
-}
-
-func decodeIdempotencyRecord(val []byte) (*IdempotencyRecord, error) {
-	r := new(IdempotencyRecord)
-	if err := r.UnmarshalVT(val); err != nil {
-		return nil, store.Damaged("decode Idempotency-Key: %w", err)
-	}
-	return r, nil
-}
-
-// appendFinished appends a task to a value of bucketFinished: its key, status and size.
-func appendFinished(val []byte, t *Task) []byte {
-	return appendFinishedEntry(val, Key(t.Key), t.Status, t.storedBytes())
-}
-
-func appendFinishedEntry(val []byte, k Key, status Status, size int64) []byte {
-	return protowire.AppendVarint(append(append(val, k[:]...), byte(status)), uint64(size))
-}
-
-// eachFinished calls f for every task in a value of bucketFinished.
-func eachFinished(val []byte, f func(k Key, status Status, size int64) error) error {
-	for len(val) > 0 {
-		const head = len(Key{}) + 1
-		if len(val) < head {
-			return store.Damaged("the record of finished tasks is cut short")
-		}
-		size, n := protowire.ConsumeVarint(val[head:])
-		if n < 0 {
-			return store.Damaged("the record of finished tasks: %w", protowire.ParseError(n))
-		}
-		if err := f(Key(val), Status(val[head-1]), int64(size)); err != nil {
-			return err
-		}
-		val = val[head+n:]
-	}
-	return nil
-}
-
-func expiryKey(ms int64, key string) []byte { return append(u64(uint64(ms)), key...) }
+func (k Key) bytes() []byte { return k[:] }
 
 func u64(v uint64) []byte { return binary.BigEndian.AppendUint64(make([]byte, 0, 8), v) }
 

@@ -52,7 +52,7 @@ func (n *Node) AcceptsTasks() bool { return !n.Down && !n.Gone && !n.Draining &&
 
 func (a *applier) putNode(n *Node) {
 	a.nodes[n.Number] = n
-	a.active.nodes[n.Number] = n
+	a.mem.nodes.put(n.Number, n)
 	a.changes.Nodes = true
 }
 

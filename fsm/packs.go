@@ -86,13 +86,13 @@ func (a *applier) putPack(p *Pack) {
 	a.notePackChange(p.Name)
 	if len(p.Releases) == 0 {
 		delete(a.packs, p.Name)
-		a.active.packs[p.Name] = nil
+		a.mem.packs.put(p.Name, nil)
 		return
 	}
 	p.chooseCurrent()
 	a.packs[p.Name] = p
-	a.active.packs[p.Name] = p
-	a.active.bytes += p.SizeVT()
+	a.mem.packs.put(p.Name, p)
+	a.mem.bytes += p.SizeVT()
 }
 
 // dropReleases removes the releases that gone selects. No unfinished task may need them.

@@ -46,7 +46,7 @@ func TestPackPutRecord(t *testing.T) {
 		}
 	}
 	check()
-	if m.active.size() == 0 || m.active.bytes < len(cmd.Info) {
+	if m.mem.size() == 0 || m.mem.bytes < len(cmd.Info) {
 		t.Error("a pack alone does not count in the memtable: it would not be written")
 	}
 	if c := m.changes[0]; !c.Packs || c.Nodes || len(c.Tasks) != 0 {

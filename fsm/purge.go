@@ -46,7 +46,10 @@ type taskPurge struct {
 
 // purgeTasks returns how many finished tasks it has looked at.
 func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
-	p := &taskPurge{applier: a, Purge: c, tx: tx, gone: setOf(a.active.purgedFinished), workflows: workflowCache{}}
+	p := &taskPurge{applier: a, Purge: c, tx: tx, gone: map[string]bool{}, workflows: workflowCache{}}
+	for _, k := range a.mem.finished.active.deleted {
+		p.gone[string(k)] = true
+	}
 	if !a.byHolder {
 		err = p.deleteOldest()
 		return p.seen, err
@@ -60,14 +63,6 @@ func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
 		err = p.deleteExcess(p.limits())
 	}
 	return p.seen, err
-}
-
-func setOf(keys [][]byte) map[string]bool {
-	set := make(map[string]bool, len(keys))
-	for _, k := range keys {
-		set[string(k)] = true
-	}
-	return set
 }
 
 // exceeds reports whether the finished tasks are too many or too large.
@@ -192,7 +187,7 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 			return nil
 		}
 		if bytes.Equal(w.GetLastTask(), t.Key) {
-			p.active.workflows[Key(w.Key)] = nil
+			p.mem.workflows.put(Key(w.Key), nil)
 		}
 		p.forgetTask(t)
 		return nil
@@ -224,7 +219,8 @@ func (p *taskPurge) split() error {
 // remove removes a record of bucketFinished. It calls f for each of its tasks that no user has deleted.
 func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) error {
 	key := at.bytes()
-	p.active.purgedFinished, p.gone[string(key)] = append(p.active.purgedFinished, key), true
+	p.mem.finished.delete(key)
+	p.gone[string(key)] = true
 	if at.mixed {
 		p.finished.mixed--
 	}

@@ -166,7 +166,7 @@ func TestPurgeKeys(t *testing.T) {
 	remembers := func() (keys []string) {
 		m.mustFlush()
 		for _, key := range []string{"a", "b", "c"} {
-			if r, err := m.idempotencyRecord(key); err != nil {
+			if r, err := m.mem.keys.get(m.State, key); err != nil {
 				t.Fatal(err)
 			} else if r != nil {
 				keys = append(keys, key)

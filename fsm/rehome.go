@@ -93,7 +93,8 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 		}
 	}
 	a.auth.keys, a.auth.secretRotation = nil, nil
-	a.active.auth[authKeys], a.active.auth[authRotation] = nil, nil
+	a.mem.auth.put(authKeys, nil)
+	a.mem.auth.put(authRotation, nil)
 	return nil
 }
 

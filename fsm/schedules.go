@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"pytasks/fsm/store"
 )
 
 // What a schedule does about ticks that it missed because the cluster was down.
@@ -311,7 +309,7 @@ func (n *NewTask) valid() bool {
 // putSchedule stores the record of a schedule. nil deletes it.
 func (a *applier) putSchedule(name string, s *Schedule) {
 	a.changes.Schedules = true
-	a.active.schedules[name] = s
+	a.mem.schedules.put(name, s)
 	i, found := slices.BinarySearchFunc(a.scheduleList, name, func(s *Schedule, name string) int {
 		return cmp.Compare(s.Name, name)
 	})
@@ -326,11 +324,7 @@ func (a *applier) putSchedule(name string, s *Schedule) {
 		a.scheduleList = slices.Insert(a.scheduleList, i, s)
 	}
 	a.schedules[name] = s
-	a.active.bytes += s.SizeVT()
-}
-
-func (m *memtable) writeSchedules(tx store.Tx) error {
-	return writeRecords(tx, bucketSchedules, m.schedules, nameKey, (*Schedule).MarshalVT)
+	a.mem.bytes += s.SizeVT()
 }
 
 // runsOf returns the unfinished tasks of a schedule, in the order of the queue.
@@ -371,8 +365,4 @@ func (s *State) Schedules() []*Schedule {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.Clone(s.scheduleList)
-}
-
-func sortedSchedules(byName map[string]*Schedule) []*Schedule {
-	return slices.SortedFunc(maps.Values(byName), func(a, b *Schedule) int { return cmp.Compare(a.Name, b.Name) })
 }

@@ -67,5 +67,6 @@ func (a *applier) scriptRun(n *NewTask, r *PackRelease) {
 	p.addRun(a.taskOwner(), r.Release)
 	// Two programs of a user may take turns with every task. putPack would make each node look at all its
 	// packs again each time, although no release has changed.
-	a.packs[p.Name], a.active.packs[p.Name] = p, p
+	a.packs[p.Name] = p
+	a.mem.packs.put(p.Name, p)
 }

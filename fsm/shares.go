@@ -100,24 +100,23 @@ type ownerWorkflows struct {
 	bytes int64 // see Workflow.listBytes
 }
 
-// countWorkflow adds an unfinished workflow if by is 1, and removes it if by is -1. w may be nil. mu is
-// held.
-func (s *State) countWorkflow(w *Workflow, by int64) {
+// countWorkflow adds an unfinished workflow if by is 1, and removes it if by is -1. w may be nil.
+func (c *contents) countWorkflow(w *Workflow, by int64) {
 	if w == nil {
 		return
 	}
-	o := s.workflowsOf[w.Owner]
+	o := c.workflowsOf[w.Owner]
 	if o == nil {
 		o = &ownerWorkflows{keys: btree.NewG(8, func(a, b Key) bool { return a.compare(b) < 0 })}
-		s.workflowsOf[strings.Clone(w.Owner)] = o
+		c.workflowsOf[strings.Clone(w.Owner)] = o
 	}
 	size := by * w.listBytes()
-	s.workflowBytes += size
+	c.workflowBytes += size
 	o.bytes += size
 	if by > 0 {
 		o.keys.ReplaceOrInsert(Key(w.Key))
 	} else if o.keys.Delete(Key(w.Key)); o.keys.Len() == 0 {
-		delete(s.workflowsOf, w.Owner)
+		delete(c.workflowsOf, w.Owner)
 	}
 }
 

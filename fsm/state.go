@@ -1,10 +1,8 @@
 package fsm
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -103,39 +101,15 @@ type State struct {
 	write func(*memtable, *store.DB) error // replaced by tests
 
 	mu             sync.RWMutex
-	db             *store.DB                  // guarded by mu
-	active         *memtable                  // guarded by mu
-	flushing       *memtable                  // guarded by mu; being written to the store, or nil
-	flushDone      chan struct{}              // guarded by mu; closed when flushing has been written
-	index          *index                     // guarded by mu
-	nodes          map[uint32]*Node           // guarded by mu
-	packs          map[string]*Pack           // guarded by mu; by name
-	users          map[string]*User           // guarded by mu; by name
-	schedules      map[string]*Schedule       // guarded by mu; by name
-	scheduleList   []*Schedule                // guarded by mu; the same, sorted by name
-	workflows      map[Key]*Workflow          // guarded by mu; those that have not finished
-	workflowBytes  int64                      // guarded by mu; see Workflow.listBytes; of those that have not finished
-	workflowsOf    map[string]*ownerWorkflows // guarded by mu; the same by owner
-	auth           authState                  // guarded by mu
-	audit          auditEncoder               // guarded by mu
-	events         eventState                 // guarded by mu
-	finished       finishedStats              // guarded by mu
-	uploads        *uploads                   // guarded by mu
-	keyStats       idempotencyStats           // guarded by mu
-	applied        uint64                     // guarded by mu
-	storedIndex    uint64                     // guarded by mu; index of the last log entry that the store includes
-	now            int64                      // guarded by mu; the cluster's time, see Now
-	clockOffset    int64                      // guarded by mu; see ClockOffset
-	lastOrder      uint64                     // guarded by mu; Task.Order of the newest task
-	level          atomic.Uint32              // changed with mu held
-	newestKey      Key                        // guarded by mu; no task key in the store is higher
-	restores       atomic.Uint64              // how often a restore has replaced the store; changed with mu held
-	appliedChanged chan struct{}              // guarded by mu; closed when applied grows, if hasWaiters
-	hasWaiters     bool                       // guarded by mu; a goroutine waits for appliedChanged
-
-	auditBytes [auditClasses]int64         // guarded by mu; size of each class
-	crashed    bool                        // guarded by mu; the store is no longer written, see SimulateCrash
-	broken     atomic.Pointer[brokenError] // why nothing more is applied or written; nil if nothing is wrong
+	contents                                   // guarded by mu
+	flushDone      chan struct{}               // guarded by mu; closed when the last flush has ended
+	audit          auditEncoder                // guarded by mu
+	level          atomic.Uint32               // changed with mu held
+	restores       atomic.Uint64               // how often a restore has replaced the store; changed with mu held
+	appliedChanged chan struct{}               // guarded by mu; closed when applied grows, if hasWaiters
+	hasWaiters     bool                        // guarded by mu; a goroutine waits for appliedChanged
+	crashed        bool                        // guarded by mu; the store is no longer written, see SimulateCrash
+	broken         atomic.Pointer[brokenError] // why nothing more is applied or written; nil if nothing is wrong
 
 	waiters finishWaiters
 	wake    chan struct{} // to the flusher, capacity 1
@@ -209,110 +183,12 @@ func (s *State) open() error {
 
 func (s *State) path() string { return s.cfg.Dir + "/state.db" }
 
-// load reads the parts of db that the state keeps in memory. It returns a function that switches
-// the state to db and these parts. Open calls that function at once, and a restore calls it with mu
-// held.
-func (s *State) load(db *store.DB) (use func(), err error) {
-	x, nodes, packs, users := newIndex(), map[uint32]*Node{}, map[string]*Pack{}, map[string]*User{}
-	schedules := map[string]*Schedule{}
-	var finished finishedStats
-	uploads := newUploads()
-	var workflows map[Key]*Workflow
-	var auth authState
-	var audits [auditClasses]int64
-	var keys idempotencyStats
-	var events eventState
-	var applied, lastOrder uint64
-	var now, clockOffset int64
-	var level uint32
-	var newest Key
-	err = db.View(func(tx store.Tx) error {
-		level = storedLevel(tx)
-		if err := checkLevel(level); err != nil {
-			return err
-		}
-		meta := map[string]uint64{} // empty in a new store
-		err := tx.Bucket(bucketMeta).Each(func(k, v []byte) error {
-			meta[string(k)] = readU64(v)
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-		applied, lastOrder = meta[string(metaApplied)], meta[string(metaLastOrder)]
-		now, clockOffset = int64(meta[string(metaNow)]), int64(meta[string(metaClockOffset)])
-		for _, name := range [][]byte{bucketLive, bucketDone} {
-			if k, _ := tx.Bucket(name).Cursor().Last(); bytes.Compare(k, newest[:]) > 0 {
-				newest = Key(k)
-			}
-		}
-		x.rates.nowUs, x.byOwner = now*1000, level >= Level3
-		if err := loadLimits(tx, x); err != nil {
-			return err
-		}
-		err = tx.Bucket(bucketLive).Each(func(_, v []byte) error {
-			t, err := decodeTask(v)
-			if err == nil {
-				x.set(t)
-				uploads.countTask(t, 1)
-				x.tasks[Key(t.Key)].inStore = true
-			}
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		files, err := loadFiles(tx, x.tasks, uploads)
-		if err != nil {
-			return err
-		}
-		x.countFailedParts(tx)
-		if workflows, err = loadWorkflows(tx, x.steps); err != nil {
-			return err
-		}
-		err = errors.Join(
-			readRecords(tx, bucketNodes, binary.BigEndian.Uint32, nodes),
-			readRecords(tx, bucketPacks, nameOf, packs),
-			readRecords(tx, bucketUsers, nameOf, users),
-			readRecords(tx, bucketSchedules, nameOf, schedules),
-		)
-		if err != nil {
-			return err
-		}
-		if auth, err = loadAuth(tx); err != nil {
-			return err
-		}
-		auth.envIndex = applied
-		if audits, err = loadAudits(tx); err != nil {
-			return err
-		}
-		if events, err = loadEvents(tx); err != nil {
-			return err
-		}
-		err = tx.Bucket(bucketKeys).Each(func(k, v []byte) error {
-			keys.add(string(k), len(v), 0)
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-		return finished.load(tx, workflows, files)
-	})
-	if err != nil {
-		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
+// view calls f with a read transaction. mu is held.
+func (s *State) view(f func(tx store.Tx) error) error {
+	if broken := s.broken.Load(); broken != nil && errors.Is(broken, store.ErrDamaged) {
+		return broken
 	}
-	return func() {
-		s.db, s.index, s.nodes, s.packs, s.users, s.auth, s.finished = db, x, nodes, packs, users, auth, finished
-		s.auditBytes, s.keyStats, s.uploads, s.schedules, s.workflows = audits, keys, uploads, schedules, workflows
-		s.scheduleList = sortedSchedules(schedules)
-		s.events, s.workflowBytes, s.workflowsOf = events, 0, map[string]*ownerWorkflows{}
-		for _, w := range workflows {
-			s.countWorkflow(w, 1)
-		}
-		s.applied, s.storedIndex, s.lastOrder, s.now, s.clockOffset = applied, applied, lastOrder, now, clockOffset
-		s.active, s.flushing, s.newestKey = newMemtable(0), nil, newest
-		s.level.Store(level)
-	}, nil
+	return s.reportDamage(s.db.View(f))
 }
 
 // Close writes everything to disk and marks the store as complete. It is safe to call twice.

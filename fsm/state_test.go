@@ -196,7 +196,6 @@ func TestMemtableOverStore(t *testing.T) {
 	m.ok(assign(k(1), 1, place(1, 1)), assign(k(2), 1, place(1, 1)))
 	m.mu.Lock() // as flush does before it writes
 	m.swapMemtable()
-	m.flushDone = make(chan struct{})
 	m.mu.Unlock()
 	m.ok(finish(k(1), 1, `1`))
 	m.is(Status_SUCCESS, 1, k(1)) // in the memtable
@@ -207,11 +206,11 @@ func TestMemtableOverStore(t *testing.T) {
 	}
 	m.gives(Code_KEY_REUSED, keyed("once", "other", 1, task(9)))
 	m.mu.Lock()
-	if err := m.flushing.write(m.db); err != nil {
+	if err := m.mem.write(m.db); err != nil {
 		t.Fatal(err)
 	}
 	close(m.flushDone)
-	m.flushing = nil
+	m.mem.written()
 	m.mu.Unlock()
 	m.mustFlush()
 	m.is(Status_SUCCESS, 1, k(1))
@@ -277,8 +276,8 @@ func TestBehind(t *testing.T) {
 		t.Fatalf("stored up to %d before the memtable is full", m.storedIndex)
 	}
 	m.ok(tick(1))
-	if got, want := m.storedIndex, m.index-1; got != want || m.active.size() != 0 {
-		t.Errorf("stored up to %d with %d changes in memory, want %d and none", got, m.active.size(), want)
+	if got, want := m.storedIndex, m.index-1; got != want || m.mem.size() != 0 {
+		t.Errorf("stored up to %d with %d changes in memory, want %d and none", got, m.mem.size(), want)
 	}
 	m.is(Status_PENDING, 0, k(0), k(maxBehind*flushSize-1))
 }

@@ -53,7 +53,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		a.enqueue(nil, t)
 		if t.CustomId != "" {
 			k := Key(t.Key)
-			a.active.names[t.CustomId] = &k
+			a.mem.names.put(t.CustomId, &k)
 		}
 	}
 	out := &Outcome{Ids: ids}
@@ -95,7 +95,7 @@ func (a *applier) rememberKey(key string, hash []byte, keepMs int64, ids []strin
 		return err
 	}
 	r := &IdempotencyRecord{BodyHash: hash, Ids: ids, ExpiresMs: a.now + keepMs}
-	a.active.keys[key] = r
+	a.mem.keys.put(key, r)
 	a.keyStats.add(key, r.SizeVT(), r.ExpiresMs)
 	return nil
 }
@@ -127,9 +127,9 @@ func (s *State) RepeatedSubmit(c *Command) (*Outcome, error) {
 
 // dropKeyExpiry deletes the old expiry time of an Idempotency-Key that gets a new one.
 func (a *applier) dropKeyExpiry(key string) error {
-	r, err := a.idempotencyRecord(key)
+	r, err := a.mem.keys.get(a.State, key)
 	if r != nil {
-		a.active.purgedExpiries = append(a.active.purgedExpiries, expiryKey(r.ExpiresMs, key))
+		a.mem.keyExpiries.delete(expiryKey(r.ExpiresMs, key))
 		a.keyStats.remove(key, r.SizeVT())
 	}
 	return err
@@ -141,7 +141,7 @@ func (a *applier) storedAnswer(key string, hash []byte) (*Outcome, error) {
 	if key == "" {
 		return nil, nil
 	}
-	r, err := a.idempotencyRecord(key)
+	r, err := a.mem.keys.get(a.State, key)
 	if err != nil || r == nil || r.ExpiresMs <= a.now {
 		return nil, err
 	}

@@ -38,6 +38,13 @@ func (k uploadKey) compare(other uploadKey) int {
 	return cmp.Or(bytes.Compare(k.digest[:], other.digest[:]), strings.Compare(k.owner, other.owner))
 }
 
+func (u *upload) encode() ([]byte, error) {
+	if u == nil {
+		return nil, nil
+	}
+	return append(u64(uint64(u.size)), u64(uint64(u.expiresMs))...), nil
+}
+
 func parseUpload(key, val []byte) (uploadKey, *upload, error) {
 	if len(key) < blobKeyLen || len(val) != 16 {
 		return uploadKey{}, nil, store.Damaged("the record %x of an upload has the wrong length", key)
@@ -120,7 +127,7 @@ func (a *applier) filePut(c *FilePut) (*Outcome, error) {
 		u.expiresMs = max(u.expiresMs, old.expiresMs)
 	}
 	a.uploads.set(key, u)
-	a.active.uploads[key] = u
+	a.mem.uploads.put(key, u)
 	return &Outcome{}, nil
 }
 
@@ -140,18 +147,9 @@ func (a *applier) purgeUploads(_ store.Tx, c *Purge) (deleted uint32, err error)
 	}
 	for _, key := range expired {
 		a.uploads.set(key, nil)
-		a.active.uploads[key] = nil
+		a.mem.uploads.put(key, nil)
 	}
 	return uint32(len(expired)), nil
-}
-
-func (m *memtable) writeUploads(tx store.Tx) error {
-	return writeRecords(tx, bucketBlobs, m.uploads, uploadKey.key, func(u *upload) ([]byte, error) {
-		if u == nil {
-			return nil, nil
-		}
-		return append(u64(uint64(u.size)), u64(uint64(u.expiresMs))...), nil
-	})
 }
 
 // Uploaded returns the size of the files that count against the quota for uploads, in bytes: those of one

@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"pytasks/fsm/store"
 )
 
 // ScopeAdmin is the scope of administrators. It includes all permissions.
@@ -174,17 +172,13 @@ func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 // putUser stores the record of a user. nil deletes it.
 func (a *applier) putUser(name string, u *User) {
 	a.changes.Users = true
-	a.active.users[name] = u
+	a.mem.users.put(name, u)
 	if u == nil {
 		delete(a.users, name)
 		return
 	}
 	a.users[name] = u
-	a.active.bytes += u.SizeVT()
-}
-
-func (m *memtable) writeUsers(tx store.Tx) error {
-	return writeRecords(tx, bucketUsers, m.users, nameKey, (*User).MarshalVT)
+	a.mem.bytes += u.SizeVT()
 }
 
 // User returns the record of a user, nil if there is none.

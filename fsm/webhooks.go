@@ -94,7 +94,7 @@ func (a *applier) webhookRemove(c *WebhookRemove) (*Outcome, error) {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
 	delete(a.auth.webhooks, c.Name)
-	a.active.auth[webhookPrefix+c.Name] = nil
+	a.mem.auth.put(webhookPrefix+c.Name, nil)
 	a.changes.Webhooks = true
 	return &Outcome{}, nil
 }

@@ -44,7 +44,7 @@ func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
 		}
 	}
 	if c.Last {
-		a.active.workflows[Key(w.Key)] = nil
+		a.mem.workflows.put(Key(w.Key), nil)
 		a.changes.Deleted = true
 	}
 	return &Outcome{Status: w.Status}, nil

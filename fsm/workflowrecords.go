@@ -29,8 +29,8 @@ func (a *applier) putWorkflow(old, w *Workflow) {
 		a.workflows[key] = w
 		a.countWorkflow(w, 1)
 	}
-	a.active.workflows[key] = w
-	a.active.bytes += w.SizeVT()
+	a.mem.workflows.put(key, w)
+	a.mem.bytes += w.SizeVT()
 	a.changes.Workflows = append(a.changes.Workflows, WorkflowChange{old, w})
 }
 
@@ -61,60 +61,7 @@ func (s *State) workflow(k Key) (*Workflow, error) {
 	if w := s.workflows[k]; w != nil {
 		return w, nil
 	}
-	for _, m := range []*memtable{s.active, s.flushing} {
-		if m == nil {
-			continue
-		}
-		if w, ok := m.workflows[k]; ok {
-			return w, nil
-		}
-	}
-	var w *Workflow
-	err := s.view(func(tx store.Tx) (err error) {
-		if val, ok := tx.Bucket(bucketWorkflows).Get(k[:]); ok {
-			w, err = decodeWorkflow(val)
-		}
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return w, nil
-}
-
-func decodeWorkflow(val []byte) (*Workflow, error) {
-	w := new(Workflow)
-	if err := w.UnmarshalVT(val); err != nil {
-		return nil, store.Damaged("decode the record of a workflow: %w", err)
-	}
-	return w, nil
-}
-
-func (m *memtable) writeWorkflows(tx store.Tx) error {
-	keyOf := func(k Key) []byte { return k[:] }
-	return writeRecords(tx, bucketWorkflows, m.workflows, keyOf, func(w *Workflow) ([]byte, error) {
-		if w == nil {
-			return nil, nil
-		}
-		return w.MarshalVT()
-	})
-}
-
-// loadWorkflows reads the workflows that have unfinished steps.
-func loadWorkflows(tx store.Tx, steps map[Key]int) (map[Key]*Workflow, error) {
-	unfinished := map[Key]*Workflow{}
-	for k := range steps {
-		val, ok := tx.Bucket(bucketWorkflows).Get(k[:])
-		if !ok {
-			return nil, store.Damaged("workflow %s has unfinished steps, but no record", k)
-		}
-		w, err := decodeWorkflow(val)
-		if err != nil {
-			return nil, err
-		}
-		unfinished[k] = w
-	}
-	return unfinished, nil
+	return s.mem.workflows.get(s, k)
 }
 
 // workflowCache has the workflows of the tasks that a purge looks at. Many tasks in a row belong to
@@ -191,17 +138,6 @@ func (s *State) workflowPage(before Key) ([]*Workflow, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	isNext := func(k Key) bool { return before == Key{} || bytes.Compare(k[:], before[:]) < 0 }
-	latest := map[Key]*Workflow{} // records of the memtables; nil for deleted ones
-	for _, m := range []*memtable{s.flushing, s.active} {
-		if m == nil {
-			continue
-		}
-		for k, w := range m.workflows {
-			if isNext(k) {
-				latest[k] = w
-			}
-		}
-	}
 	var page []*Workflow
 	var last []byte // workflows below it belong to the next page
 	err := s.view(func(tx store.Tx) error {
@@ -217,10 +153,10 @@ func (s *State) workflowPage(before Key) ([]*Workflow, error) {
 				last = page[len(page)-1].Key
 				break
 			}
-			if _, ok := latest[Key(k)]; ok {
+			if _, ok := s.mem.workflows.changed(Key(k)); ok {
 				continue
 			}
-			w, err := decodeWorkflow(val)
+			w, err := s.mem.workflows.parse(val)
 			if err != nil {
 				return err
 			}
@@ -232,8 +168,8 @@ func (s *State) workflowPage(before Key) ([]*Workflow, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range latest {
-		if w != nil && bytes.Compare(w.Key, last) > 0 {
+	for k, w := range s.mem.workflows.changes {
+		if w != nil && isNext(k) && bytes.Compare(w.Key, last) > 0 {
 			page = append(page, w)
 		}
 	}

@@ -196,8 +196,6 @@ func TestWorkflowParts(t *testing.T) {
 	m.ends(success, success, success)
 }
 
-func (k Key) bytes() []byte { return k[:] }
-
 // TestStepStartsAtOnce checks that the leader can assign a step, or its parts, in the same command that
 // makes them ready.
 func TestStepStartsAtOnce(t *testing.T) {

@@ -1,0 +1,153 @@
+package fsm
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"pytasks/fsm/store"
+)
+
+// contents is a store and everything that the state keeps in memory about it. A restore replaces all of it.
+type contents struct {
+	db  *store.DB
+	mem *memtable
+
+	index         *index
+	nodes         map[uint32]*Node
+	packs         map[string]*Pack           // by name
+	users         map[string]*User           // by name
+	schedules     map[string]*Schedule       // by name
+	scheduleList  []*Schedule                // the same, sorted by name
+	workflows     map[Key]*Workflow          // those that have not finished
+	workflowBytes int64                      // see Workflow.listBytes; of those that have not finished
+	workflowsOf   map[string]*ownerWorkflows // the same by owner
+	auth          authState
+	auditBytes    [auditClasses]int64 // size of each class
+	events        eventState
+	finished      finishedStats
+	uploads       *uploads
+	keyStats      idempotencyStats
+
+	applied     uint64
+	storedIndex uint64 // index of the last log entry that the store includes
+	now         int64  // the cluster's time, see Now
+	clockOffset int64  // see ClockOffset
+	lastOrder   uint64 // Task.Order of the newest task
+	newestKey   Key    // no task key in the store is higher
+}
+
+// load reads the parts of db that the state keeps in memory. It returns a function that switches
+// the state to db and these parts. Open calls that function at once, and a restore calls it with mu
+// held.
+func (s *State) load(db *store.DB) (use func(), err error) {
+	c := &contents{db: db, mem: newMemtable(), index: newIndex(), uploads: newUploads()}
+	var level uint32
+	err = db.View(func(tx store.Tx) error {
+		level = storedLevel(tx)
+		if err := checkLevel(level); err != nil {
+			return err
+		}
+		for _, load := range []func(store.Tx) error{
+			c.loadMeta, c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished,
+			c.loadRecords, c.loadAuth, c.loadAudits, c.loadEvents, c.loadKeys,
+		} {
+			if err := load(tx); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
+	}
+	return func() {
+		s.contents = *c
+		s.level.Store(level)
+	}, nil
+}
+
+func (c *contents) loadMeta(tx store.Tx) error {
+	values := map[string]uint64{} // empty in a new store
+	err := tx.Bucket(bucketMeta).Each(func(k, v []byte) error {
+		values[string(k)] = readU64(v)
+		return nil
+	})
+	c.applied, c.lastOrder = values[string(metaApplied)], values[string(metaLastOrder)]
+	c.now, c.clockOffset = int64(values[string(metaNow)]), int64(values[string(metaClockOffset)])
+	c.storedIndex = c.applied
+	return err
+}
+
+// loadTasks adds the unfinished tasks to the index.
+func (c *contents) loadTasks(tx store.Tx) error {
+	for _, name := range [][]byte{bucketLive, bucketDone} {
+		if k, _ := tx.Bucket(name).Cursor().Last(); bytes.Compare(k, c.newestKey[:]) > 0 {
+			c.newestKey = Key(k)
+		}
+	}
+	err := tx.Bucket(bucketLive).Each(func(_, v []byte) error {
+		t, err := decodeTask(v)
+		if err == nil {
+			c.index.set(t)
+			c.uploads.countTask(t, 1)
+			c.index.tasks[Key(t.Key)].inStore = true
+		}
+		return err
+	})
+	if err == nil {
+		c.index.countFailedParts(tx)
+	}
+	return err
+}
+
+// loadWorkflows reads the workflows that have unfinished steps.
+func (c *contents) loadWorkflows(tx store.Tx) error {
+	c.workflows, c.workflowsOf = map[Key]*Workflow{}, map[string]*ownerWorkflows{}
+	for k := range c.index.steps {
+		w, err := c.mem.workflows.read(tx, k)
+		if w == nil {
+			return cmp.Or(err, store.Damaged("workflow %s has unfinished steps, but no record", k))
+		}
+		c.workflows[k] = w
+		c.countWorkflow(w, 1)
+	}
+	return nil
+}
+
+// loadFinished counts the finished tasks and the uploads.
+func (c *contents) loadFinished(tx store.Tx) error {
+	files, err := loadFiles(tx, c.index.tasks, c.uploads)
+	if err != nil {
+		return err
+	}
+	return c.finished.load(tx, c.workflows, files)
+}
+
+// loadRecords reads the tables that are in memory completely.
+func (c *contents) loadRecords(tx store.Tx) error {
+	var errs [4]error
+	c.nodes, errs[0] = c.mem.nodes.load(tx, binary.BigEndian.Uint32)
+	c.packs, errs[1] = c.mem.packs.load(tx, nameOf)
+	c.users, errs[2] = c.mem.users.load(tx, nameOf)
+	c.schedules, errs[3] = c.mem.schedules.load(tx, nameOf)
+	if err := errors.Join(errs[:]...); err != nil {
+		return err
+	}
+	c.scheduleList = slices.SortedFunc(maps.Values(c.schedules), func(a, b *Schedule) int {
+		return cmp.Compare(a.Name, b.Name)
+	})
+	return nil
+}
+
+// loadKeys counts the Idempotency-Keys.
+func (c *contents) loadKeys(tx store.Tx) error {
+	return tx.Bucket(bucketKeys).Each(func(k, v []byte) error {
+		c.keyStats.add(string(k), len(v), 0)
+		return nil
+	})
+}
