@@ -2,7 +2,12 @@ package browser
 
 import (
 	_ "embed"
+	"encoding/json"
 	"slices"
+
+	"github.com/chromedp/cdproto/accessibility"
+	"github.com/chromedp/cdproto/dom"
+	"github.com/chromedp/cdproto/runtime"
 )
 
 // accessibilityScript is an expression. Its value is an object with the checks.
@@ -16,20 +21,21 @@ var namedRoles = []string{
 	"menuitem", "image", "dialog", "Date", "DateTime", "InputTime", "ColorWell", "DisclosureTriangle",
 }
 
-// accessibilityNode is an element as screen readers see it.
-type accessibilityNode struct {
-	Ignored          bool
-	Role, Name       struct{ Value any }
-	BackendDOMNodeID int
-}
-
 // resolve returns the id of a node's element, or "" if the page has removed it.
-func (p *Page) resolve(n accessibilityNode) objectID {
-	var v struct{ Object struct{ ObjectID objectID } }
-	if p.try("DOM.resolveNode", params{"backendNodeId": n.BackendDOMNodeID}, &v) != nil {
+func (p *Page) resolve(n *accessibility.Node) objectID {
+	found, err := try(p, command(dom.ResolveNode, dom.ResolveNodeParams{BackendNodeID: n.BackendDOMNodeID}))
+	if err != nil {
 		return ""
 	}
-	return v.Object.ObjectID
+	return found.Object.ObjectID
+}
+
+// textOf returns the role or the name of a node, or "" if it has none.
+func textOf(v *accessibility.Value) (text string) {
+	if v != nil {
+		_ = json.Unmarshal(v.Value, &text) // other values are no text
+	}
+	return text
 }
 
 // CheckAccessibility fails the test for everything that AccessibilityProblems finds.
@@ -50,32 +56,25 @@ func (p *Page) AccessibilityProblems() []string {
 	if checks == "" {
 		p.t.Fatal("accessibility.js does not run in this page")
 	}
-	call := func(function string, result any, args ...any) {
-		p.t.Helper()
-		if err := p.callOn(checks, function, result, args...); err != nil {
-			p.t.Fatalf("check accessibility: %v", err)
-		}
-	}
-	call("function (touch) { this.checkPage(touch) }", nil, p.touch)
+	must(p, callOn[any](checks, "function (touch) { this.checkPage(touch) }", p.viewport.Mobile))
 
 	for more := true; more; {
 		p.Press("Tab")
-		call("function () { return this.afterTab() }", &more)
+		more = must(p, callOn[bool](checks, "function () { return this.afterTab() }"))
 	}
-	call("function () { this.checkFocus() }", nil)
+	must(p, callOn[any](checks, "function () { this.checkFocus() }"))
 
-	var tree struct{ Nodes []accessibilityNode }
-	p.call("Accessibility.getFullAXTree", nil, &tree)
-	for _, n := range tree.Nodes {
-		role, _ := n.Role.Value.(string)
-		if name, _ := n.Name.Value.(string); n.Ignored || name != "" || !slices.Contains(namedRoles, role) {
+	for _, n := range must(p, command(accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{})).Nodes {
+		if n.Ignored || textOf(n.Name) != "" || !slices.Contains(namedRoles, textOf(n.Role)) {
 			continue
 		}
 		if element := p.resolve(n); element != "" {
-			call("function (element, role) { this.reportNameless(element, role) }", nil, element, role)
+			must(p, command(runtime.CallFunctionOn, runtime.CallFunctionOnParams{
+				ObjectID:            checks,
+				FunctionDeclaration: "function (element, role) { this.reportNameless(element, role) }",
+				Arguments:           []*runtime.CallArgument{{ObjectID: element}, {Value: n.Role.Value}},
+			}))
 		}
 	}
-	var problems []string
-	call("function () { return this.problems() }", &problems)
-	return problems
+	return must(p, callOn[[]string](checks, "function () { return this.problems() }"))
 }

@@ -95,10 +95,7 @@ func TestUnreachable(t *testing.T) {
 		<button id="covered">a</button><div style="position: fixed; inset: 0 0 50% 0"></div>
 		<div style="position: fixed; bottom: 0"><button id="disabled" disabled>b</button><button id="hidden" style="visibility: hidden">c</button></div>`}))
 	for id, want := range map[string]string{"covered": "is covered by <div", "disabled": "is disabled", "hidden": "is hidden"} {
-		var at struct{ Problem string }
-		if err := p.callOn(p.object("document.getElementById('"+id+"')"), clickPoint, &at); err != nil {
-			t.Fatal(err)
-		}
+		at := must(p, callOn[point](p.object("document.getElementById('"+id+"')"), clickPoint))
 		if !strings.HasPrefix(at.Problem, want) {
 			t.Errorf("#%s %s, want %s", id, at.Problem, want)
 		}
@@ -125,6 +122,10 @@ func TestNetwork(t *testing.T) {
 	}
 	if got := p.Messages(); len(got) != 1 {
 		t.Errorf("got the messages %q, want one for the failed request", got)
+	}
+	p.Eval(`console.log("fine"); console.warn("careful"); setTimeout(() => { throw new Error("broken") }); new Promise((done) => setTimeout(done))`)
+	if got := p.Messages(); len(got) != 2 || !strings.Contains(got[0], "careful") || !strings.Contains(got[1], "broken") {
+		t.Errorf("got the messages %q, want the warning and the exception", got)
 	}
 }
 

@@ -9,5 +9,6 @@
 //	p.CheckConsoleAndRequests()
 //
 // Clicks and keys are real input events, so a test fails if a user could not reach an element
-// either. All methods wait for what they need, and end the test if it does not happen.
+// either. All methods wait for what they need, and end the test if it does not happen. The
+// package drives the browser with chromedp.
 package browser

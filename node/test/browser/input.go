@@ -5,6 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/chromedp/cdproto/accessibility"
+	"github.com/chromedp/cdproto/input"
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 )
 
 // Click waits until a user could click on an element, and then clicks on it. The test fails if the
@@ -38,8 +43,7 @@ func (p *Page) FillNamed(role, name, text string) {
 func (p *Page) fillIn(what string, find finder, text string) {
 	p.t.Helper()
 	p.reach(what, find)
-	var typed bool
-	if err := p.callOn(find(), `function (text) {
+	typed, err := try(p, callOn[bool](find(), `function (text) {
 		this.focus();
 		if (this.isContentEditable) { getSelection().selectAllChildren(this); return true }
 		const kinds = ["text", "search", "url", "tel", "email", "password", "number", "textarea"];
@@ -50,7 +54,8 @@ func (p *Page) fillIn(what string, find finder, text string) {
 		this.dispatchEvent(new Event("input", { bubbles: true }));
 		this.dispatchEvent(new Event("change", { bubbles: true }));
 		return false;
-	}`, &typed, text); err != nil {
+	}`, text))
+	if err != nil {
 		p.t.Fatalf("fill %s: %v", what, err)
 	}
 	switch {
@@ -58,7 +63,7 @@ func (p *Page) fillIn(what string, find finder, text string) {
 	case text == "":
 		p.Press("Delete")
 	default:
-		p.call("Input.insertText", params{"text": text}, nil)
+		must(p, command(input.InsertText, input.InsertTextParams{Text: text}))
 	}
 }
 
@@ -75,9 +80,9 @@ func (p *Page) Drop(selector string, files ...string) {
 		}
 	}
 	const copyFiles = 1
-	data := params{"items": []any{}, "files": paths, "dragOperationsMask": copyFiles}
-	for _, event := range []string{"dragEnter", "dragOver", "drop"} {
-		p.call("Input.dispatchDragEvent", params{"type": event, "x": x, "y": y, "data": data}, nil)
+	data := &input.DragData{Items: []*input.DragDataItem{}, Files: paths, DragOperationsMask: copyFiles}
+	for _, event := range []input.DispatchDragEventType{"dragEnter", "dragOver", "drop"} {
+		must(p, command(input.DispatchDragEvent, input.DispatchDragEventParams{Type: event, X: x, Y: y, Data: data}))
 	}
 }
 
@@ -90,8 +95,9 @@ func (p *Page) bySelector(selector string) finder {
 
 func (p *Page) byName(role, name string) finder {
 	return func() objectID {
-		var found struct{ Nodes []accessibilityNode }
-		err := p.try("Accessibility.queryAXTree", params{"objectId": p.object("document"), "role": role, "accessibleName": name}, &found)
+		found, err := try(p, command(accessibility.QueryAXTree, accessibility.QueryAXTreeParams{
+			ObjectID: p.object("document"), Role: role, AccessibleName: name,
+		}))
 		if err != nil {
 			return ""
 		}
@@ -107,32 +113,24 @@ func (p *Page) byName(role, name string) finder {
 func (p *Page) clickOn(what string, find finder) {
 	p.t.Helper()
 	x, y := p.reach(what, find)
-	for _, event := range []string{"mouseMoved", "mousePressed", "mouseReleased"} {
-		m := params{"type": event, "x": x, "y": y, "button": "left", "clickCount": 1}
-		if event == "mouseMoved" {
-			m["button"] = "none"
-		}
-		p.call("Input.dispatchMouseEvent", m, nil)
-	}
+	must(p, chromedp.Steps(chromedp.MouseEvent("mouseMoved", x, y), chromedp.MouseClickXY(x, y)))
 }
 
 // reach waits until the mouse can reach an element, and returns the point to click on.
 func (p *Page) reach(what string, find finder) (x, y float64) {
 	p.t.Helper()
 	for deadline := time.Now().Add(patience); ; {
-		at := struct {
-			Problem string
-			X, Y    float64
-		}{Problem: "does not exist"}
+		at := point{Problem: "does not exist"}
 		if element := find(); element != "" {
-			if err := p.callOn(element, clickPoint, &at); err != nil {
+			var err error
+			if at, err = try(p, callOn[point](element, clickPoint)); err != nil {
 				at.Problem = err.Error() // the browser has opened another page
 			}
 		}
 		if at.Problem == "" {
 			return at.X, at.Y
 		}
-		if time.Now().After(deadline) || p.connectionError() != nil {
+		if time.Now().After(deadline) || p.ctx.Err() != nil {
 			text, _ := p.evaluate(`document.body?.innerText.slice(0, 2000)`)
 			p.t.Fatalf("%s %s\nThe page shows: %s", what, at.Problem, text)
 		}
@@ -140,6 +138,13 @@ func (p *Page) reach(what string, find finder) (x, y float64) {
 	}
 }
 
+// point is the result of clickPoint: where to click on an element, or why a user cannot.
+type point struct {
+	Problem string
+	X, Y    float64
+}
+
+// clickPoint checks more than chromedp.Click, which also clicks on covered and disabled elements.
 const clickPoint = `async function () {
 	const frame = () => new Promise(requestAnimationFrame);
 	this.scrollIntoViewIfNeeded();
@@ -165,45 +170,23 @@ const nextChange = `new Promise((done) => {
 	setTimeout(() => { observer.disconnect(); done() }, 100);
 })`
 
-// keyCodes has the codes of keys that do not type a character.
-var keyCodes = map[string]int{
-	"Backspace": 8, "Tab": 9, "Enter": 13, "Escape": 27, "PageUp": 33, "PageDown": 34, "End": 35, "Home": 36,
-	"ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40, "Delete": 46,
+// modifiers are the keys that can be held.
+var modifiers = map[string]chromedp.Modifier{
+	"Alt": chromedp.ModifierAlt, "Control": chromedp.ModifierCtrl, "Meta": chromedp.ModifierMeta, "Shift": chromedp.ModifierShift,
 }
-
-// modifiers are the DevTools protocol's bits for keys that are held.
-var modifiers = map[string]int{"Alt": 1, "Control": 2, "Meta": 4, "Shift": 8}
 
 // Press presses a key, such as "a", "Tab", "Shift+Tab" or "Control+k".
 func (p *Page) Press(keys string) {
 	p.t.Helper()
-	held, key := 0, keys
-	for {
-		name, rest, found := strings.Cut(key, "+")
-		if !found || modifiers[name] == 0 {
-			break
+	var held chromedp.Modifier
+	for name, rest, _ := strings.Cut(keys, "+"); modifiers[name] != 0; name, rest, _ = strings.Cut(keys, "+") {
+		held, keys = held|modifiers[name], rest
+	}
+	for r, key := range kb.Keys {
+		if key.Key == keys {
+			must(p, chromedp.KeyEvent(string(r), chromedp.KeyModifiers(held)))
+			return
 		}
-		held |= modifiers[name]
-		key = rest
 	}
-	code, text := keyCodes[key], ""
-	switch {
-	case key == "Enter":
-		text = "\r"
-	case code == 0 && len(key) == 1:
-		code = int(strings.ToUpper(key)[0])
-		if held&^modifiers["Shift"] == 0 {
-			text = key
-		}
-	case code == 0:
-		p.t.Fatalf("unknown key %q", key)
-	}
-	event := params{"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "modifiers": held}
-	if text != "" {
-		event["text"] = text
-	}
-	p.call("Input.dispatchKeyEvent", event, nil)
-	event["type"] = "keyUp"
-	delete(event, "text")
-	p.call("Input.dispatchKeyEvent", event, nil)
+	p.t.Fatalf("unknown key %q", keys)
 }

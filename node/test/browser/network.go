@@ -1,11 +1,19 @@
 package browser
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/log"
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/cdproto/page"
+	"github.com/chromedp/cdproto/runtime"
+	"github.com/chromedp/chromedp"
 )
 
 // Request is a request of the page.
@@ -19,66 +27,48 @@ type Request struct {
 // tests that run at the same time add and remove some.
 const networkChanged = "net::ERR_NETWORK_CHANGED"
 
-// noteEvent records the messages and the requests of the page. The caller holds p.mu.
-func (p *Page) noteEvent(method string, event json.RawMessage) {
-	var e struct {
-		Type              string
-		Entry             struct{ Level, Text, URL string }
-		RequestID         string
-		Request           struct{ Method, URL string }
-		URL               string
-		Response          struct{ Status int }
-		RedirectResponse  *struct{ Status int }
-		EncodedDataLength float64
-	}
-	_ = json.Unmarshal(event, &e) // other events may have other types in these fields
-	request := p.byID[e.RequestID]
-	switch method {
-	case "Network.requestWillBeSent":
-		if request != nil && e.RedirectResponse != nil {
-			request.Status = e.RedirectResponse.Status
+// noteEvent records the messages and the requests of the page.
+func (p *Page) noteEvent(event any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch e := event.(type) {
+	case *network.EventRequestWillBeSent:
+		if e.RedirectResponse != nil {
+			p.request(e.RequestID).Status = int(e.RedirectResponse.Status)
 		}
 		p.addRequest(e.RequestID, Request{Method: e.Request.Method, URL: e.Request.URL})
-	case "Network.webSocketCreated":
+	case *network.EventWebSocketCreated:
 		p.addRequest(e.RequestID, Request{Method: "GET", URL: e.URL})
-	case "Network.responseReceived":
-		if request != nil {
-			request.Status = e.Response.Status
-		}
-	case "Network.dataReceived":
-		if request != nil {
-			request.Bytes += int64(e.EncodedDataLength)
-		}
-	case "Network.loadingFinished":
-		if request != nil {
-			request.Bytes = int64(e.EncodedDataLength)
-		}
-	case "Page.javascriptDialogOpening":
+	case *network.EventResponseReceived:
+		p.request(e.RequestID).Status = int(e.Response.Status)
+	case *network.EventDataReceived:
+		p.request(e.RequestID).Bytes += e.EncodedDataLength
+	case *network.EventLoadingFinished:
+		p.request(e.RequestID).Bytes = int64(e.EncodedDataLength)
+	case *page.EventJavascriptDialogOpening:
 		// The page is blocked until the dialog is closed. This goroutine must not wait for that.
-		go func() { _, _ = p.start("Page.handleJavaScriptDialog", params{"accept": true}) }()
-	case "Log.entryAdded":
+		go try(p, command(page.HandleJavaScriptDialog, page.HandleJavaScriptDialogParams{Accept: true}))
+	case *log.EventEntryAdded:
 		if e.Entry.Level == "error" || e.Entry.Level == "warning" {
 			p.messages = append(p.messages, e.Entry.Text+" "+e.Entry.URL)
 		}
-	case "Runtime.exceptionThrown":
-		p.messages = append(p.messages, string(event))
-	case "Runtime.consoleAPICalled":
+	case *runtime.EventExceptionThrown:
+		p.messages = append(p.messages, (&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
+	case *runtime.EventConsoleAPICalled:
 		if e.Type == "error" || e.Type == "warning" || e.Type == "assert" {
-			p.messages = append(p.messages, string(event))
+			text, _ := json.Marshal(e.Args) // it was JSON before
+			p.messages = append(p.messages, string(text))
 		}
 	}
 }
 
-func (p *Page) addRequest(id string, r Request) {
+func (p *Page) addRequest(id network.RequestID, r Request) {
 	p.byID[id] = &r
 	p.requests = append(p.requests, &r)
 }
 
-func (p *Page) connectionError() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.closed
-}
+// request returns the latest request with an id. Changes to one that the page has not sent are lost.
+func (p *Page) request(id network.RequestID) *Request { return cmp.Or(p.byID[id], &Request{}) }
 
 // Requests returns all requests of the page since Open, in their order.
 func (p *Page) Requests() []Request {
@@ -97,7 +87,9 @@ func (p *Page) Requests() []Request {
 // without patterns to let all requests through again.
 func (p *Page) Block(patterns ...string) {
 	p.t.Helper()
-	p.call("Network.setBlockedURLs", params{"urls": append([]string{}, patterns...)}, nil)
+	// cdproto has only the newer parameter, whose patterns must name a scheme and a host.
+	block := cdp.Command[map[string][]string, cdp.Empty]{Method: network.CommandSetBlockedURLs}
+	must(p, command(block, map[string][]string{"urls": append([]string{}, patterns...)}))
 }
 
 // Messages returns the errors and warnings in the console since the last call. A test that causes errors
@@ -145,7 +137,7 @@ type Load struct {
 // such as one that checks whether the page shows its data.
 func (p *Page) MeasureLoad(address, expression string) Load {
 	p.t.Helper()
-	p.call("Network.clearBrowserCache", nil, nil)
+	must(p, command(network.ClearBrowserCache, cdp.Empty{}))
 	before := len(p.Requests())
 	p.Goto(address)
 	p.Until(expression)

@@ -5,9 +5,32 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/chromedp/cdproto/accessibility"
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/chromedp"
 )
+
+// patience is how long to wait for the page. Tests wait that long only when they fail.
+const patience = time.Minute
+
+// Page is a page in a Chromium process of its own. Only the goroutine of the test may call its methods.
+type Page struct {
+	t        testing.TB
+	ctx      context.Context                          // chromedp's handle of the page; it ends when the browser stops
+	viewport emulation.SetDeviceMetricsOverrideParams // zero until Viewport is called
+	origins  map[string]bool                          // servers whose pages the test has opened, such as "127.0.0.1:80"
+
+	mu       sync.Mutex
+	messages []string // errors and warnings in the console, and policy violations
+	requests []*Request
+	byID     map[network.RequestID]*Request // the latest request with each id
+}
 
 // debianPackage is Debian's package of headless Chromium. It needs 100 MB, and about ten seconds to
 // install.
@@ -44,51 +67,29 @@ func find(t testing.TB) string {
 // if there is no browser, it skips the test.
 func Open(t testing.TB) *Page {
 	t.Helper()
-	program := find(t)
-	in, toBrowser, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
+	var output bytes.Buffer
+	// chromedp's default options would hide the scrollbars and allow pop-ups, unlike a user's browser.
+	options := []chromedp.ExecAllocatorOption{chromedp.ExecPath(find(t)), chromedp.CombinedOutput(&output)}
+	for _, flag := range []string{
+		"headless", "no-sandbox", "disable-gpu", "disable-dev-shm-usage", "no-first-run", "no-proxy-server",
+		"disable-background-networking", "disable-component-update",
+	} {
+		options = append(options, chromedp.Flag(flag, true))
 	}
-	fromBrowser, out, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var stderr bytes.Buffer
-	cmd := exec.Command(program, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--no-proxy-server",
-		"--disable-background-networking", "--disable-component-update", "--user-data-dir="+t.TempDir(), "--remote-debugging-pipe")
-	cmd.ExtraFiles = []*os.File{in, out} // 3 and 4
-	cmd.Stderr = &stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	in.Close()
-	out.Close()
-	p := &Page{t: t, to: toBrowser, waiting: map[int]chan answer{}, byID: map[string]*Request{}, origins: map[string]bool{}}
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		p.read(fromBrowser)
-	}()
+	ctx, stop := chromedp.NewExecAllocator(context.Background(), options...) // cleanups may still use the page
+	ctx, _ = chromedp.NewContext(ctx, chromedp.WithLogf(t.Logf))
 	t.Cleanup(func() {
-		toBrowser.Close() // ends the browser
-		kill := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() })
-		<-ended
-		err := cmd.Wait()
-		kill.Stop()
-		fromBrowser.Close()
+		stop()
 		if t.Failed() {
-			t.Logf("the browser ended (%v) and said: %.2000s", err, stderr.Bytes())
+			t.Logf("the browser said: %.2000s", output.Bytes())
 		}
 	})
-	var target struct{ TargetID string }
-	p.call("Target.createTarget", params{"url": "about:blank"}, &target)
-	var attached struct{ SessionID string }
-	p.call("Target.attachToTarget", params{"targetId": target.TargetID, "flatten": true}, &attached)
-	p.session = attached.SessionID
-	for _, domain := range []string{"Page", "Runtime", "Log", "Network", "DOM", "Accessibility"} {
-		p.call(domain+".enable", nil, nil)
+	p := &Page{t: t, ctx: ctx, byID: map[network.RequestID]*Request{}, origins: map[string]bool{}}
+	if err := chromedp.Listen(ctx, p.noteEvent); err != nil {
+		t.Fatal(err)
 	}
+	must(p, command(accessibility.Enable, cdp.Empty{}))
 	// Without this, the page believes that its window is in the background, and shows no focus.
-	p.call("Emulation.setFocusEmulationEnabled", params{"enabled": true}, nil)
+	must(p, command(emulation.SetFocusEmulationEnabled, emulation.SetFocusEmulationEnabledParams{Enabled: true}))
 	return p
 }

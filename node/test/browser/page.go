@@ -1,14 +1,16 @@
 package browser
 
 import (
-	"encoding/base64"
 	"fmt"
-	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/page"
 )
 
 // Goto opens a page and waits until it has loaded.
@@ -17,10 +19,11 @@ func (p *Page) Goto(address string) {
 	if u, err := url.Parse(address); err == nil {
 		p.origins[u.Host] = true
 	}
-	var shown struct{ ErrorText string }
-	for p.call("Page.navigate", params{"url": address}, &shown); shown.ErrorText == networkChanged; {
-		shown.ErrorText = ""
-		p.call("Page.navigate", params{"url": address}, &shown)
+	// chromedp.Navigate waits for a load event, which does not come if only the fragment changes.
+	navigate := command(page.Navigate, page.NavigateParams{URL: address})
+	shown := must(p, navigate)
+	for shown.ErrorText == networkChanged {
+		shown = must(p, navigate)
 	}
 	if shown.ErrorText != "" {
 		p.t.Fatalf("open %s: %s", address, shown.ErrorText)
@@ -62,7 +65,7 @@ func (p *Page) Until(expression string) string {
 			p.t.Fatalf("still not true: %s\nThe page shows: %s", expression, answer[len("false "):])
 		}
 		// The promise is lost when the browser opens another page. Look there, too.
-		if time.Now().After(deadline) || p.connectionError() != nil {
+		if time.Now().After(deadline) || p.ctx.Err() != nil {
 			p.t.Fatalf("%s: %v", expression, err)
 		}
 	}
@@ -72,19 +75,21 @@ func (p *Page) Until(expression string) string {
 // out if they have no <meta name="viewport">.
 func (p *Page) Viewport(width, height int, mobile bool) {
 	p.t.Helper()
-	p.touch = mobile
-	p.viewport = params{"width": width, "height": height, "screenWidth": width, "screenHeight": height, "deviceScaleFactor": 1, "mobile": mobile}
-	p.call("Emulation.setDeviceMetricsOverride", p.viewport, nil)
-	p.call("Emulation.setTouchEmulationEnabled", params{"enabled": mobile}, nil)
+	w, h := int64(width), int64(height)
+	p.viewport = emulation.SetDeviceMetricsOverrideParams{
+		Width: w, Height: h, ScreenWidth: w, ScreenHeight: h, DeviceScaleFactor: 1, Mobile: mobile,
+	}
+	must(p, command(emulation.SetDeviceMetricsOverride, p.viewport))
+	must(p, command(emulation.SetTouchEmulationEnabled, emulation.SetTouchEmulationEnabledParams{Enabled: mobile}))
 }
 
 // ColorScheme sets which colors the user prefers, "light" or "dark". The new colors show at once,
 // without transitions.
 func (p *Page) ColorScheme(scheme string) {
 	p.t.Helper()
-	p.call("Emulation.setEmulatedMedia", params{"features": []params{
-		{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"},
-	}}, nil)
+	must(p, command(emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
+		{Name: "prefers-color-scheme", Value: scheme}, {Name: "prefers-reduced-motion", Value: "reduce"},
+	}}))
 }
 
 // maxPicture is the largest height of a picture in pixels. Pages with long lists can be much
@@ -95,28 +100,18 @@ const maxPicture = 3000
 // or, without that, in build/screenshots of this module.
 func (p *Page) Screenshot(name string) {
 	p.t.Helper()
-	var layout struct {
-		CSSContentSize struct{ Width, Height float64 }
+	must(p, command(emulation.SetScrollbarsHidden, emulation.SetScrollbarsHiddenParams{Hidden: true}))
+	defer must(p, command(emulation.SetScrollbarsHidden, emulation.SetScrollbarsHiddenParams{}))
+	content := must(p, command(page.GetLayoutMetrics, cdp.Empty{})).CSSContentSize
+	height := max(min(int64(content.Height), maxPicture), p.viewport.Height)
+	if tall := p.viewport; tall.Height > 0 { // elements fixed to the bottom of the window belong at the bottom of the picture
+		tall.Height = height
+		must(p, command(emulation.SetDeviceMetricsOverride, tall))
+		defer must(p, command(emulation.SetDeviceMetricsOverride, p.viewport))
 	}
-	p.call("Emulation.setScrollbarsHidden", params{"hidden": true}, nil)
-	defer p.call("Emulation.setScrollbarsHidden", params{"hidden": false}, nil)
-	p.call("Page.getLayoutMetrics", nil, &layout)
-	height := min(int(layout.CSSContentSize.Height), maxPicture)
-	if p.viewport != nil { // elements fixed to the bottom of the window must be at the bottom of the picture
-		height = max(height, p.viewport["height"].(int))
-		tall := maps.Clone(p.viewport)
-		tall["height"] = height
-		p.call("Emulation.setDeviceMetricsOverride", tall, nil)
-		defer p.call("Emulation.setDeviceMetricsOverride", p.viewport, nil)
-	}
-	var picture struct{ Data string }
-	p.call("Page.captureScreenshot", params{"captureBeyondViewport": true, "clip": params{
-		"x": 0, "y": 0, "width": layout.CSSContentSize.Width, "height": height, "scale": 1,
-	}}, &picture)
-	png, err := base64.StdEncoding.DecodeString(picture.Data)
-	if err != nil {
-		p.t.Fatal(err)
-	}
+	png := must(p, command(page.CaptureScreenshot, page.CaptureScreenshotParams{
+		CaptureBeyondViewport: new(true), Clip: &page.Viewport{Width: content.Width, Height: float64(height), Scale: 1},
+	})).Data
 	file := filepath.Join(p.screenshotFolder(), name+".png")
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		p.t.Fatal(err)
