@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -8,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"pytasks/node/client"
 	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/textfile"
@@ -115,3 +117,26 @@ func (s *paramSchema) parseSpelling(text string) (json.RawMessage, bool) {
 	}
 	return nil, false
 }
+
+// uploadFiles uploads the file of each NAME=@FILE argument whose parameter takes a file. It returns the
+// arguments with references to the uploaded files.
+func uploadFiles(ctx context.Context, api *client.Client, schema *paramSchema, texts []string) ([]string, error) {
+	texts = slices.Clone(texts)
+	for i, text := range texts {
+		name, value, _ := strings.Cut(text, "=")
+		param := schema.Properties[name]
+		path, named := strings.CutPrefix(value, "@")
+		if !named || param == nil || !slices.ContainsFunc(param.alternatives(), (*paramSchema).isFile) {
+			continue
+		}
+		ref, err := api.Upload(ctx, path)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", text, err)
+		}
+		texts[i] = name + "=" + string(ref)
+	}
+	return texts, nil
+}
+
+// isFile reports whether the schema describes a taskpacks.File.
+func (s *paramSchema) isFile() bool { return s.Properties["$file"] != nil }

@@ -93,7 +93,8 @@ func usagef(format string, args ...any) error {
 }
 
 func (c *cli) execute(ctx context.Context, args []string) int {
-	defer c.filterTerminals()()
+	c.out, c.err = term.Filtered(c.out), term.Filtered(c.err) // pipes and files get all bytes unchanged
+	defer c.resetColours()
 	root := c.root()
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
@@ -241,10 +242,11 @@ func (c *cli) client() (api *client.Client, err error) {
 	return c.api, nil
 }
 
+// runFunc is the RunE of a command.
+type runFunc = func(cmd *cobra.Command, args []string) error
+
 // withClient returns the RunE of a command that calls the nodes of --addr.
-func (c *cli) withClient(
-	run func(ctx context.Context, api *client.Client, args []string) error,
-) func(*cobra.Command, []string) error {
+func (c *cli) withClient(run func(ctx context.Context, api *client.Client, args []string) error) runFunc {
 	return func(cmd *cobra.Command, args []string) error {
 		api, err := c.client()
 		if err != nil {

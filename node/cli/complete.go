@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/httpapi"
 	"pytasks/node/client"
 )
 
@@ -91,38 +92,24 @@ func completeNodes(ctx context.Context, api *client.Client) ([]string, error) {
 	return words, nil
 }
 
-func completePacks(ctx context.Context, api *client.Client) ([]string, error) {
-	packs, _, err := api.Packs(ctx)
-	var words []string
-	for _, p := range packs {
-		words = append(words, p.Name+"\t"+p.Kind+" "+p.Version)
+// completeFrom offers a word for each item of a list. Neighbours with the same word count once.
+func completeFrom[T any](list listMethod[T], word func(T) string) completion {
+	return func(ctx context.Context, api *client.Client) (words []string, err error) {
+		items, _, err := list(api, ctx)
+		for _, item := range items {
+			words = append(words, word(item))
+		}
+		return slices.Compact(words), err
 	}
-	return words, err
 }
 
-func completeEnv(ctx context.Context, api *client.Client) ([]string, error) {
-	variables, _, err := api.Env(ctx)
-	var words []string
-	for _, v := range variables {
-		words = append(words, v.Name)
-	}
-	return slices.Compact(words), err
-}
-
-func completeLimits(ctx context.Context, api *client.Client) ([]string, error) {
-	limits, _, err := api.Limits(ctx)
-	var words []string
-	for _, l := range limits {
-		words = append(words, l.Type+"\t"+limitText(l))
-	}
-	return words, err
-}
-
-func completeUsers(ctx context.Context, api *client.Client) ([]string, error) {
-	users, _, err := api.Users(ctx)
-	var words []string
-	for _, u := range users {
-		words = append(words, u.Name)
-	}
-	return words, err
-}
+var (
+	completeEnv   = completeFrom((*client.Client).Env, func(v httpapi.EnvView) string { return v.Name })
+	completeUsers = completeFrom((*client.Client).Users, func(u client.User) string { return u.Name })
+	completePacks = completeFrom((*client.Client).Packs,
+		func(p httpapi.PackView) string { return p.Name + "\t" + p.Kind + " " + p.Version })
+	completeLimits = completeFrom((*client.Client).Limits,
+		func(l httpapi.TypeLimitView) string { return l.Type + "\t" + limitText(l) })
+	completeWebhooks = completeFrom((*client.Client).Webhooks,
+		func(w httpapi.WebhookView) string { return w.Name + "\t" + w.State })
+)

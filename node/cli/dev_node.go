@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/url"
 	"os"
 	"os/exec"
@@ -14,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"pytasks/node/client"
@@ -172,4 +174,139 @@ func temporaryFolder() (dir string, remove func(), err error) {
 		pipe.Close()
 		_ = shell.Wait()
 	}, nil
+}
+
+func (c *cli) devCommand() *cobra.Command {
+	cfg := config.Default()
+	cfg.Name, cfg.LogLevel = "dev", "warn"
+	cfg.Anonymous = "read" // so that the first steps work without a login
+	cmd := &cobra.Command{
+		Use:   "dev [FILE [ARG...]]",
+		Short: "Start a temporary node, or run a Python program on one",
+		Long: `Start a node to try things out. Its data is deleted when you stop it with Ctrl-C.
+
+All programs on this machine can submit tasks and read everything without a token. To change
+that, use --anonymous none.
+
+With a file, run that Python program on a node of its own, and stop the node when the program ends.
+The exit status is the program's. Put options before the file: what follows it goes to the program.
+The program and its tasks use the Python of your virtual environment. This node has a free port,
+needs a token, and has no sandbox unless you pass --isolation default.`,
+		Example: `  pytasks dev
+  pytasks dev sim.py
+  pytasks dev --cpus 2 sim.py --seeds 100`,
+		Args: cobra.ArbitraryArgs,
+	}
+	config.Bind(cmd.Flags(), &cfg, "http", "cpus", "memory", "gpus", "log-level", "log-format",
+		"task-timeout", "task-max-memory", "isolation", "task-read", "task-write", "task-env", "task-user",
+		"python", "packs", "index", "allow-private", "anonymous")
+	private := cmd.Flags().Bool(privateFlag, false, "run a node for the parent process")
+	cmd.Flags().Lookup(privateFlag).Hidden = true
+	cmd.Flags().SetInterspersed(false)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
+			return err
+		}
+		if len(args) > 0 {
+			return c.devProgram(cmd.Context(), args)
+		}
+		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+		cfg.Gossip, cfg.Cluster = "127.0.0.1:0", "127.0.0.1:0" // random ports, so that no other node joins by accident
+		if *private {
+			c.makePrivate(&cfg, cmd.Flags())
+			return c.runPrivate(cmd.Context(), cfg)
+		}
+		dir, err := os.MkdirTemp("", "pytasks-dev-")
+		if err != nil {
+			return fmt.Errorf("create a temporary data directory: %w", err)
+		}
+		defer os.RemoveAll(dir)
+		cfg.DataDir = dir
+		wantHTTP := cfg.HTTP
+		if !cmd.Flags().Changed("http") {
+			cfg.HTTP = freeAddr(cfg.HTTP)
+		}
+		if err := cfg.Validate(); err != nil {
+			return err
+		}
+		return c.dev(cmd.Context(), cfg, wantHTTP)
+	}
+	return cmd
+}
+
+// dev runs a node and prints how to use it once it is ready. If it could not listen at wantHTTP,
+// dev says why.
+func (c *cli) dev(ctx context.Context, cfg config.Config, wantHTTP string) error {
+	n, err := c.Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancelCause(ctx)
+	stopped := make(chan error, 1)
+	go func() { stopped <- n.Run(ctx) }()
+	if err := client.AwaitReady(ctx, n.URL(), stopped); err != nil {
+		stop(err)
+		return errors.Join(err, <-stopped)
+	}
+	// The link comes first and alone, so that people see it and can click on it.
+	fmt.Fprintf(c.out, `%s
+
+Open this link in a browser to run tasks and watch them. It signs you in once, within
+an hour. For a new link, run: pytasks dashboard
+
+To run a Python function on this node, save it as hello.py:
+
+  from pytasks import task
+
+  @task
+  def add(x: int, y: int) -> int:
+      return x + y
+
+Then call it in another terminal:
+
+%s  pytasks run hello.py x=1 y=2 --wait
+
+Press Ctrl-C to stop the node and delete its data.
+`, c.devLink(ctx, n.URL()), exportAddr(n.URL()))
+	if cfg.HTTP != wantHTTP {
+		fmt.Fprintf(c.out, "\nThe usual address %s is in use by another program.\n", wantHTTP)
+	}
+	defer stop(nil)
+	return <-stopped
+}
+
+// devLink returns a link that signs a browser in at the node in this process. If that is
+// impossible, it returns the address alone: the page also works without a login.
+func (c *cli) devLink(ctx context.Context, url string) string {
+	api, err := client.New(client.Options{Addrs: []string{url}, TokenDir: client.LocalTokenDir(c.getenv)})
+	if err != nil {
+		return url
+	}
+	_, code, err := api.LoginCode(ctx, time.Hour)
+	if err != nil {
+		return url
+	}
+	return url + "/#login=" + code
+}
+
+// exportAddr returns the command that makes other programs use a node, or "" if they use it by
+// default.
+func exportAddr(url string) string {
+	if url == client.DefaultAddr {
+		return ""
+	}
+	return "  export PYTASKS_ADDR=" + url + "\n"
+}
+
+// freeAddr returns addr if it is free, or else the same host with port 0.
+func freeAddr(addr string) string {
+	if l, err := net.Listen("tcp", addr); err == nil {
+		l.Close()
+		return addr
+	}
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil {
+		return addr // Config.Validate returns the error
+	}
+	return net.JoinHostPort(host, "0")
 }

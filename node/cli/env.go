@@ -92,20 +92,10 @@ func (c *cli) envListCommand() *cobra.Command {
 		Short: "List the environment variables for tasks, without their values",
 		Args:  exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		variables, raw, err := api.Env(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		table := c.table("NAME", "PACK", "CHANGED", "BY")
-		for _, v := range variables {
-			table.Row(v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy)
-		}
-		return table.Flush()
-	})
+	cmd.RunE = listRun(c, (*client.Client).Env, []string{"NAME", "PACK", "CHANGED", "BY"},
+		func(v httpapi.EnvView) []string {
+			return []string{v.Name, v.Pack, v.ChangedAt.Local().Format(time.DateTime), v.ChangedBy}
+		})
 	return cmd
 }
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -54,17 +53,10 @@ continues at another one of --addr, and misses nothing.`,
 		if err := f.Check(); err != nil {
 			return &usageError{err}
 		}
-		query := url.Values{}
-		for name, value := range map[string]string{
+		query := queryOf(map[string]string{
 			"type": f.Type, "tag": f.Tag, "owner": f.Owner, "workflow": f.Workflow, "kind": f.Kind, "since": since,
-		} {
-			if value != "" {
-				query.Set(name, value)
-			}
-		}
-		for _, status := range f.Status {
-			query.Add("status", status)
-		}
+		})
+		query["status"] = f.Status
 		events := api.Events(query)
 		if noFollow {
 			events.Wait = 0

@@ -23,6 +23,21 @@ var generatedID = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-([57])[0-9a-f]{3}
 // shortID matches the texts that can be the beginning of a generated id, and are long enough to be completed.
 var shortID = regexp.MustCompile(`^[0-9a-f]{4}[0-9a-f-]{0,31}$`)
 
+// idFunc does the work of a command for one task or workflow.
+type idFunc func(ctx context.Context, api *client.Client, id string) error
+
+// withID returns the RunE of a command whose first argument is what find turns into an id: findTask or
+// resolveWorkflow.
+func (c *cli) withID(find func(context.Context, *client.Client, string) (string, error), run idFunc) runFunc {
+	return c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		id, err := find(ctx, api, args[0])
+		if err != nil {
+			return err
+		}
+		return run(ctx, api, id)
+	})
+}
+
 // findTask returns text if a task has this id. Otherwise it returns the generated id that begins with text, such as
 // 01a282cb, or text if there is none.
 func findTask(ctx context.Context, api *client.Client, text string) (string, error) {

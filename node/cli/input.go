@@ -1,24 +1,100 @@
 package cli
 
 import (
-	"bufio"
-	"bytes"
-	"context"
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"pytasks/node/cli/internal/term"
-	"pytasks/node/client"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/textfile"
 )
 
-// maxPasswordFile limits a file with a password, in bytes.
-const maxPasswordFile = 64 << 10
+// The command line parses typed values itself, and sends them in the spellings that nodes of every
+// release read. Only it knows the local time zone.
+
+// rewritten is a flag that converts its text first.
+type rewritten struct {
+	pflag.Value
+	rewrite func(text string) (string, error)
+}
+
+func (v rewritten) Set(text string) (err error) {
+	if text != "" { // scripts pass --since "$SINCE" to mean the default
+		if text, err = v.rewrite(text); err != nil {
+			return err
+		}
+	}
+	return v.Value.Set(text)
+}
+
+// rewrittenBool is a rewritten flag that needs no value.
+type rewrittenBool struct{ rewritten }
+
+func (rewrittenBool) IsBoolFlag() bool { return true }
+
+func rewriteFlag(f *pflag.Flag, rewrite func(string) (string, error)) {
+	f.Value = rewritten{f.Value, rewrite}
+}
+
+// formVar adds a flag whose text is checked and converted by rewrite.
+func formVar(flags *pflag.FlagSet, text *string, name, usage string, rewrite func(string) (string, error)) {
+	flags.StringVar(text, name, "", usage)
+	rewriteFlag(flags.Lookup(name), rewrite)
+}
+
+// momentVar adds a flag that takes a time or a duration.
+func momentVar(flags *pflag.FlagSet, text *string, name, usage string) {
+	formVar(flags, text, name, usage, func(text string) (string, error) { return forms.PortableMoment(text, time.Local) })
+}
+
+// useForms replaces two rules of pflag in a command and those below it: --wait=no works, and
+// --limit 010 is ten, not eight.
+func useForms(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		switch f.Value.Type() {
+		case "bool":
+			f.Value = rewrittenBool{rewritten{f.Value, portableBool}}
+		case "int", "uint64":
+			rewriteFlag(f, func(text string) (string, error) { return leadingZeros.ReplaceAllString(text, "$1"), nil })
+		}
+	})
+	for _, child := range cmd.Commands() {
+		useForms(child)
+	}
+}
+
+var leadingZeros = regexp.MustCompile(`^0+([0-9])`)
+
+func portableBool(text string) (string, error) {
+	on, err := forms.Bool(text)
+	return strconv.FormatBool(on), err
+}
+
+func portableCPU(text string) (string, error) {
+	n, err := forms.CPU(text)
+	return strconv.FormatFloat(n, 'f', -1, 64), err
+}
+
+// queryOf returns the parameters of a request for the flags that have a value.
+func queryOf(flags map[string]string) url.Values {
+	query := url.Values{}
+	for name, value := range flags {
+		if value != "" {
+			query.Set(name, value)
+		}
+	}
+	return query
+}
 
 // readText returns the text of a file, or of standard input for -, as UTF-8.
 func readText(file string, stdin io.Reader) ([]byte, error) {
@@ -57,91 +133,6 @@ func isJSONFile(path string) bool { return strings.EqualFold(filepath.Ext(path),
 
 // looksLikeJSON reports whether a text begins like a list or an object.
 func looksLikeJSON(text string) bool { return strings.IndexAny(strings.TrimSpace(text), "[{") == 0 }
-
-// password reads a password from a file, or from the terminal if file is empty.
-func (c *cli) password(file string) (string, error) {
-	passwords, err := c.passwords(file)
-	if err != nil {
-		return "", err
-	}
-	return passwords[0], nil
-}
-
-// passwords is password for logging in. It adds other readings of the file to try: without spaces
-// around the password, as the Python client reads it, and with the UTF-8 byte order mark, which older
-// command lines made a part of the password.
-func (c *cli) passwords(file string) ([]string, error) {
-	data, err := c.readPassword(file)
-	if err != nil {
-		return nil, err
-	}
-	from := "the password"
-	if file != "" {
-		from += " in " + nameOfText(file)
-	}
-	text, err := textfile.Decode(data)
-	if err != nil {
-		return nil, usagef("%s: %w", from, err)
-	}
-	password := strings.TrimRight(string(text), "\r\n")
-	if file == "-" {
-		password, _, _ = strings.Cut(password, "\n")
-		password = strings.TrimRight(password, "\r")
-	}
-	if password == "" {
-		return nil, usagef("%s is empty", from)
-	}
-	passwords := []string{password}
-	if trimmed := strings.TrimSpace(password); trimmed != password && trimmed != "" {
-		passwords = append(passwords, trimmed)
-	}
-	if bytes.HasPrefix(data, []byte(textfile.Mark)) {
-		passwords = append(passwords, strings.TrimRight(string(data), "\r\n"))
-	}
-	return passwords, nil
-}
-
-// readPassword returns the bytes of a password. Of standard input, it waits only for the first line.
-func (c *cli) readPassword(file string) (data []byte, err error) {
-	switch file {
-	case "":
-		var asked bool
-		if data, asked, err = c.askHidden("Password: "); !asked {
-			return nil, usagef("cannot ask for the password without a terminal; " +
-				"use --password-file FILE, or - for standard input")
-		}
-	case "-":
-		in := bufio.NewReader(io.LimitReader(c.in, maxPasswordFile+1))
-		data, err = in.ReadBytes('\n')
-		if bytes.IndexByte(data, 0) >= 0 || textfile.IsWide(data) { // in UTF-16, a line does not end at that byte
-			data, err = io.ReadAll(io.MultiReader(bytes.NewReader(data), in))
-		}
-	default:
-		var f *os.File
-		if f, err = os.Open(file); err == nil {
-			defer f.Close()
-			data, err = io.ReadAll(io.LimitReader(f, maxPasswordFile+1))
-		}
-	}
-	switch {
-	case err != nil && err != io.EOF:
-		return nil, fmt.Errorf("read the password: %w", err)
-	case len(data) > maxPasswordFile:
-		return nil, usagef("%s is no password: it is larger than %d KiB", nameOfText(file), maxPasswordFile>>10)
-	}
-	return data, nil
-}
-
-// login returns a token for the first of the passwords that the cluster accepts.
-func login(ctx context.Context, api *client.Client, user string, passwords []string) (token string, err error) {
-	for _, password := range passwords {
-		token, err = api.Login(ctx, user, password)
-		if refused, ok := errors.AsType[*client.APIError](err); !ok || refused.Status != http.StatusUnauthorized {
-			break
-		}
-	}
-	return token, err
-}
 
 // askHidden asks for a text on the terminal without showing it. asked is false without a terminal.
 func (c *cli) askHidden(prompt string) (text []byte, asked bool, err error) {

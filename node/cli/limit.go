@@ -103,21 +103,12 @@ func (c *cli) limitListCommand() *cobra.Command {
 		Short: "List the limits of task types",
 		Args:  exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		limits, raw, err := api.Limits(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		table := c.table("TYPE", "LIMIT", "RUNNING", "PENDING", "CHANGED", "BY")
-		for _, l := range limits {
-			table.Row(l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
-				l.ChangedAt.Local().Format(time.DateTime), l.ChangedBy)
-		}
-		return table.Flush()
-	})
+	cmd.RunE = listRun(c, (*client.Client).Limits,
+		[]string{"TYPE", "LIMIT", "RUNNING", "PENDING", "CHANGED", "BY"},
+		func(l httpapi.TypeLimitView) []string {
+			return []string{l.Type, limitText(l), strconv.Itoa(l.Started), strconv.Itoa(l.Pending),
+				l.ChangedAt.Local().Format(time.DateTime), l.ChangedBy}
+		})
 	return cmd
 }
 

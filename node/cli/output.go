@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,14 +13,8 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/client"
 )
-
-// filterTerminals puts the filter before standard output and standard error, if they are terminals. Pipes and
-// files get all bytes unchanged. Call flush at the end.
-func (c *cli) filterTerminals() (flush func()) {
-	c.out, c.err = term.Filtered(c.out), term.Filtered(c.err)
-	return c.resetColours
-}
 
 // resetColours switches off the colours that the output of a task has left on.
 func (c *cli) resetColours() {
@@ -151,4 +146,40 @@ func thousands(n int64) string {
 		digits = digits[:i] + "," + digits[i:]
 	}
 	return sign + digits
+}
+
+// listMethod is a method of the client that returns a list, also as JSON.
+type listMethod[T any] func(*client.Client, context.Context) ([]T, json.RawMessage, error)
+
+// listRun returns the RunE of a command that prints a list: as JSON, or as a table with a row for each item.
+func listRun[T any](c *cli, list listMethod[T], heading []string, row func(T) []string) runFunc {
+	return c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		items, raw, err := list(api, ctx)
+		if err != nil {
+			return err
+		}
+		if c.json {
+			return c.printJSON(raw)
+		}
+		table := c.table(heading...)
+		for _, item := range items {
+			table.Row(row(item)...)
+		}
+		return table.Flush()
+	})
+}
+
+// details returns a table with a name and a value in each row. It leaves out rows without a value, and
+// gives the row "status" the colour of status.
+func (c *cli) details(status string, rows [][2]string) *term.Table {
+	table := c.table()
+	for _, row := range rows {
+		if row[1] != "" {
+			table.Row(row[:]...)
+			if row[0] == "status" {
+				table.Mark(1, statusStyle(status))
+			}
+		}
+	}
+	return table
 }

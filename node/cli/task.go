@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"time"
@@ -37,11 +36,7 @@ its first characters are enough.`,
 		Args: exactly("ID"),
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until it is finished")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := findTask(ctx, api, args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
 		read := func() (*client.Task, error) { return api.Task(ctx, id, 0) }
 		if wait {
 			read = func() (*client.Task, error) { return c.await(ctx, api, id, false) }
@@ -116,73 +111,6 @@ func (c *cli) taskListCommand() *cobra.Command {
 	return c.watchable(cmd)
 }
 
-func (c *cli) taskLogsCommand() *cobra.Command {
-	var follow bool
-	cmd := c.clientFlags(&cobra.Command{
-		Use:     "logs ID",
-		Short:   "Print the output of a task",
-		Example: `  pytasks task logs -f 01a282cb`,
-		Args:    exactly("ID"),
-	})
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue until the task is finished")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := findTask(ctx, api, args[0])
-		if err != nil {
-			return err
-		}
-		log := &byteCounter{w: c.out}
-		defer c.resetColours()
-		if err := api.Log(ctx, id, follow, log); err != nil || log.n > 0 {
-			return err
-		}
-		t, err := api.Task(ctx, id, 0)
-		switch {
-		case err != nil:
-		case !t.Finished():
-			fmt.Fprintf(c.err, "task %s has printed nothing yet\nSee %s\n", t.ID, api.TaskPage(t.ID))
-		case t.Status == "REVOKED" && t.Attempt > 0:
-			fmt.Fprintf(c.err, "task %s was cancelled, so its log was not kept\n", t.ID)
-		case t.Reason == fsm.ReasonWorkerLost:
-			fmt.Fprintf(c.err, "the node that ran task %s was lost, and the log with it\n", t.ID)
-		}
-		return nil // the log was read; the task was only needed for the explanation
-	})
-	return c.completeFirst(cmd, completeIDs)
-}
-
-func (c *cli) taskStackCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "stack ID",
-		Short: "Show the stack trace of a running task",
-		Long: `Show which line of its code a running task is executing, and which functions called it. The task
-keeps running. This works for Python tasks.`,
-		Example: `  pytasks task stack 01a282cb`,
-		Args:    exactly("ID"),
-	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := findTask(ctx, api, args[0])
-		if err != nil {
-			return err
-		}
-		stack, err := api.Stack(ctx, id)
-		fmt.Fprint(c.out, term.PrintableLines(stack))
-		return err
-	})
-	return c.completeFirst(cmd, completeIDs)
-}
-
-// byteCounter counts the bytes that it passes on to w.
-type byteCounter struct {
-	w io.Writer
-	n int
-}
-
-func (c *byteCounter) Write(p []byte) (int, error) {
-	n, err := c.w.Write(p)
-	c.n += n
-	return n, err
-}
-
 // showTask prints the details of a task, one per line. It omits empty ones. page is the address of
 // the task's page.
 func (c *cli) showTask(t *client.Task, page string) error {
@@ -196,8 +124,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 	if p := t.Progress; p != nil {
 		progress = fmt.Sprintf("%.0f%% %s", 100*p.Fraction, p.Text)
 	}
-	table := c.table()
-	for _, line := range [][2]string{
+	table := c.details(t.Status, [][2]string{
 		{"id", t.ID},
 		{"type", t.Type},
 		{"release", t.Release},
@@ -222,14 +149,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"started", localTime(t.StartedAt)},
 		{"finished", localTime(t.FinishedAt)},
 		{"page", page},
-	} {
-		if line[1] != "" {
-			table.Row(line[:]...)
-			if line[0] == "status" {
-				table.Mark(1, statusStyle(t.Status))
-			}
-		}
-	}
+	})
 	for _, past := range t.Attempts {
 		table.Row("attempt "+strconv.Itoa(past.Attempt), fmt.Sprintf("on %s, %s %s", past.Node, past.Reason, past.Message))
 	}
@@ -352,4 +272,19 @@ func took(from, until string) string {
 		return "<1ms" // the API shows milliseconds
 	}
 	return config.ShortDuration(end.Sub(start))
+}
+
+// needsOf returns the resources that a task needs, or "" if it needs only one CPU.
+func needsOf(t *client.Task) string {
+	var parts []string
+	if t.CPU != "" {
+		parts = append(parts, t.CPU.String()+" CPU")
+	}
+	if t.Memory > 0 {
+		parts = append(parts, fsm.FormatMemory(t.Memory)+" of memory")
+	}
+	if t.GPU > 0 {
+		parts = append(parts, strconv.Itoa(t.GPU)+" GPU")
+	}
+	return strings.Join(parts, ", ")
 }

@@ -26,11 +26,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		Args: exactly("ID"),
 	})
 	cmd.Flags().BoolVar(&logs, "logs", false, "print what the task prints; its states go to stderr")
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := findTask(ctx, api, args[0])
-		if err != nil {
-			return err
-		}
+	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
 		b := c.progressBar("waiting for the task")
 		defer b.Close()
 		b.PrintIfSlow("See " + api.TaskPage(id))

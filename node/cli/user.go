@@ -2,18 +2,14 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/auth"
 	"pytasks/node/client"
-	"pytasks/node/config"
 )
 
 func (c *cli) userCommand() *cobra.Command {
@@ -77,20 +73,12 @@ func notNil(items []string) *[]string {
 
 func (c *cli) userListCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the users", Args: exactly()})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		users, raw, err := api.Users(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		table := c.table("NAME", "SCOPES", "PROTECTED TASKS", "CREATED")
-		for _, u := range users {
-			table.Row(u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt))
-		}
-		return table.Flush()
-	})
+	cmd.RunE = listRun(c, (*client.Client).Users, []string{"NAME", "SCOPES", "PROTECTED TASKS", "CREATED"},
+		func(u client.User) []string {
+			return []string{
+				u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt),
+			}
+		})
 	return cmd
 }
 
@@ -161,95 +149,6 @@ To add the same user again, use "pytasks user add NAME --restore".`,
 	return c.completeFirst(cmd, completeUsers)
 }
 
-func (c *cli) tokenCommand() *cobra.Command {
-	var user, file string
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "token",
-		Short: "Print an API token",
-		Long: `Print an API token. With --user or --password-file, log in as that user. Otherwise,
-print the token of the node that you run on this machine. The other commands use it by default.
-
-The first user of a cluster is ` + config.FirstUser + `. The password is in the file ` + config.PasswordFile + `
-in the data directory of the first leader.`,
-		Example: `  export PYTASKS_TOKEN=$(pytasks token --user bob)
-  curl -H "Authorization: Bearer $(pytasks token)" http://127.0.0.1:8080/users`,
-		Args: exactly(),
-	})
-	cmd.Flags().StringVar(&user, "user", config.FirstUser, "user to log in as")
-	passwordFlag(cmd, &file)
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		if file == "" && !cmd.Flags().Changed("user") {
-			// Do not use PYTASKS_TOKEN. People run this command when that token no longer works.
-			if token := api.FindToken(ctx, api.Addrs[0]); token != "" {
-				_, err := fmt.Fprintln(c.out, token)
-				return err
-			}
-		}
-		passwords, err := c.passwords(file)
-		if errors.Is(err, fs.ErrNotExist) && user == config.FirstUser {
-			return fmt.Errorf("%w. One of the nodes has logged \"created the first user of this cluster\" "+
-				"with the path of the file; run this command on its machine", err)
-		}
-		if err != nil {
-			return err
-		}
-		token, err := login(ctx, api, user, passwords)
-		if err != nil {
-			return err
-		}
-		_, err = fmt.Fprintln(c.out, token)
-		return err
-	})
-	return cmd
-}
-
-func (c *cli) keysCommand() *cobra.Command {
-	return group("keys", "List and rotate the keys that sign tokens", c.keysListCommand(), c.keysRotateCommand())
-}
-
-func (c *cli) keysListCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the keys", Args: exactly()})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		keys, raw, err := api.Keys(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		table := c.table("ID", "ALGORITHM", "CREATED", "USE")
-		for _, k := range keys {
-			created, use := "", "verifies tokens"
-			if k.CreatedAt != nil {
-				created = k.CreatedAt.Local().Format(time.DateTime)
-			}
-			switch {
-			case k.Signs:
-				use = "signs tokens"
-			case k.VerifyUntil != nil:
-				use += " until " + k.VerifyUntil.Local().Format(time.DateTime)
-			}
-			table.Row(k.ID, k.Algorithm, created, use)
-		}
-		return table.Flush()
-	})
-	return cmd
-}
-
-func (c *cli) keysRotateCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "rotate",
-		Short: "Sign tokens with a new key",
-		Long: `Create a new key that signs all new tokens. Existing tokens stay valid until they
-expire.`,
-		Args: exactly(),
-	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		return api.RotateKeys(ctx)
-	})
-	return cmd
-}
-
 func (c *cli) auditCommand() *cobra.Command {
 	var f client.AuditFilter
 	cmd := c.clientFlags(&cobra.Command{
@@ -269,8 +168,4 @@ JSON object.`,
 		return api.Audit(ctx, f, c.out)
 	})
 	return cmd
-}
-
-func passwordFlag(cmd *cobra.Command, file *string) {
-	cmd.Flags().StringVar(file, "password-file", "", "file with the password, or - for standard input")
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/httpapi"
 	"pytasks/httpapi/event"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -58,25 +59,16 @@ func (c *cli) webhookListCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{
 		Use: "ls", Short: "List the webhooks, and whether they accept their events", Args: exactly(),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		webhooks, raw, err := api.Webhooks(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		table := c.table("NAME", "STATE", "ACCEPTED", "WAITING", "EVENTS", "URL", "LAST ERROR")
-		for _, w := range webhooks {
+	cmd.RunE = listRun(c, (*client.Client).Webhooks,
+		[]string{"NAME", "STATE", "ACCEPTED", "WAITING", "EVENTS", "URL", "LAST ERROR"},
+		func(w httpapi.WebhookView) []string {
 			waiting := fmt.Sprint(w.Retrying + w.Queued)
 			if w.Dropped > 0 {
 				waiting += fmt.Sprintf(" (%d dropped)", w.Dropped)
 			}
-			table.Row(w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
-				withoutPassword(w.URL), term.Printable(w.Error))
-		}
-		return table.Flush()
-	})
+			return []string{w.Name, w.State, fmt.Sprint(w.Accepted), waiting, filterText(&w.Filter),
+				withoutPassword(w.URL), term.Printable(w.Error)}
+		})
 	return c.watchable(cmd)
 }
 
@@ -133,13 +125,4 @@ func (c *cli) webhookRemoveCommand() *cobra.Command {
 		return api.RemoveWebhook(ctx, args[0])
 	})
 	return c.completeFirst(cmd, completeWebhooks)
-}
-
-func completeWebhooks(ctx context.Context, api *client.Client) ([]string, error) {
-	webhooks, _, err := api.Webhooks(ctx)
-	var words []string
-	for _, w := range webhooks {
-		words = append(words, w.Name+"\t"+w.State)
-	}
-	return words, err
 }

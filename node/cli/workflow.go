@@ -102,19 +102,6 @@ func (c *cli) readWorkflow(file string) (json.RawMessage, error) {
 	return httpapi.PortableWorkflow(text), nil
 }
 
-// withWorkflow returns the RunE of a command whose first argument is a workflow.
-func (c *cli) withWorkflow(
-	run func(ctx context.Context, api *client.Client, id string) error,
-) func(*cobra.Command, []string) error {
-	return c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id, err := resolveWorkflow(ctx, api, args[0])
-		if err != nil {
-			return err
-		}
-		return run(ctx, api, id)
-	})
-}
-
 func (c *cli) workflowListCommand() *cobra.Command {
 	var statuses []string
 	var name, owner string
@@ -131,12 +118,8 @@ func (c *cli) workflowListCommand() *cobra.Command {
 	cmd.Flags().StringVar(&owner, "owner", "", "only workflows of this user")
 	cmd.Flags().IntVar(&limit, "limit", 50, "how many workflows to show, at most 1000")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		filter := url.Values{"status": statuses, "limit": {strconv.Itoa(limit)}}
-		for key, value := range map[string]string{"name": name, "owner": owner} {
-			if value != "" {
-				filter.Set(key, value)
-			}
-		}
+		filter := queryOf(map[string]string{"name": name, "owner": owner, "limit": strconv.Itoa(limit)})
+		filter["status"] = statuses
 		workflows, _, err := api.Workflows(ctx, filter)
 		if err != nil {
 			return err
@@ -170,7 +153,7 @@ newest workflow with that name.`,
   pytasks workflow get 01a282cb --watch`,
 		Args: exactly("ID"),
 	})
-	cmd.RunE = c.withWorkflow(func(ctx context.Context, api *client.Client, id string) error {
+	cmd.RunE = c.withID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
 		w, err := api.Workflow(ctx, id, 0, true)
 		if err != nil {
 			return err
@@ -191,8 +174,7 @@ func (c *cli) showWorkflow(api *client.Client, w *client.Workflow) error {
 			done++
 		}
 	}
-	table := c.table()
-	for _, line := range [][2]string{
+	table := c.details(w.Status, [][2]string{
 		{"id", w.ID},
 		{"name", w.Name},
 		{"status", fmt.Sprintf("%s, %d of %s finished", w.Status, done, plural(len(w.Steps), "step"))},
@@ -201,14 +183,7 @@ func (c *cli) showWorkflow(api *client.Client, w *client.Workflow) error {
 		{"finished", localTime(w.FinishedAt)},
 		{"reruns", countOrEmpty(w.Reruns)},
 		{"page", api.WorkflowPage(w.ID)},
-	} {
-		if line[1] != "" {
-			table.Row(line[:]...)
-			if line[0] == "status" {
-				table.Mark(1, statusStyle(w.Status))
-			}
-		}
-	}
+	})
 	if err := table.Flush(); err != nil {
 		return err
 	}
@@ -247,87 +222,6 @@ func stepResult(s *client.Step) string {
 		return "waits for " + strings.Join(s.After, ", ")
 	}
 	return ""
-}
-
-func (c *cli) workflowCancelCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "cancel ID|NAME",
-		Short: "Cancel a workflow",
-		Long: `Cancel the unfinished steps of a workflow. Running tasks are stopped. To continue later, use "pytasks
-workflow rerun".`,
-		Example: `  pytasks workflow cancel 01a282cb`,
-		Args:    exactly("ID"),
-	})
-	cmd.RunE = c.withWorkflow(func(ctx context.Context, api *client.Client, id string) error {
-		w, err := api.CancelWorkflow(ctx, id)
-		if err != nil {
-			return err
-		}
-		return c.printEither(w.Raw, "%s %s\n", w.ID, w.Status)
-	})
-	return c.completeFirst(cmd, completeWorkflows)
-}
-
-func (c *cli) workflowRerunCommand() *cobra.Command {
-	var which client.Rerun
-	var failed, changed, wait bool
-	script := ""
-	cmd := c.clientFlags(&cobra.Command{
-		Use: "rerun ID|NAME", SuggestFor: []string{"retry", "resume"},
-		Short: "Run steps of a finished workflow again",
-		Long: `Run the failed and cancelled steps of a finished workflow again, and all steps that wait for them. The other
-steps keep their results.
-
-If you have fixed the code, install the pack again before you run this command. If the tasks are in a script that
-is not installed, pass the file instead: --script nightly.py.`,
-		Example: `  pytasks workflow rerun nightly                     the steps that failed
-  pytasks workflow rerun nightly --script nightly.py the same, with the code that the file has now
-  pytasks workflow rerun nightly --from charge       one step, and those after it
-  pytasks workflow rerun nightly --changed --wait    the steps whose code has changed`,
-	})
-	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		if which.From != "" && (failed || changed) || failed && changed {
-			return usagef("use only one of --from, --failed and --changed")
-		}
-		return exactly("ID")(cmd, args)
-	}
-	cmd.Flags().StringVar(&which.From, "from", "", "run this step again, and those that wait for it")
-	cmd.Flags().BoolVar(&failed, "failed", false,
-		"run the failed steps again; if a step has parts, only the failed parts (default)")
-	cmd.Flags().BoolVar(&changed, "changed", false, "run the steps again if their code has changed")
-	cmd.Flags().BoolVar(&wait, "wait", false, "follow the workflow until it is finished")
-	cmd.Flags().StringVar(&script, "script", "", "send the current code of this Python file first")
-	cmd.RunE = c.withWorkflow(func(ctx context.Context, api *client.Client, id string) error {
-		if script != "" {
-			s, err := readScript(ctx, script, "")
-			if err != nil {
-				return err
-			}
-			if _, err := c.send(ctx, api, s); err != nil {
-				return err
-			}
-		}
-		if changed {
-			which.Only = "changed"
-		}
-		raw, steps, warnings, err := api.RerunWorkflow(ctx, id, which)
-		if err != nil {
-			return err
-		}
-		c.printWarnings(warnings)
-		switch {
-		case wait && len(steps) > 0:
-			return c.awaitWorkflow(ctx, api, id)
-		case len(steps) == 0:
-			what := "failed"
-			if changed {
-				what = "changed"
-			}
-			return c.printEither(raw, "no step of %s has %s, so nothing runs again\n", id, what)
-		}
-		return c.printEither(raw, "%s runs again: %s\n", id, strings.Join(steps, ", "))
-	})
-	return c.completeFirst(cmd, completeWorkflows)
 }
 
 func completeWorkflows(ctx context.Context, api *client.Client) ([]string, error) {

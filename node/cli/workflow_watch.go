@@ -22,7 +22,7 @@ its steps. The exit code is 0 if the workflow succeeds, and 1 if not.`,
 		Example: `  pytasks workflow watch nightly`,
 		Args:    exactly("ID"),
 	})
-	cmd.RunE = c.withWorkflow(func(ctx context.Context, api *client.Client, id string) error {
+	cmd.RunE = c.withID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
 		return c.awaitWorkflow(ctx, api, id)
 	})
 	return c.completeFirst(cmd, completeWorkflows)

@@ -1,0 +1,309 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/httpapi"
+	"pytasks/node/cli/internal/term"
+	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/fetch"
+	"pytasks/taskpacks/packdir"
+)
+
+// scriptPackVersion is the version of packs that consist of a script.
+const scriptPackVersion = "0"
+
+// installPause is how often `pack install` checks which nodes are ready.
+const installPause = 200 * time.Millisecond
+
+func (c *cli) packInstallCommand() *cobra.Command {
+	var sum, name string
+	cmd := c.clientFlags(&cobra.Command{
+		Use:   "install DIR|FILE.py|ZIP|TAR.GZ|URL|NAME",
+		Short: "Install a pack on all nodes",
+		Long: `Install a pack on all nodes, and wait until they are ready. The pack can be a
+folder, a Python script, an archive, a URL, or a name from an index (see --index of "pytasks start"). If a
+script imports modules from its own folder, they are installed with it. To leave files out of a folder, such as
+.env, list them in a file .pytasksignore in it.
+
+If the pack is already installed, new tasks use the new release. Unfinished tasks stay on the
+release that they were queued for.
+
+Once a node has the pack, it finishes the installation even if this command ends, unless another
+release becomes current first.`,
+		Example: `  pytasks pack install ./hello
+  pytasks pack install nightly.py
+  pytasks pack install https://example.com/hello.zip --sha256 5891b5b5...`,
+		Args: exactly("DIR, FILE.py, ZIP, TAR.GZ, URL or NAME"),
+	})
+	cmd.Flags().StringVar(&sum, "sha256", "", "install only if the archive has this SHA-256")
+	cmd.Flags().StringVar(&name, "name", "", "install the pack under this name")
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		api.RetryFor = max(api.RetryFor, 30*time.Second)
+		b := c.progressBar("installing " + client.Redact(args[0]))
+		defer b.Close()
+		p, err := c.install(ctx, api, args[0], name, sum, b)
+		b.Close()
+		if err != nil && ctx.Err() != nil {
+			c.warn("if the pack has reached the node, its installation continues; `pytasks pack ls` shows it once it is done")
+		}
+		if err != nil {
+			return err
+		}
+		if c.json {
+			return c.printJSON(p)
+		}
+		text := fmt.Sprintf("installed %s, release %s\n", p.Name, p.Release)
+		for _, t := range p.Tasks {
+			text += "  task " + t.Type + "\n"
+		}
+		if _, err := fmt.Fprint(c.out, text); err != nil {
+			return err
+		}
+		defer c.warnAboutSecrets(ctx, api, p)
+		defer c.printWarnings(p.Warnings)
+		return c.awaitNodes(ctx, api, p, c.out)
+	})
+	return cmd
+}
+
+// install installs a pack from a folder, an archive, a URL, or by its name in an index. sum and
+// name can be empty.
+func (c *cli) install(
+	ctx context.Context, api *client.Client, source, name, sum string, b *term.Bar,
+) (*httpapi.PackView, error) {
+	info, err := os.Stat(source)
+	switch {
+	case strings.Contains(source, "://"):
+		return api.InstallFrom(ctx, client.PackSource{URL: source, Name: name, SHA256: sum})
+	case errors.Is(err, fs.ErrNotExist) && !strings.ContainsAny(source, `/\.`):
+		if name != "" {
+			return nil, usagef("--name cannot rename a pack from an index")
+		}
+		p, err := api.InstallFrom(ctx, client.PackSource{Name: source, SHA256: sum})
+		if refused := (*client.APIError)(nil); errors.As(err, &refused) && refused.Status == http.StatusUnprocessableEntity {
+			err = fmt.Errorf("there is no folder %s, and no pack with this name in an index: %w", source, err)
+		}
+		return p, err
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("%s does not exist; pass a folder, an archive, a URL, or the name of a pack in an index",
+			source)
+	case err != nil:
+		return nil, err
+	}
+	query := queryOf(map[string]string{"name": name, "sha256": sum})
+	// main.py is not a script but part of a pack, which may need more files than main.py imports.
+	if _, _, ok := scriptFile(source); ok && !info.IsDir() && filepath.Base(source) != "main.py" {
+		s, err := readScript(ctx, source, scriptPackVersion)
+		if err != nil {
+			return nil, err
+		}
+		query.Set("name", cmp.Or(name, s.Name))
+		return api.InstallArchive(ctx, s.archive, archiveType(s.archive), query, b.Upload(source, len(s.archive)))
+	}
+	if !info.IsDir() {
+		body, err := os.ReadFile(source)
+		if err != nil {
+			return nil, err
+		}
+		if archiveType(body) == "" {
+			return nil, fmt.Errorf("%s is neither a zip nor a tar.gz file; to install the folder it is in, pass %s",
+				source, filepath.Dir(source))
+		}
+		return api.InstallArchive(ctx, body, archiveType(body), query, b.Upload(source, len(body)))
+	}
+	m, err := taskpacks.ReadManifest(source, name, packdir.NameOf(folderName(source)))
+	if err != nil {
+		return nil, err
+	}
+	query.Set("name", m.Name) // it may come from the name of the folder, which is not in the archive
+	var body bytes.Buffer
+	if err := archive.PackWithout(&body, source); err != nil {
+		return nil, err
+	}
+	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.Upload(source, body.Len()))
+}
+
+func folderName(path string) string {
+	if full, err := filepath.Abs(path); err == nil {
+		path = full
+	}
+	return filepath.Base(path)
+}
+
+// archiveType returns the content type of an archive, or "" if it is neither a zip nor a tar.gz
+// file.
+func archiveType(body []byte) string {
+	switch {
+	case bytes.HasPrefix(body, []byte("PK")):
+		return "application/zip"
+	case bytes.HasPrefix(body, []byte("\x1f\x8b")):
+		return "application/gzip"
+	}
+	return ""
+}
+
+// awaitNodes waits until all nodes can run a pack, or have failed. It writes a line to w for each
+// of them.
+func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *httpapi.PackView, w io.Writer) error {
+	b := c.progressBar("waiting for the nodes")
+	defer b.Close()
+	w = b.Above(w)
+	printed := map[string]bool{}
+	for {
+		p, _, err := api.Pack(ctx, installed.Name)
+		if err != nil {
+			return err
+		}
+		if p.Release != installed.Release {
+			return nil // somebody installed another release
+		}
+		var waiting []string
+		for _, n := range p.Nodes {
+			if n.Status == httpapi.PackPreparing {
+				waiting = append(waiting, n.Name)
+				continue
+			}
+			if line := n.Name + " " + n.Status; !printed[line] {
+				printed[line] = true
+				if n.Error != "" {
+					line += ": " + n.Error
+				}
+				if _, err := fmt.Fprintf(w, "  node %s\n", line); err != nil {
+					return err
+				}
+			}
+		}
+		if len(waiting) == 0 {
+			return nil
+		}
+		b.Update(1-float64(len(waiting))/float64(len(p.Nodes)), "waiting for "+strings.Join(waiting, ", "))
+		if err := client.Pause(ctx, installPause); err != nil {
+			return err
+		}
+	}
+}
+
+// managerOptions are the flags of manager.py, which belongs to the older Python implementation. cobra
+// cannot parse them: it would read -pl as the two flags -p and -l.
+type managerOptions struct {
+	packs   []string // -i, --install
+	index   string   // -pl, --packagelist
+	ignored []string // --api and --handler, which name folders
+}
+
+func (c *cli) managerCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "manager -i PACK... [-pl URL]",
+		Short: "Install packs like the old Python manager.py (deprecated)",
+		Long: `Deprecated: use "pytasks pack install".
+
+This command takes the options of manager.py, which installs packs in the older Python implementation
+of pytasks, so that existing scripts keep working. Set PYTASKS_ADDR to the address of the cluster.
+
+  -i, --install PACK...      names of packs to install
+  -pl, --packagelist URL     URL or file of an index (default: --index of the node)
+  --api DIR, --handler DIR   ignored, because a pack is installed on all nodes
+
+The variable ` + referencePacksEnv + ` can contain more names,
+separated by commas. If it contains a *, the names of -i are ignored.`,
+		Example:            `  pytasks manager -i physicsjs -pl https://example.com/packages.json`,
+		DisableFlagParsing: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
+				return cmd.Help()
+			}
+			o, err := parseManager(args)
+			if err != nil {
+				return err
+			}
+			return c.installPacks(cmd.Context(), o)
+		},
+	}
+}
+
+func parseManager(args []string) (*managerOptions, error) {
+	o := &managerOptions{}
+	for len(args) > 0 {
+		flag := args[0]
+		values := 1
+		for values < len(args) && !strings.HasPrefix(args[values], "-") {
+			values++
+		}
+		flagValues := args[1:values]
+		args = args[values:]
+		switch flag {
+		case "-i", "--install":
+			if len(flagValues) == 0 {
+				return nil, usagef("%s needs the names of packs", flag)
+			}
+			o.packs = append(o.packs, flagValues...)
+		case "-pl", "--packagelist":
+			if len(flagValues) != 1 {
+				return nil, usagef("%s needs the URL or file of an index", flag)
+			}
+			o.index = strings.TrimPrefix(flagValues[0], "file://")
+		case "-api", "--api", "-handler", "--handler":
+			if len(flagValues) != 1 {
+				return nil, usagef("%s needs a folder", flag)
+			}
+			o.ignored = append(o.ignored, flag)
+		default:
+			return nil, usagef("unknown flag %q; use -i PACK... and -pl URL", flag)
+		}
+	}
+	return o, nil
+}
+
+// installPacks installs one pack after the other. If one fails, it still installs the others.
+func (c *cli) installPacks(ctx context.Context, o *managerOptions) error {
+	packs := referencePacks(o.packs, c.getenv(referencePacksEnv))
+	if len(packs) == 0 {
+		return usagef("no packs to install; use -i PACK..., or set %s", referencePacksEnv)
+	}
+	api, err := c.client()
+	if err != nil {
+		return err
+	}
+	for _, flag := range o.ignored {
+		fmt.Fprintf(c.err, "warning: ignoring %s: packs are installed on all nodes\n", flag)
+	}
+	indexes := fetch.New(fetch.Config{AllowPrivate: true})
+	var errs []error
+	for _, name := range packs {
+		from := client.PackSource{Name: name}
+		if o.index != "" {
+			e, err := indexes.Find(ctx, []string{o.index}, name)
+			if err != nil {
+				errs = append(errs, err)
+				continue
+			}
+			from = client.PackSource{URL: e.Link, Name: name, SHA256: e.SHA256}
+		}
+		p, err := api.InstallFrom(ctx, from)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("pack %s: %w", name, err))
+			continue
+		}
+		if _, err := fmt.Fprintf(c.out, "installed %s, release %s\n", p.Name, p.Release); err != nil {
+			return err
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,193 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/httpapi"
+	"pytasks/node/client"
+	"pytasks/node/config"
+	"pytasks/taskpacks/textfile"
+)
+
+func (c *cli) tokenCommand() *cobra.Command {
+	var user, file string
+	cmd := c.clientFlags(&cobra.Command{
+		Use:   "token",
+		Short: "Print an API token",
+		Long: `Print an API token. With --user or --password-file, log in as that user. Otherwise,
+print the token of the node that you run on this machine. The other commands use it by default.
+
+The first user of a cluster is ` + config.FirstUser + `. The password is in the file ` + config.PasswordFile + `
+in the data directory of the first leader.`,
+		Example: `  export PYTASKS_TOKEN=$(pytasks token --user bob)
+  curl -H "Authorization: Bearer $(pytasks token)" http://127.0.0.1:8080/users`,
+		Args: exactly(),
+	})
+	cmd.Flags().StringVar(&user, "user", config.FirstUser, "user to log in as")
+	passwordFlag(cmd, &file)
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		if file == "" && !cmd.Flags().Changed("user") {
+			// Do not use PYTASKS_TOKEN. People run this command when that token no longer works.
+			if token := api.FindToken(ctx, api.Addrs[0]); token != "" {
+				_, err := fmt.Fprintln(c.out, token)
+				return err
+			}
+		}
+		passwords, err := c.passwords(file)
+		if errors.Is(err, fs.ErrNotExist) && user == config.FirstUser {
+			return fmt.Errorf("%w. One of the nodes has logged \"created the first user of this cluster\" "+
+				"with the path of the file; run this command on its machine", err)
+		}
+		if err != nil {
+			return err
+		}
+		token, err := login(ctx, api, user, passwords)
+		if err != nil {
+			return err
+		}
+		_, err = fmt.Fprintln(c.out, token)
+		return err
+	})
+	return cmd
+}
+
+func (c *cli) keysCommand() *cobra.Command {
+	return group("keys", "List and rotate the keys that sign tokens", c.keysListCommand(), c.keysRotateCommand())
+}
+
+func (c *cli) keysListCommand() *cobra.Command {
+	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the keys", Args: exactly()})
+	cmd.RunE = listRun(c, (*client.Client).Keys, []string{"ID", "ALGORITHM", "CREATED", "USE"},
+		func(k httpapi.KeyView) []string {
+			created, use := "", "verifies tokens"
+			if k.CreatedAt != nil {
+				created = k.CreatedAt.Local().Format(time.DateTime)
+			}
+			switch {
+			case k.Signs:
+				use = "signs tokens"
+			case k.VerifyUntil != nil:
+				use += " until " + k.VerifyUntil.Local().Format(time.DateTime)
+			}
+			return []string{k.ID, k.Algorithm, created, use}
+		})
+	return cmd
+}
+
+func (c *cli) keysRotateCommand() *cobra.Command {
+	cmd := c.clientFlags(&cobra.Command{
+		Use:   "rotate",
+		Short: "Sign tokens with a new key",
+		Long: `Create a new key that signs all new tokens. Existing tokens stay valid until they
+expire.`,
+		Args: exactly(),
+	})
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		return api.RotateKeys(ctx)
+	})
+	return cmd
+}
+
+// maxPasswordFile limits a file with a password, in bytes.
+const maxPasswordFile = 64 << 10
+
+// password reads a password from a file, or from the terminal if file is empty.
+func (c *cli) password(file string) (string, error) {
+	passwords, err := c.passwords(file)
+	if err != nil {
+		return "", err
+	}
+	return passwords[0], nil
+}
+
+// passwords is password for logging in. It adds other readings of the file to try: without spaces
+// around the password, as the Python client reads it, and with the UTF-8 byte order mark, which older
+// command lines made a part of the password.
+func (c *cli) passwords(file string) ([]string, error) {
+	data, err := c.readPassword(file)
+	if err != nil {
+		return nil, err
+	}
+	from := "the password"
+	if file != "" {
+		from += " in " + nameOfText(file)
+	}
+	text, err := textfile.Decode(data)
+	if err != nil {
+		return nil, usagef("%s: %w", from, err)
+	}
+	password := strings.TrimRight(string(text), "\r\n")
+	if file == "-" {
+		password, _, _ = strings.Cut(password, "\n")
+		password = strings.TrimRight(password, "\r")
+	}
+	if password == "" {
+		return nil, usagef("%s is empty", from)
+	}
+	passwords := []string{password}
+	if trimmed := strings.TrimSpace(password); trimmed != password && trimmed != "" {
+		passwords = append(passwords, trimmed)
+	}
+	if bytes.HasPrefix(data, []byte(textfile.Mark)) {
+		passwords = append(passwords, strings.TrimRight(string(data), "\r\n"))
+	}
+	return passwords, nil
+}
+
+// readPassword returns the bytes of a password. Of standard input, it waits only for the first line.
+func (c *cli) readPassword(file string) (data []byte, err error) {
+	switch file {
+	case "":
+		var asked bool
+		if data, asked, err = c.askHidden("Password: "); !asked {
+			return nil, usagef("cannot ask for the password without a terminal; " +
+				"use --password-file FILE, or - for standard input")
+		}
+	case "-":
+		in := bufio.NewReader(io.LimitReader(c.in, maxPasswordFile+1))
+		data, err = in.ReadBytes('\n')
+		if bytes.IndexByte(data, 0) >= 0 || textfile.IsWide(data) { // in UTF-16, a line does not end at that byte
+			data, err = io.ReadAll(io.MultiReader(bytes.NewReader(data), in))
+		}
+	default:
+		var f *os.File
+		if f, err = os.Open(file); err == nil {
+			defer f.Close()
+			data, err = io.ReadAll(io.LimitReader(f, maxPasswordFile+1))
+		}
+	}
+	switch {
+	case err != nil && err != io.EOF:
+		return nil, fmt.Errorf("read the password: %w", err)
+	case len(data) > maxPasswordFile:
+		return nil, usagef("%s is no password: it is larger than %d KiB", nameOfText(file), maxPasswordFile>>10)
+	}
+	return data, nil
+}
+
+// login returns a token for the first of the passwords that the cluster accepts.
+func login(ctx context.Context, api *client.Client, user string, passwords []string) (token string, err error) {
+	for _, password := range passwords {
+		token, err = api.Login(ctx, user, password)
+		if refused, ok := errors.AsType[*client.APIError](err); !ok || refused.Status != http.StatusUnauthorized {
+			break
+		}
+	}
+	return token, err
+}
+
+func passwordFlag(cmd *cobra.Command, file *string) {
+	cmd.Flags().StringVar(file, "password-file", "", "file with the password, or - for standard input")
+}
