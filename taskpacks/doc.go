@@ -21,7 +21,7 @@
 // Packs can also be installed into a running cluster. Such a pack is a folder with a manifest (type
 // Manifest, file package.json) and code in Python, programs or WebAssembly modules. The packages
 // below this one open these folders and turn their tasks into funcs; packdir chooses the right one.
-// README.md in this folder is for people who write such packs.
+// docs/guide/packs.md is for people who write such packs.
 //
 // When you write a func, keep in mind:
 //

@@ -1,5 +1,5 @@
 // Package program reads what a program returned: its result, or its error. Commands and WebAssembly
-// modules follow the same rules, which README.md in their folders explains to pack authors.
+// modules follow the same rules, which docs/guide/commands.md explains to pack authors.
 package program
 
 import (

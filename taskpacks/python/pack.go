@@ -74,11 +74,11 @@ func (e *ImportError) Error() string {
 	switch {
 	case e.script != "" && e.Type == "ModuleNotFoundError":
 		return text + `; if it is a package, add it to the script's dependencies: see "Use other packages" in ` +
-			"taskpacks/python/SCRIPTS.md"
+			"docs/guide/scripts.md"
 	case e.Type != "ModuleNotFoundError", strings.Contains(e.Message, "'tasks.packs."): // a module of the pack
 		return text
 	case strings.HasSuffix(e.Message, "'celery'"):
-		return text + `; use "from pytasks import task" instead: see taskpacks/python/FROM-CELERY.md.` +
+		return text + `; use "from pytasks import task" instead: see docs/migrate/celery.md.` +
 			" A pack for the old pytasks can add celery to " + requirementsFile
 	}
 	return text + "; add its package to " + requirementsFile

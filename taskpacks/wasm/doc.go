@@ -1,7 +1,6 @@
 // Package wasm runs packs of WebAssembly modules, built for WASI preview 1. A module is a program
 // that reads its arguments and prints its result. It runs inside the node, without a separate
-// process, on any platform, and can only compute. README.md in this folder lists what a module can
-// use.
+// process, on any platform, and can only compute. docs/guide/wasm.md lists what a module can use.
 //
 // Each call gets a new instance of the module, with fresh memory. A module is compiled once, when
 // its pack is opened, and the machine code is kept on disk. Memory, tables, the result and files
