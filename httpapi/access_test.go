@@ -14,6 +14,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // TestRoutePermissions lists all public routes, so that no other route becomes public by mistake.
@@ -476,7 +477,7 @@ func TestAuditLines(t *testing.T) {
 	} {
 		var got []string
 		for lines := json.NewDecoder(s.do("GET", "/audit?"+query, "", who...).Body); lines.More(); {
-			var line auditLine
+			var line wire.AuditLine
 			if err := lines.Decode(&line); err != nil {
 				t.Fatal(err)
 			}

@@ -21,35 +21,18 @@ type Keys interface {
 	// Set returns the keys that sign and verify tokens now.
 	Set() *auth.KeySet
 	// List returns all keys, the one that signs first.
-	List() []KeyView
+	List() []wire.Key
 	// Rotate creates a new key that signs from now on. It returns a *SecretError if that is not
 	// possible.
 	Rotate(ctx context.Context) error
 }
 
-// KeyView is what the API shows of a signing key.
-type KeyView struct {
-	ID          string     `json:"id"`
-	Algorithm   string     `json:"algorithm"`
-	Signs       bool       `json:"signs"`
-	CreatedAt   *time.Time `json:"created_at,omitempty"`
-	VerifyUntil *time.Time `json:"verify_until,omitempty" doc:"When the key stops verifying tokens; absent if it never does."`
-}
-
 // Secrets changes the secret of the cluster.
 type Secrets interface {
 	// Rotation returns the progress of the current change.
-	Rotation(ctx context.Context) RotationView
+	Rotation(ctx context.Context) wire.Rotation
 	// Rotate starts to replace the secret. It returns a *SecretError if the new one cannot be used.
 	Rotate(ctx context.Context, secret string) error
-}
-
-// RotationView is the progress of a change of the cluster's secret.
-type RotationView struct {
-	From     string   `json:"from,omitempty" doc:"The id of the old secret."`
-	To       string   `json:"to,omitempty" doc:"The id of the new secret."`
-	Phase    uint32   `json:"phase" doc:"0: no change in progress. 1: nodes accept both. 2: they use the new one."`
-	WaitsFor []string `json:"waits_for,omitempty" doc:"Names of nodes that are not ready for the next phase."`
 }
 
 // SecretError is the reason why a new secret or signing key cannot be used. The API answers with
@@ -75,14 +58,9 @@ func (c *call) publicKeys() (any, error) {
 	return c.json(http.StatusOK, append(c.buf[:0], c.api.Keys.Set().JWKS()...)), nil
 }
 
-// keyListView is the answer to GET /keys.
-type keyListView struct {
-	Keys []KeyView `json:"keys" doc:"The first key signs."`
-}
-
 // keys is GET /keys.
 func (c *call) keys() (any, error) {
-	return keyListView{notNil(c.api.Keys.List())}, nil
+	return wire.KeyList{Keys: notNil(c.api.Keys.List())}, nil
 }
 
 // rotateKeys is POST /keys/rotate.
@@ -102,10 +80,8 @@ func (c *call) secret() (any, error) {
 	return c.api.Secrets.Rotation(ctx), nil
 }
 
-// secretChange is the body of POST /cluster/secret.
-type secretChange struct {
-	Secret string `json:"secret" required:"true" doc:"Create one with pytasks secret new."`
-}
+// secretChange has a name of its own, because errors about the body mention it.
+type secretChange wire.SecretChange
 
 // rotateSecret is POST /cluster/secret.
 func (c *call) rotateSecret() (any, error) {
@@ -126,19 +102,6 @@ const (
 	defaultAudit = 1000
 	maxAudit     = 100_000
 )
-
-// auditLine is one line of GET /audit.
-type auditLine struct {
-	Index  uint64    `json:"index" doc:"The index of the log entry. One entry may have several lines."`
-	Time   time.Time `json:"time"`
-	Sub    string    `json:"sub" doc:"The user; empty for a caller without a token."`
-	Addr   string    `json:"addr" doc:"The IP address of the caller, or the word task and an id if a task sent the request."`
-	Action string    `json:"action"`
-	Target string    `json:"target,omitempty"`
-	Code   string    `json:"code"`
-	Count  uint64    `json:"count,omitempty"`
-	Detail string    `json:"detail,omitempty"`
-}
 
 // auditFilter selects lines of the audit log.
 type auditFilter struct {
@@ -205,7 +168,7 @@ func (c *call) audit() (any, error) {
 
 // readAudit returns the oldest lines. It never returns only a part of a log entry's lines, because
 // ?after= would skip the rest. So there can be a few more than the limit.
-func (c *call) readAudit(f auditFilter) (lines []auditLine, err error) {
+func (c *call) readAudit(f auditFilter) (lines []wire.AuditLine, err error) {
 	errLimit := errors.New("limit reached")
 	each := c.api.Audit.EachAudit
 	if f.changes {
@@ -218,9 +181,9 @@ func (c *call) readAudit(f auditFilter) (lines []auditLine, err error) {
 		if len(lines) >= f.limit && r.Index != lines[len(lines)-1].Index {
 			return errLimit
 		}
-		lines = append(lines, auditLine{
-			r.Index, time.UnixMilli(r.TimeMs).UTC(), r.User, r.Addr,
-			r.ActionName(), r.Target, r.Code.Name(), r.Count, r.Detail,
+		lines = append(lines, wire.AuditLine{
+			Index: r.Index, Time: time.UnixMilli(r.TimeMs).UTC(), Sub: r.User, Addr: r.Addr,
+			Action: r.ActionName(), Target: r.Target, Code: r.Code.Name(), Count: r.Count, Detail: r.Detail,
 		})
 		return nil
 	})
@@ -232,7 +195,7 @@ func (c *call) readAudit(f auditFilter) (lines []auditLine, err error) {
 
 // newestAudit returns the newest lines. Most log entries have no audit line, so it reads further back
 // until it has enough.
-func (c *call) newestAudit(f auditFilter) ([]auditLine, error) {
+func (c *call) newestAudit(f auditFilter) ([]wire.AuditLine, error) {
 	applied, after, n := c.api.Cluster.Status().AppliedIndex, f.after, f.limit
 	f.limit = math.MaxInt
 	for back := uint64(n); ; back *= 8 {

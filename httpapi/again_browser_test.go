@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 )
 
@@ -49,9 +50,9 @@ func TestRunAgainKeepsOptions(t *testing.T) {
 // addPack has the task test.main.add.
 type addPack struct{ Packs }
 
-func (addPack) List() []PackView {
+func (addPack) List() []wire.Pack {
 	schema := `{"type":"object","properties":{"x":{"type":"integer"},"y":{"type":"integer"}},"required":["x","y"]}`
-	return []PackView{{Name: "test", Tasks: []PackTask{{Type: "test.main.add", Schema: []byte(schema)}}}}
+	return []wire.Pack{{Name: "test", Tasks: []wire.PackTask{{Type: "test.main.add", Schema: []byte(schema)}}}}
 }
 
 // TestFindTaskByBeginning: the dashboard completes generated ids, but none that a user chose.

@@ -21,22 +21,6 @@ import (
 // A temporary error, such as a missing leader, fails the whole request, and the caller repeats it.
 // A permanent error skips only its task.
 
-// skippedTask is a task that matches the filter, but could not be changed.
-type skippedTask struct {
-	ID      string `json:"id"`
-	Message string `json:"message" doc:"Why it was skipped."`
-}
-
-// retriedView is the answer to POST /tasks/retry.
-type retriedView struct {
-	Retried        int           `json:"retried"`
-	IDs            []string      `json:"ids" doc:"The ids of the new tasks."`
-	AlreadyRetried int           `json:"already_retried" doc:"How many tasks already had a retry."`
-	Skipped        []skippedTask `json:"skipped"`
-	NextCursor     string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
-	Warnings       []string      `json:"warnings,omitempty" doc:"Why some of the new tasks cannot start yet."`
-}
-
 // retryMany is POST /tasks/retry.
 func (c *call) retryMany() (any, error) {
 	page, err := c.pageToChange(finished, maxListBytes)
@@ -47,11 +31,11 @@ func (c *call) retryMany() (any, error) {
 		return nil, p
 	}
 	slices.Reverse(page.Tasks) // so that they run in the same order as before
-	answer := retriedView{IDs: []string{}, Skipped: []skippedTask{}, NextCursor: page.Next}
+	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
 	s := new(fsm.Submit)
 	for _, old := range page.Tasks {
 		if p := c.refuseStep(old); p != nil {
-			answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), p.message})
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.message})
 			continue
 		}
 		// A stale read is enough, because pageToChange has just waited for the newest state.
@@ -59,20 +43,20 @@ func (c *call) retryMany() (any, error) {
 			if retry.Type == old.Type && c.maySee(retry) {
 				answer.AlreadyRetried++
 			} else {
-				answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), retriedByOther})
+				answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: retriedByOther})
 			}
 			continue
 		}
 		n, p, err := c.retryOf(old)
 		switch {
 		case codeOf(err) == "no_blob":
-			answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), textOf(err)})
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: textOf(err)})
 		case err != nil:
 			return nil, err
 		case p != nil && (p.err != nil || mayRetry(p.code)):
 			return nil, p
 		case p != nil:
-			answer.Skipped = append(answer.Skipped, skippedTask{old.ID(), p.message})
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.message})
 		default:
 			s.Tasks = append(s.Tasks, n)
 		}
@@ -93,13 +77,6 @@ func (c *call) retryMany() (any, error) {
 	return answer, nil
 }
 
-// cancelledView is the answer to POST /tasks/cancel.
-type cancelledView struct {
-	Cancelled  int           `json:"cancelled"`
-	Skipped    []skippedTask `json:"skipped"`
-	NextCursor string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
-}
-
 // cancelMany is POST /tasks/cancel.
 func (c *call) cancelMany() (any, error) {
 	cancel := func(ctx context.Context, id string) error {
@@ -113,13 +90,13 @@ func (c *call) cancelMany() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cancelledView{r.changed, r.skipped, r.next}, nil
+	return wire.Cancelled{Cancelled: r.changed, Skipped: r.skipped, NextCursor: r.next}, nil
 }
 
 // changedTasks is the result of changeMany.
 type changedTasks struct {
 	changed int
-	skipped []skippedTask
+	skipped []wire.SkippedTask
 	next    string // cursor of the next page
 }
 
@@ -135,14 +112,14 @@ func (c *call) changeMany(
 	if err != nil {
 		return r, err
 	}
-	r.skipped, r.next = []skippedTask{}, page.Next
+	r.skipped, r.next = []wire.SkippedTask{}, page.Next
 	ctx, cancel := c.context()
 	defer cancel()
 	ctx = c.withActor(ctx)
 	var tasks []*fsm.Task
 	for _, t := range page.Tasks {
 		if p := c.mayChangeTask(t, how); p != nil {
-			r.skipped = append(r.skipped, skippedTask{t.ID(), p.Error()})
+			r.skipped = append(r.skipped, wire.SkippedTask{ID: t.ID(), Message: p.Error()})
 		} else {
 			tasks = append(tasks, t)
 		}
@@ -158,7 +135,7 @@ func (c *call) changeMany(
 		case err == nil:
 			r.changed++
 		case code == wire.CodeFinished || code == wire.CodeNotFound || code == "conflict":
-			r.skipped = append(r.skipped, skippedTask{tasks[i].ID(), textOf(err)})
+			r.skipped = append(r.skipped, wire.SkippedTask{ID: tasks[i].ID(), Message: textOf(err)})
 		case inDoubt(err):
 			return r, unconfirmed(repeatIt)
 		default:

@@ -13,6 +13,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -76,7 +77,7 @@ func TestRetryMany(t *testing.T) {
 	}
 	w := s.do("POST", "/tasks/retry?type=test.*&status=FAILURE&cursor=c1", "")
 	wantStatus(t, w, 200)
-	a := decodeAs[retriedView](t, w)
+	a := decodeAs[wire.Retried](t, w)
 	want := []string{fsm.RetryID("script"), fsm.RetryID("file"), fsm.RetryID("large"), fsm.RetryID("newest")}
 	if a.Retried != 4 || a.AlreadyRetried != 1 || a.NextCursor != "c2" || !slices.Equal(a.IDs, want) || len(s.tasks.submits) != 1 {
 		t.Fatalf("got %s after %d submits, want the retries %v", w.Body, len(s.tasks.submits), want)
@@ -109,7 +110,7 @@ func TestRetryManyOfOther(t *testing.T) {
 	s := listed(newSetup(func(o *Options) { o.Anonymous = AnonymousNone }), endedAs("a", func(t *fsm.Task) { t.Owner = "ann" }))
 	s.tasks.tasks[fsm.RetryID("a")] = endedAs(fsm.RetryID("a"), func(t *fsm.Task) { t.Owner = "bob" })
 	w := s.do("POST", "/tasks/retry?all=true", "", "Authorization", s.accounts.add(t, "ann", []string{auth.TasksWrite}, nil))
-	if a := decodeAs[retriedView](t, w); a.AlreadyRetried != 0 || len(a.Skipped) != 1 || a.Skipped[0].ID != "a" {
+	if a := decodeAs[wire.Retried](t, w); a.AlreadyRetried != 0 || len(a.Skipped) != 1 || a.Skipped[0].ID != "a" {
 		t.Errorf("got %s, want that a was skipped", w.Body)
 	}
 }
@@ -125,7 +126,7 @@ func TestRetryManyAtOnce(t *testing.T) {
 		}
 		return &fsm.Outcome{Ids: idsOf(sub.Tasks)}, nil
 	}
-	a := decodeAs[retriedView](t, s.do("POST", "/tasks/retry?all=true", ""))
+	a := decodeAs[wire.Retried](t, s.do("POST", "/tasks/retry?all=true", ""))
 	if a.AlreadyRetried != 1 || !slices.Equal(a.IDs, []string{fsm.RetryID("a")}) {
 		t.Errorf("got %+v, want only a's retry", a)
 	}
@@ -209,7 +210,7 @@ func TestCancelMany(t *testing.T) {
 	} {
 		w := s.do("POST", "/tasks/cancel?tag=a", "", "Authorization", tt.token)
 		wantStatus(t, w, 200)
-		a := decodeAs[cancelledView](t, w)
+		a := decodeAs[wire.Cancelled](t, w)
 		var skipped []string
 		for _, task := range a.Skipped {
 			skipped = append(skipped, task.ID)

@@ -137,7 +137,7 @@ func (c *call) began() bool { return c.status != 0 }
 const (
 	// StaleHeader marks answers that may be out of date because the node could not reach a majority
 	// of the cluster.
-	StaleHeader = "Pytasks-Stale"
+	StaleHeader = wire.StaleHeader
 	// catchUpTimeout is how long a node tries to catch up before it answers with the data that it
 	// has.
 	catchUpTimeout = time.Second

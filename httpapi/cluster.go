@@ -15,10 +15,10 @@ import (
 
 // Cluster shows the cluster as this node sees it, and changes its nodes.
 type Cluster interface {
-	Status() ClusterStatus
+	Status() wire.ClusterStatus
 	// StatusWithReports is Status with the fields that only the nodes themselves know, such as
 	// Checks. It waits up to about a second for their answers.
-	StatusWithReports(ctx context.Context) ClusterStatus
+	StatusWithReports(ctx context.Context) wire.ClusterStatus
 	// WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns
 	// "" if one could. where has the labels that the task needs, see fsm.FormatWhere.
 	WhyNoNode(where string, needs fsm.Amounts) string
@@ -27,7 +27,7 @@ type Cluster interface {
 	CatchUp(ctx context.Context) error
 	// Ready checks whether this node should get requests: it must know a leader, be caught up, be
 	// able to write to its disk, and not be draining.
-	Ready() []Check
+	Ready() []wire.Check
 	// Remove removes a node for good. The error has the code node_alive if the node is running and
 	// force is not set.
 	Remove(ctx context.Context, nameOrID string, force bool) error
@@ -53,93 +53,12 @@ type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) error
 }
 
-// ClusterStatus is the cluster as one node sees it.
-type ClusterStatus struct {
-	ID      string `json:"id,omitempty" doc:"The cluster's id; absent until the node belongs to a cluster."`
-	Node    string `json:"node" doc:"The name of the node that answers."`
-	Waiting string `json:"waiting,omitempty" doc:"Why the node belongs to no cluster yet; absent once it does."`
-	Leader  string `json:"-"` // the leader's name, or "" if unknown; clusterView shows it
-
-	Term          uint64 `json:"term"`
-	CommitIndex   uint64 `json:"commit_index"`
-	AppliedIndex  uint64 `json:"applied_index" doc:"The last log entry that this node has applied."`
-	LastIndex     uint64 `json:"last_index"`
-	SnapshotIndex uint64 `json:"snapshot_index"`
-
-	Level   uint32   `json:"level" doc:"The feature level of the cluster. It rises after all nodes have been upgraded, and never falls."`
-	Upgrade *Upgrade `json:"upgrade,omitempty" doc:"Progress towards the next level; absent if no node supports a higher one."`
-
-	Nodes []NodeStatus `json:"nodes"`
-}
-
-// Upgrade is the next cluster level. At least one node has a release that supports it.
-type Upgrade struct {
-	Level      uint32    `json:"level"`
-	WaitingFor []string  `json:"waiting_for" doc:"Nodes that run an older release, or have not reported theirs yet."`
-	At         time.Time `json:"at" doc:"When the level can rise at the earliest. Until then, you can go back to the previous release."`
-}
-
-// NodeStatus is one node of the cluster.
-type NodeStatus struct {
-	Name     string  `json:"name"`
-	ID       string  `json:"id"`
-	Status   string  `json:"status" enum:"alive,failed,left"`
-	Role     string  `json:"role" enum:"voter,nonvoter,none"`
-	Leader   bool    `json:"leader"`
-	Draining bool    `json:"draining" doc:"The node takes no new tasks."`
-	Slots    int     `json:"slots" doc:"How many tasks that need one CPU the node runs at once."`
-	Running  int     `json:"running" doc:"How many unfinished tasks are assigned to the node."`
-	Load     float64 `json:"load" doc:"How busy the machine is with all its programs: the share of its CPUs or its memory in use, 0 to 1."`
-
-	Resources Resources `json:"resources" doc:"What the node has for tasks."`
-	Used      Resources `json:"used" doc:"What the unfinished tasks of the node need. That includes short tasks that wait at the node, so it can be more CPUs than the node has."`
-
-	Packs   []string `json:"packs" doc:"Name and version of each pack."`
-	Address string   `json:"address" doc:"host:port for other nodes."`
-	HTTP    string   `json:"http" doc:"Base URL of the node's API."`
-	Version string   `json:"version" doc:"Version of the node's program."`
-
-	Labels map[string]string `json:"labels" doc:"Tasks can require nodes with certain labels."`
-
-	Isolation *Isolation `json:"isolation" doc:"The sandbox in which the node runs tasks. Null while it is unknown."`
-
-	UntilResumed bool `json:"until_resumed" doc:"The node drains until it is resumed, even after a restart."`
-	Drained      bool `json:"drained" doc:"The node drains until it is resumed, and no task runs there any more."`
-
-	StartedAt  *time.Time `json:"started_at" doc:"When the node's process started. Null if the node does not answer."`
-	FreeDisk   *int64     `json:"free_disk" doc:"Free space for the node's data, in bytes. Null if the node does not answer."`
-	FreeMemory *int64     `json:"free_memory" doc:"Memory of the machine that programs can still use, in bytes. Null if unknown."`
-	Checks     []Check    `json:"-"` // nil if the node does not answer; Health explains those that fail
-
-	ClockOffset time.Duration `json:"-"` // how far the node's clock is ahead of the answering node's; 0 if unknown
-}
-
-// Resources are amounts of what tasks need.
-type Resources struct {
-	CPU    float64 `json:"cpu" doc:"Number of CPUs."`
-	Memory int64   `json:"memory" doc:"In bytes; 0 for a node that does not know how much it has."`
-	GPU    int     `json:"gpu" doc:"Number of GPUs."`
-}
-
 // ResourcesOf returns amounts as the API shows them.
-func ResourcesOf(a fsm.Amounts) Resources {
+func ResourcesOf(a fsm.Amounts) wire.Resources {
 	if a.Memory == fsm.UnknownMemory {
 		a.Memory = 0
 	}
-	return Resources{CPU: float64(a.CPU) / 1000, Memory: a.Memory, GPU: int(a.GPUs)}
-}
-
-// Isolation describes the sandbox of a node.
-type Isolation struct {
-	Layers []string `json:"layers" doc:"What restricts the code of tasks: landlock, seccomp, own users. Empty if nothing does."`
-	Gaps   []string `json:"gaps" doc:"What tasks can do although they should not, and how to prevent it."`
-}
-
-// Check is one condition for a node to be ready. Nodes send it to each other as JSON.
-type Check struct {
-	Name   string `json:"name"` // one word, for example CheckLeader
-	OK     bool   `json:"ok"`
-	Detail string `json:"detail"` // what is wrong; if OK, a warning about what may soon go wrong, or ""
+	return wire.Resources{CPU: float64(a.CPU) / 1000, Memory: a.Memory, GPU: int(a.GPUs)}
 }
 
 // The names of the checks that checkHealth explains in its own words.
@@ -152,20 +71,13 @@ const (
 	CheckLog        = "log"        // the node's disk has not gone back to an older copy
 )
 
-// clusterView is the answer to GET /cluster.
-type clusterView struct {
-	Leader *string `json:"leader" doc:"Null if no leader is known."`
-	ClusterStatus
-	Tasks  map[string]int `json:"tasks" doc:"Number of tasks by status."`
-	Health Health         `json:"health"`
-}
-
 // cluster is GET /cluster.
 func (c *call) cluster() (any, error) {
-	v := clusterView{ClusterStatus: c.api.Cluster.StatusWithReports(c.r.Context()), Tasks: map[string]int{}}
-	v.Health = checkHealth(&v.ClusterStatus)
-	v.Health.checkSchedules(c.api.Schedules.Schedules())
-	v.Health.checkWebhooks(c.api)
+	v := wire.Cluster{ClusterStatus: c.api.Cluster.StatusWithReports(c.r.Context()), Tasks: map[string]int{}}
+	health := checkHealth(&v.ClusterStatus)
+	health.checkSchedules(c.api.Schedules.Schedules())
+	health.checkWebhooks(c.api)
+	v.Health = wire.Health(health)
 	v.Nodes = withoutNulls(v.Nodes)
 	if v.ClusterStatus.Leader != "" {
 		v.Leader = &v.ClusterStatus.Leader
@@ -177,24 +89,19 @@ func (c *call) cluster() (any, error) {
 	return v, nil
 }
 
-// nodeListView is the answer to GET /nodes.
-type nodeListView struct {
-	Nodes []NodeStatus `json:"nodes"`
-}
-
 // nodes is GET /nodes.
 func (c *call) nodes() (any, error) {
-	return nodeListView{withoutNulls(c.api.Cluster.StatusWithReports(c.r.Context()).Nodes)}, nil
+	return wire.NodeList{Nodes: withoutNulls(c.api.Cluster.StatusWithReports(c.r.Context()).Nodes)}, nil
 }
 
 // withoutNulls returns nodes whose lists and maps are not nil, because JSON would show them as
 // null.
-func withoutNulls(nodes []NodeStatus) []NodeStatus {
+func withoutNulls(nodes []wire.NodeStatus) []wire.NodeStatus {
 	nodes = notNil(slices.Clone(nodes))
 	for i := range nodes {
 		nodes[i].Packs = notNil(nodes[i].Packs)
 		if box := nodes[i].Isolation; box != nil {
-			nodes[i].Isolation = &Isolation{Layers: notNil(box.Layers), Gaps: notNil(box.Gaps)}
+			nodes[i].Isolation = &wire.Isolation{Layers: notNil(box.Layers), Gaps: notNil(box.Gaps)}
 		}
 		if nodes[i].Labels == nil {
 			nodes[i].Labels = map[string]string{}
@@ -209,12 +116,6 @@ func notNil[T any](list []T) []T {
 		return []T{}
 	}
 	return list
-}
-
-// doneView is the answer to changes that have nothing else to report.
-type doneView struct {
-	Name   string `json:"name"`
-	Status string `json:"status" enum:"removed,changed,draining,resumed,labelled"`
 }
 
 // removeNode is DELETE /nodes/:name.
@@ -303,13 +204,8 @@ func (c *call) changeNode(status string, change func(ctx context.Context, name s
 		if err != nil {
 			return nil, c.failCluster(err)
 		}
-		return doneView{name, status}, nil
+		return wire.Done{Name: name, Status: status}, nil
 	}
-}
-
-// leaderView is the answer to POST /cluster/stepdown.
-type leaderView struct {
-	Leader string `json:"leader" doc:"Name of the new leader."`
 }
 
 // stepDown is POST /cluster/stepdown.
@@ -321,7 +217,7 @@ func (c *call) stepDown() (any, error) {
 	if err != nil {
 		return nil, c.failCluster(err)
 	}
-	return leaderView{leader}, nil
+	return wire.Leader{Leader: leader}, nil
 }
 
 // failCluster returns the error for a failed change of the cluster or a node.
@@ -352,14 +248,9 @@ func (c *call) snapshot() (any, error) {
 	return nil, err
 }
 
-// pingView is the answer to GET /ping.
-type pingView struct {
-	Status string `json:"status"`
-}
-
 // ping is GET /ping. It does not check the cluster: see readyz.
 func (c *call) ping() (any, error) {
-	return pingView{"online"}, nil
+	return wire.Ping{Status: "online"}, nil
 }
 
 // livez is GET /livez.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 func TestTypes(t *testing.T) {
@@ -41,7 +42,7 @@ func TestCluster(t *testing.T) {
 		t.Errorf("without a leader: %s", body)
 	}
 
-	s.cluster.status = ClusterStatus{ID: "c", Node: "ada", Leader: "bob", Term: 3, CommitIndex: 9, AppliedIndex: 8, Nodes: []NodeStatus{
+	s.cluster.status = wire.ClusterStatus{ID: "c", Node: "ada", Leader: "bob", Term: 3, CommitIndex: 9, AppliedIndex: 8, Nodes: []wire.NodeStatus{
 		{Name: "ada", ID: "1", Status: "alive", Role: "voter", Slots: 2, Running: 1, Packs: []string{"test 1.0"}, HTTP: "http://127.0.0.1:8080"},
 		{Name: "bob", ID: "2", Status: "alive", Role: "voter", Leader: true},
 	}}
@@ -50,7 +51,7 @@ func TestCluster(t *testing.T) {
 		Term         uint64
 		CommitIndex  uint64 `json:"commit_index"`
 		AppliedIndex uint64 `json:"applied_index"`
-		Nodes        []NodeStatus
+		Nodes        []wire.NodeStatus
 		Tasks        map[string]int
 	}
 	if err := json.Unmarshal(s.do("GET", "/cluster", "").Body.Bytes(), &got); err != nil {
@@ -59,7 +60,7 @@ func TestCluster(t *testing.T) {
 	if got.Leader != "bob" || got.Term != 3 || got.CommitIndex != 9 || got.AppliedIndex != 8 || len(got.Nodes) != 2 || got.Tasks["SUCCESS"] != 7 {
 		t.Errorf("cluster: %+v", got)
 	}
-	var nodes struct{ Nodes []NodeStatus }
+	var nodes struct{ Nodes []wire.NodeStatus }
 	if err := json.Unmarshal(s.do("GET", "/nodes", "").Body.Bytes(), &nodes); err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +219,7 @@ func TestHealth(t *testing.T) {
 	if w := s.do("GET", "/livez", ""); w.Code != 200 || w.Body.String() != "ok\n" {
 		t.Errorf("livez: %d %q", w.Code, w.Body)
 	}
-	s.cluster.checks = []Check{{Name: "leader", OK: true}, {Name: "store", OK: true}}
+	s.cluster.checks = []wire.Check{{Name: "leader", OK: true}, {Name: "store", OK: true}}
 	if w := s.do("GET", "/readyz", ""); w.Code != 200 || w.Body.String() != "[+]leader ok\n[+]store ok\n" {
 		t.Errorf("readyz: %d %q", w.Code, w.Body)
 	}
@@ -227,7 +228,7 @@ func TestHealth(t *testing.T) {
 		t.Errorf("readyz: %d %q", w.Code, w.Body)
 	}
 	s.cluster.checks[1].Detail = ""
-	s.cluster.checks[0] = Check{Name: "leader", Detail: "none is known"}
+	s.cluster.checks[0] = wire.Check{Name: "leader", Detail: "none is known"}
 	if w := s.do("GET", "/readyz", ""); w.Code != 503 || w.Body.String() != "[-]leader failed: none is known\n[+]store ok\n" {
 		t.Errorf("readyz: %d %q", w.Code, w.Body)
 	}

@@ -8,19 +8,6 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// deletedView is the answer to DELETE /task/:id and DELETE /workflows/:id.
-type deletedView struct {
-	ID     string `json:"id"`
-	Status string `json:"status" enum:"DELETED"`
-}
-
-// deletedManyView is the answer to POST /tasks/delete.
-type deletedManyView struct {
-	Deleted    int           `json:"deleted"`
-	Skipped    []skippedTask `json:"skipped"`
-	NextCursor string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
-}
-
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.
 func (c *call) deleteTask() (any, error) {
 	id := c.params.ByName("id")
@@ -39,7 +26,7 @@ func (c *call) deleteTask() (any, error) {
 	if err := c.deleteOne(c.withActor(ctx), id); err != nil {
 		return nil, ofWrite(err, id)
 	}
-	return deletedView{id, "DELETED"}, nil
+	return wire.Deleted{ID: id, Status: "DELETED"}, nil
 }
 
 // errOfWorkflow is why a task of a workflow cannot be deleted: other steps may need its result.
@@ -82,7 +69,7 @@ func (c *call) deleteWorkflow() (any, error) {
 		})
 	switch code := codeOf(err); {
 	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
-		return deletedView{id, "DELETED"}, nil
+		return wire.Deleted{ID: id, Status: "DELETED"}, nil
 	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
 		return nil, &problem{code: "conflict", message: "The workflow was run again during this request."}
 	default:
@@ -96,5 +83,5 @@ func (c *call) deleteMany() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return deletedManyView{r.changed, r.skipped, r.next}, nil
+	return wire.DeletedMany{Deleted: r.changed, Skipped: r.skipped, NextCursor: r.next}, nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // TestDeleteTask checks who can delete which tasks.
@@ -62,7 +63,7 @@ func TestDeleteMany(t *testing.T) {
 	}
 	w := s.do("POST", "/tasks/delete?type=test.*", "", "Authorization", token)
 	wantStatus(t, w, 200)
-	a := decodeAs[deletedManyView](t, w)
+	a := decodeAs[wire.DeletedMany](t, w)
 	if a.Deleted != 1 || len(a.Skipped) != 2 || a.NextCursor != "c2" || !strings.Contains(w.Body.String(), "belongs to a workflow") {
 		t.Errorf("got %s", w.Body)
 	}

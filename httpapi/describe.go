@@ -16,8 +16,8 @@ import (
 	"pytasks/taskpacks"
 )
 
-// This file turns the table of routes into the OpenAPI document. shapes.go has the schemas of
-// bodies and answers that have no struct of their own.
+// This file turns the table of routes into the OpenAPI document. The schemas of bodies and answers
+// come from the types in package wire.
 
 //go:embed docs/description.md
 var introduction string
@@ -108,7 +108,7 @@ func (d *describer) write(kind documentKind) ([]byte, error) {
 			run = op
 		}
 	}
-	schemas.Of(auditLine{}) // GET /audit mentions it, but no operation refers to it
+	schemas.Of(wire.AuditLine{}) // GET /audit mentions it, but no operation refers to it
 	if kind.types {
 		ids := map[string]bool{}
 		for _, spec := range d.api.Catalog.Specs() {
@@ -295,7 +295,7 @@ func (rt *route) errorAnswer(status int, schemas *openapi.Schemas) (a openapi.An
 	text := http.StatusText(status)
 	a = openapi.Answer{
 		Status: status, Doc: text + ": `" + strings.Join(list, "`, `") + "`",
-		Content: jsonContent(schemas.Of(errorShape{})),
+		Content: jsonContent(schemas.Of(wire.Error{})),
 		// Answers of the same name are shared between operations, so the name contains everything
 		// that differs.
 		Name: strings.ReplaceAll(text, " ", "") + "." + strings.ReplaceAll(strings.Join(list, "."), "_*", ""),

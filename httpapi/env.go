@@ -22,34 +22,19 @@ type Env interface {
 	Remove(ctx context.Context, name, pack string) error
 }
 
-// EnvView is what the API shows of an environment variable: never its value.
-type EnvView struct {
-	Name      string    `json:"name"`
-	Pack      string    `json:"pack" doc:"The pack whose tasks may have it, or * for all packs."`
-	ChangedAt time.Time `json:"changed_at"`
-	ChangedBy string    `json:"changed_by,omitempty" doc:"The user who set it."`
-}
-
-// envListView is the answer to GET /env.
-type envListView struct {
-	Variables []EnvView `json:"variables"`
-}
-
 // env is GET /env.
 func (c *call) env() (any, error) {
-	list := []EnvView{}
+	list := []wire.Env{}
 	for _, v := range c.api.Env.Variables() {
-		list = append(list, EnvView{v.Name, v.Pack, time.UnixMilli(v.ChangedMs).UTC(), v.ChangedBy})
+		list = append(list, wire.Env{
+			Name: v.Name, Pack: v.Pack, ChangedAt: time.UnixMilli(v.ChangedMs).UTC(), ChangedBy: v.ChangedBy,
+		})
 	}
-	return envListView{list}, nil
+	return wire.EnvList{Variables: list}, nil
 }
 
-// envChange is the body of POST /env.
-type envChange struct {
-	Name  string `json:"name" required:"true"`
-	Pack  string `json:"pack" required:"true" doc:"The pack whose tasks may have it, or * for all packs."`
-	Value string `json:"value" required:"true" doc:"Up to 32 KiB. No request returns it."`
-}
+// envChange has a name of its own, because errors about the body mention it.
+type envChange wire.EnvChange
 
 // check returns an error if the change is invalid. The error never contains the value.
 func (e *envChange) check() error {
@@ -84,7 +69,7 @@ func (c *call) setEnv() (any, error) {
 	if err := c.api.Env.Set(c.withActor(ctx), change.Name, change.Pack, change.Value); err != nil {
 		return nil, c.failEnv(err, change.Name, change.Pack)
 	}
-	return doneView{change.Name, "changed"}, nil
+	return wire.Done{Name: change.Name, Status: "changed"}, nil
 }
 
 // removeEnv is DELETE /env/:name.
@@ -95,7 +80,7 @@ func (c *call) removeEnv() (any, error) {
 	if err := c.api.Env.Remove(c.withActor(ctx), name, pack); err != nil {
 		return nil, c.failEnv(err, name, pack)
 	}
-	return doneView{name, "removed"}, nil
+	return wire.Done{Name: name, Status: "removed"}, nil
 }
 
 func (c *call) failEnv(err error, name, pack string) error {

@@ -106,7 +106,7 @@ func (c *call) refuse(err error) {
 	if !ok {
 		p = &problem{err: err}
 	}
-	body := errorBody{Message: p.message, Code: p.code, Detail: p.detail, Status: p.status}
+	body := wire.Error{Message: p.message, Code: p.code, Detail: p.detail, Status: p.status}
 	if p.err != nil {
 		body.Code, body.Message = c.explainError(p)
 	}
@@ -162,17 +162,7 @@ func (c *call) explainError(p *problem) (code, message string) {
 // retryAfter tells the client to wait for some seconds before it tries again.
 func (c *call) retryAfter(seconds int) { c.w.Header()["Retry-After"] = []string{strconv.Itoa(seconds)} }
 
-// errorBody is the answer to every request that fails. errorShape describes it.
-type errorBody struct {
-	Message   string   `json:"message"`
-	Code      string   `json:"code"`
-	Errors    any      `json:"errors,omitempty"` // a list of faults, or a map with the invalid field
-	Detail    string   `json:"detail,omitempty"`
-	ID        string   `json:"id,omitempty"`
-	IDs       []string `json:"ids,omitempty"`
-	Status    string   `json:"status,omitempty"` // of the task with that ID
-	RequestID string   `json:"request_id"`       // set by refuse
-}
+type errorBody = wire.Error
 
 // maxRequestID is the longest request id that a client can choose.
 const maxRequestID = 64

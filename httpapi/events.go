@@ -334,13 +334,6 @@ func problemEvent(p *problem) []byte {
 	return slices.Concat([]byte("event: error\ndata: "), problemLine(p), []byte("\n"))
 }
 
-// eventPageShape is the answer to a request for events with ?wait=.
-type eventPageShape struct {
-	Events []event.Event `json:"events" doc:"Oldest first. Empty if nothing happened."`
-	After  string        `json:"after" doc:"Send it as ?after= to get the next events."`
-	End    bool          `json:"end,omitempty" doc:"True if the task is finished, so there will be no more events."`
-}
-
 // sendEventPage answers with the next events as soon as there are some, or with none after the time in
 // ?wait=.
 func (c *call) sendEventPage(next eventSource, reached func() string) (any, error) {

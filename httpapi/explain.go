@@ -9,27 +9,13 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// explanationView is the answer to GET /task/:id/explain.
-type explanationView struct {
-	ID     string           `json:"id"`
-	Status statusShape      `json:"status"`
-	Reason string           `json:"reason" doc:"Why the task has not started yet, or where it runs."`
-	Advice string           `json:"advice,omitempty" doc:"What to do about it; absent if waiting is enough."`
-	Nodes  []nodeReasonView `json:"nodes" doc:"For a PENDING task: why each node does not run it."`
-}
-
-type nodeReasonView struct {
-	Node   string `json:"node"`
-	Reason string `json:"reason"`
-}
-
 // explain is GET /task/:id/explain.
 func (c *call) explain() (any, error) {
 	t, err := c.visibleTask(c.params.ByName("id"))
 	if err != nil {
 		return nil, err
 	}
-	v := explanationView{ID: t.ID(), Status: statusShape(t.Status.String()), Nodes: []nodeReasonView{}}
+	v := wire.Explanation{ID: t.ID(), Status: wire.Status(t.Status.String()), Nodes: []wire.NodeReason{}}
 	switch {
 	case t.Status.Final():
 		v.Reason = "has ended"
@@ -43,7 +29,7 @@ func (c *call) explain() (any, error) {
 	default:
 		v.Reason, v.Advice = t.Explanation.Reason, t.Explanation.Advice
 		for _, n := range t.Explanation.Nodes {
-			v.Nodes = append(v.Nodes, nodeReasonView{n.Node, n.Reason})
+			v.Nodes = append(v.Nodes, wire.NodeReason{Node: n.Node, Reason: n.Reason})
 		}
 	}
 	return v, nil

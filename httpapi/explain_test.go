@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 // TestExplain: GET /task/:id/explain says why a task has not started, and GET /task/:id gives the
@@ -27,7 +28,7 @@ func TestExplain(t *testing.T) {
 		s.tasks.tasks["a"] = tt.task
 		w := s.do("GET", "/task/a/explain", "")
 		wantStatus(t, w, 200)
-		var got explanationView
+		var got wire.Explanation
 		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil || !strings.HasPrefix(got.Reason, tt.want) ||
 			string(got.Status) != tt.task.Status.String() || !strings.Contains(w.Body.String(), tt.more) {
 			t.Errorf("%s: got %s, %v, want %q and %s", name, w.Body, err, tt.want, tt.more)

@@ -15,6 +15,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
@@ -188,9 +189,9 @@ func newCatalog() *fakeCatalog {
 }
 
 type fakeCluster struct {
-	status   ClusterStatus
+	status   wire.ClusterStatus
 	catchUp  func(context.Context) error
-	checks   []Check
+	checks   []wire.Check
 	remove   func(name string, force bool) error
 	drain    func(name string, timeout time.Duration, force bool) error
 	resume   func(name string) error
@@ -199,15 +200,15 @@ type fakeCluster struct {
 	missing  func(where string, needs fsm.Amounts) string // nil means that some node can run every task
 }
 
-func (f *fakeCluster) Status() ClusterStatus                           { return f.status }
-func (f *fakeCluster) StatusWithReports(context.Context) ClusterStatus { return f.status }
+func (f *fakeCluster) Status() wire.ClusterStatus                           { return f.status }
+func (f *fakeCluster) StatusWithReports(context.Context) wire.ClusterStatus { return f.status }
 func (f *fakeCluster) WhyNoNode(where string, needs fsm.Amounts) string {
 	if f.missing != nil {
 		return f.missing(where, needs)
 	}
 	return ""
 }
-func (f *fakeCluster) Ready() []Check                    { return f.checks }
+func (f *fakeCluster) Ready() []wire.Check               { return f.checks }
 func (f *fakeCluster) CatchUp(ctx context.Context) error { return f.catchUp(ctx) }
 func (f *fakeCluster) Remove(_ context.Context, nameOrID string, force bool) error {
 	return f.remove(nameOrID, force)
@@ -410,11 +411,13 @@ func (f *fakeAccounts) CatchUp(context.Context) error {
 }
 
 func (f *fakeAccounts) Set() *auth.KeySet { return f.keys }
-func (f *fakeAccounts) List() []KeyView   { return []KeyView{{ID: "k", Algorithm: "RS256", Signs: true}} }
+func (f *fakeAccounts) List() []wire.Key {
+	return []wire.Key{{ID: "k", Algorithm: "RS256", Signs: true}}
+}
 
 func (f *fakeAccounts) Rotate(_ context.Context, text string) error { f.secret = text; return f.err }
 
-func (f *fakeAccounts) Rotation(context.Context) RotationView { return RotationView{} }
+func (f *fakeAccounts) Rotation(context.Context) wire.Rotation { return wire.Rotation{} }
 
 func (f *fakeAccounts) EachChange(after uint64, out func(fsm.AuditRecord) error) error {
 	return f.EachAudit(after, func(r fsm.AuditRecord) error {

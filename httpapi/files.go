@@ -114,16 +114,8 @@ type cutError struct{}
 func (*cutError) Code() string  { return wire.CodeBadRequest }
 func (*cutError) Error() string { return bodyIncomplete.message }
 
-// fileView is a file in the form in which args and results refer to it: see taskpacks.File.
-type fileView struct {
-	SHA256 string `json:"$file" doc:"SHA-256 of the content."`
-	Name   string `json:"name"`
-	Size   int64  `json:"size" doc:"In bytes."`
-	Type   string `json:"type" doc:"Media type."`
-}
-
-func newFileView(f *fsm.File) fileView {
-	return fileView{SHA256: hex.EncodeToString(f.Blob.Digest), Name: f.Name, Size: f.Blob.Size, Type: f.Type}
+func newFileView(f *fsm.File) wire.File {
+	return wire.File{SHA256: hex.EncodeToString(f.Blob.Digest), Name: f.Name, Size: f.Blob.Size, Type: f.Type}
 }
 
 // file is GET /files/:sha256.
@@ -140,18 +132,6 @@ func (c *call) file() (any, error) {
 	return c.serveFile(&fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: "file"})
 }
 
-// taskFileView is a file of a task.
-type taskFileView struct {
-	fileView
-	In  string `json:"in" enum:"args,result" doc:"Where the task refers to it."`
-	URL string `json:"url" doc:"Where to download it."`
-}
-
-// taskFileListView is the answer to GET /task/:id/files.
-type taskFileListView struct {
-	Files []taskFileView `json:"files"`
-}
-
 // taskFiles is GET /task/:id/files.
 func (c *call) taskFiles() (any, error) {
 	t, err := c.visibleTask(c.params.ByName("id"))
@@ -162,7 +142,7 @@ func (c *call) taskFiles() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	list, first := taskFileListView{[]taskFileView{}}, map[string]*fsm.File{}
+	list, first := wire.TaskFileList{Files: []wire.TaskFile{}}, map[string]*fsm.File{}
 	for _, f := range slices.Backward(slices.Concat(result, t.Files)) {
 		first[f.Name] = f
 	}
@@ -173,7 +153,7 @@ func (c *call) taskFiles() (any, error) {
 				name = hex.EncodeToString(f.Blob.Digest)
 			}
 			link := "/task/" + url.PathEscape(t.ID()) + "/files/" + url.PathEscape(name)
-			list.Files = append(list.Files, taskFileView{newFileView(f), in, link})
+			list.Files = append(list.Files, wire.TaskFile{File: newFileView(f), In: in, URL: link})
 		}
 	}
 	add("result", result)

@@ -11,6 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
 )
 
@@ -130,15 +131,6 @@ func namesOf(statuses []fsm.Status) string {
 	return strings.Join(names, ", ")
 }
 
-// countView is the answer to GET /tasks/count.
-type countView struct {
-	Total int            `json:"total"`
-	Tasks map[string]int `json:"tasks" doc:"Number of tasks by status. Statuses without tasks are left out."`
-	More  bool           `json:"more,omitempty" doc:"There may be more tasks, because counting all would take too long."`
-
-	Cursor string `json:"cursor" doc:"Send it as ?cursor= to POST /tasks/retry, /tasks/cancel or /tasks/delete, to leave out tasks that were created after this count."`
-}
-
 // count is GET /tasks/count.
 func (c *call) count() (any, error) {
 	f, consistency, err := c.listFilter(0)
@@ -152,7 +144,7 @@ func (c *call) count() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := countView{Tasks: map[string]int{}, More: counts.More, Cursor: cursor}
+	v := wire.Count{Tasks: map[string]int{}, More: counts.More, Cursor: cursor}
 	for status, n := range counts.Tasks {
 		if n > 0 {
 			v.Tasks[fsm.Status(status).String()] = n

@@ -9,35 +9,15 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
-// Health describes the state of a cluster in plain words. The command line and the dashboard show
-// the same sentences.
-type Health struct {
-	OK       bool            `json:"ok" doc:"True if there are no problems, or only warnings."`
-	CanFail  int             `json:"can_fail" doc:"How many more voting nodes can fail now without stopping the cluster."`
-	Problems []HealthProblem `json:"problems" doc:"The most important one first. If there is no leader, it says why."`
-	Notes    []string        `json:"notes" doc:"Useful facts that are not problems, such as which nodes are drained."`
-}
-
-// HealthProblem is something that an operator should fix.
-type HealthProblem struct {
-	Severity string `json:"severity" enum:"error,warning" doc:"The cluster works in spite of a warning, for example that no more nodes can fail because somebody stopped one."`
-	Message  string `json:"message" doc:"What is wrong."`
-	Fix      string `json:"fix,omitempty" doc:"What to do about it. It may end with a command. Absent if the message already says it."`
-	Node     string `json:"node,omitempty" doc:"The node that has the problem; absent if it concerns several."`
-}
-
-// IsWarning reports whether the cluster works in spite of this problem. Older nodes only report
-// errors.
-func (p *HealthProblem) IsWarning() bool { return p.Severity == "warning" }
-
-// String returns the problem and its fix as text.
-func (p *HealthProblem) String() string { return strings.TrimSpace(p.Message + " " + p.Fix) }
+// healthReport is the health of a cluster while it is checked.
+type healthReport wire.Health
 
 // checkHealth finds out what is wrong with a cluster, as one node sees it.
-func checkHealth(s *ClusterStatus) Health {
-	h := Health{Problems: []HealthProblem{}, Notes: []string{}}
+func checkHealth(s *wire.ClusterStatus) healthReport {
+	h := healthReport{Problems: []wire.HealthProblem{}, Notes: []string{}}
 	switch {
 	case s.Waiting != "":
 		h.problem(s.Node, "", "Node %s has not joined a cluster yet: %s.", s.Node, s.Waiting)
@@ -53,25 +33,25 @@ func checkHealth(s *ClusterStatus) Health {
 	h.checkReports(s)
 	h.checkClocks(s.Nodes)
 	h.describeIsolation(s.Nodes)
-	slices.SortStableFunc(h.Problems, func(a, b HealthProblem) int {
+	slices.SortStableFunc(h.Problems, func(a, b wire.HealthProblem) int {
 		return cmp.Compare(a.Severity, b.Severity) // "error" comes before "warning"
 	})
 	h.OK = len(h.Problems) == 0 || h.Problems[0].IsWarning()
 	return h
 }
 
-func (h *Health) note(format string, args ...any) {
+func (h *healthReport) note(format string, args ...any) {
 	h.Notes = append(h.Notes, fmt.Sprintf(format, args...))
 }
 
-func (h *Health) problem(node, fix, format string, args ...any) {
-	h.Problems = append(h.Problems, HealthProblem{
+func (h *healthReport) problem(node, fix, format string, args ...any) {
+	h.Problems = append(h.Problems, wire.HealthProblem{
 		Severity: "error", Message: fmt.Sprintf(format, args...), Fix: fix, Node: node,
 	})
 }
 
 // explainNoLeader says why the cluster accepts no changes.
-func (h *Health) explainNoLeader(s *ClusterStatus) {
+func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
 	all, down := votersOf(s.Nodes)
 	up, needed := len(all)-len(down), len(all)/2+1
 	start := ""
@@ -102,9 +82,9 @@ func (h *Health) explainNoLeader(s *ClusterStatus) {
 }
 
 // withOlderDisk returns the names of the nodes whose disks went back to an older copy.
-func withOlderDisk(nodes []NodeStatus) (names []string) {
+func withOlderDisk(nodes []wire.NodeStatus) (names []string) {
 	for _, n := range nodes {
-		if slices.ContainsFunc(n.Checks, func(c Check) bool { return c.Name == CheckLog && !c.OK }) {
+		if slices.ContainsFunc(n.Checks, func(c wire.Check) bool { return c.Name == CheckLog && !c.OK }) {
 			names = append(names, n.Name)
 		}
 	}
@@ -112,7 +92,7 @@ func withOlderDisk(nodes []NodeStatus) (names []string) {
 }
 
 // votersOf returns the names of the voters, and of those that are not up.
-func votersOf(nodes []NodeStatus) (all, down []string) {
+func votersOf(nodes []wire.NodeStatus) (all, down []string) {
 	for _, n := range nodes {
 		if n.Role != "voter" {
 			continue
@@ -126,12 +106,12 @@ func votersOf(nodes []NodeStatus) (all, down []string) {
 }
 
 // checkVoters says how many more voters can fail.
-func (h *Health) checkVoters(nodes []NodeStatus) {
+func (h *healthReport) checkVoters(nodes []wire.NodeStatus) {
 	voters, down := votersOf(nodes)
 	all, up := len(voters), len(voters)-len(down)
 	needed := all/2 + 1
 	h.CanFail = max(0, up-needed)
-	failed := slices.ContainsFunc(nodes, func(n NodeStatus) bool { return isDown(n) && n.Role == "voter" })
+	failed := slices.ContainsFunc(nodes, func(n wire.NodeStatus) bool { return isDown(n) && n.Role == "voter" })
 	switch {
 	case all == 0: // this node does not know them yet
 	case all == 1:
@@ -143,7 +123,7 @@ func (h *Health) checkVoters(nodes []NodeStatus) {
 	case h.CanFail == 0 && failed:
 		h.problem("", "", "No more nodes can fail: %d of %d voting nodes are up, and %d are needed.", up, all, needed)
 	case h.CanFail == 0:
-		h.Problems = append(h.Problems, HealthProblem{
+		h.Problems = append(h.Problems, wire.HealthProblem{
 			Severity: "warning", Message: fmt.Sprintf("No more nodes can fail until you start %s.", listNodes(down)),
 		})
 	case up < all:
@@ -156,10 +136,10 @@ func (h *Health) checkVoters(nodes []NodeStatus) {
 }
 
 // isDown reports whether a member of the cluster has failed. Nodes that were stopped are not down.
-func isDown(n NodeStatus) bool { return n.Status == "failed" && n.Role != "none" }
+func isDown(n wire.NodeStatus) bool { return n.Status == "failed" && n.Role != "none" }
 
 // checkStopped names the members that do not run.
-func (h *Health) checkStopped(s *ClusterStatus) {
+func (h *healthReport) checkStopped(s *wire.ClusterStatus) {
 	if s.Leader == "" { // explainNoLeader names them, and no node can be removed now
 		return
 	}
@@ -175,7 +155,7 @@ func (h *Health) checkStopped(s *ClusterStatus) {
 }
 
 // checkVersions compares the versions of the nodes, and describes the progress of an upgrade.
-func (h *Health) checkVersions(s *ClusterStatus) {
+func (h *healthReport) checkVersions(s *wire.ClusterStatus) {
 	versions := map[string][]string{}
 	for _, n := range s.Nodes {
 		if n.Status == "alive" && n.Version != "" { // it is empty until the cluster has registered the node
@@ -201,7 +181,7 @@ func (h *Health) checkVersions(s *ClusterStatus) {
 }
 
 // checkDraining notes which nodes take no new tasks. It is a problem if all nodes are drained.
-func (h *Health) checkDraining(nodes []NodeStatus) {
+func (h *healthReport) checkDraining(nodes []wire.NodeStatus) {
 	drained, takesTasks := "", false
 	for _, n := range nodes {
 		alive := n.Status == "alive"
@@ -230,7 +210,7 @@ func (h *Health) checkDraining(nodes []NodeStatus) {
 
 // adviseStopping says whether the cluster keeps working without a drained node. Its text follows
 // "Node a is drained".
-func adviseStopping(n NodeStatus, nodes []NodeStatus) string {
+func adviseStopping(n wire.NodeStatus, nodes []wire.NodeStatus) string {
 	voters, down := votersOf(nodes)
 	canStop, drained := len(voters)-len(down)-len(voters)/2-1, 0
 	for _, other := range nodes {
@@ -255,7 +235,7 @@ var needLeader = []string{CheckLeader, CheckRegistered, CheckLogin, CheckVote, C
 
 // checkReports adds the problems that the nodes report. If several nodes report the same one, it
 // appears once.
-func (h *Health) checkReports(s *ClusterStatus) {
+func (h *healthReport) checkReports(s *wire.ClusterStatus) {
 	type finding struct {
 		ready  bool
 		detail string
@@ -301,11 +281,11 @@ func (h *Health) checkReports(s *ClusterStatus) {
 const maxClockDifference = 10 * time.Second
 
 // checkClocks reports the nodes whose clocks differ from the median.
-func (h *Health) checkClocks(nodes []NodeStatus) {
-	known := slices.DeleteFunc(slices.Clone(nodes), func(n NodeStatus) bool {
+func (h *healthReport) checkClocks(nodes []wire.NodeStatus) {
+	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
 		return n.Status != "alive" || n.StartedAt == nil // it did not answer, so its clock is unknown
 	})
-	slices.SortStableFunc(known, func(a, b NodeStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
+	slices.SortStableFunc(known, func(a, b wire.NodeStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
 	for _, n := range known {
 		median := known[len(known)/2]
 		ahead, direction := n.ClockOffset-median.ClockOffset, "ahead of"
@@ -321,7 +301,7 @@ func (h *Health) checkClocks(nodes []NodeStatus) {
 }
 
 // checkSchedules warns of schedules that could not run the last time.
-func (h *Health) checkSchedules(schedules []*fsm.Schedule) {
+func (h *healthReport) checkSchedules(schedules []*fsm.Schedule) {
 	var failing []string
 	for _, s := range schedules {
 		if problem := s.Problem(); problem != "" && !s.Paused {
@@ -336,16 +316,16 @@ func (h *Health) checkSchedules(schedules []*fsm.Schedule) {
 				len(failing)-most)
 		}
 		if i <= most {
-			h.Problems = append(h.Problems, HealthProblem{Severity: "warning", Message: message})
+			h.Problems = append(h.Problems, wire.HealthProblem{Severity: "warning", Message: message})
 		}
 	}
 }
 
 // checkWebhooks warns of webhooks that accept nothing.
-func (h *Health) checkWebhooks(a *api) {
+func (h *healthReport) checkWebhooks(a *api) {
 	for _, w := range a.Webhooks.Webhooks() {
 		since := time.UnixMilli(a.failingMs(w)).UTC().Format("2006-01-02 15:04 UTC")
-		p := HealthProblem{Severity: "warning"}
+		p := wire.HealthProblem{Severity: "warning"}
 		switch state := webhookState(w); {
 		case a.isAbandoned(w):
 			p.Message = fmt.Sprintf("The webhook %s is disabled, because %s.", w.Name, whyAbandoned(w))
@@ -364,7 +344,7 @@ func (h *Health) checkWebhooks(a *api) {
 }
 
 // describeIsolation says which nodes run tasks in a sandbox, and what the sandbox does not prevent.
-func (h *Health) describeIsolation(nodes []NodeStatus) {
+func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
 	var users, sandbox, off []string
 	for _, n := range nodes {
 		switch i := n.Isolation; {

@@ -14,12 +14,6 @@ import (
 	"pytasks/taskpacks/rawjson"
 )
 
-// tokenView is the answer to GET and POST /token.
-type tokenView struct {
-	Token string `json:"token" doc:"Send it as the header Authorization: Bearer TOKEN."`
-	Exp   string `json:"exp" doc:"When the token expires, in seconds since 1970, or infinity."`
-}
-
 // token is GET and POST /token. The Python implementation reads the body of a GET request, so
 // this does too. POST also accepts HTTP Basic, or a token to renew.
 func (c *call) token() (any, error) {
@@ -46,13 +40,13 @@ func (c *call) token() (any, error) {
 }
 
 // sign returns a token with these claims.
-func (c *call) sign(claims *auth.Claims) (tokenView, *problem) {
+func (c *call) sign(claims *auth.Claims) (wire.Token, *problem) {
 	token, err := c.keySet().Sign(claims, c.api.Now(), c.api.TokenTTL)
 	switch {
 	case errors.Is(err, auth.ErrNoKeys):
-		return tokenView{}, unauthorized(auth.ErrNoKeys)
+		return wire.Token{}, unauthorized(auth.ErrNoKeys)
 	case err != nil:
-		return tokenView{}, &problem{err: err}
+		return wire.Token{}, &problem{err: err}
 	}
 	if c.caller == localAdmin {
 		token = localPrefix + token
@@ -61,7 +55,7 @@ func (c *call) sign(claims *auth.Claims) (tokenView, *problem) {
 	if claims.Expires != nil {
 		expires = strconv.FormatInt(claims.Expires.Unix(), 10)
 	}
-	return tokenView{token, expires}, nil
+	return wire.Token{Token: token, Exp: expires}, nil
 }
 
 // credentials reads the name and the password of a user.

@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -31,15 +30,15 @@ const (
 // those that were installed. Errors carry codes. A *PackError means that the pack itself is broken.
 type Packs interface {
 	// List returns all packs, sorted by name.
-	List() []PackView
+	List() []wire.Pack
 	// Release returns a pack as one of its releases defines it. ok is false if it is not installed.
-	Release(name, release string) (p PackView, ok bool)
+	Release(name, release string) (p wire.Pack, ok bool)
 	// Install installs a pack on the whole cluster. It returns when this node can run the pack, a
 	// majority has its archive on disk, and the change is committed. The other nodes follow. If ctx
 	// ends after the archive was read, Install returns, but the installation continues.
-	Install(ctx context.Context, from PackSource) (PackView, error)
+	Install(ctx context.Context, from PackSource) (wire.Pack, error)
 	// Use runs new tasks on another release of a pack. An empty release means the previous one.
-	Use(ctx context.Context, name, release string) (PackView, error)
+	Use(ctx context.Context, name, release string) (wire.Pack, error)
 	// Remove removes a release of a pack, or the whole pack if release is empty. If unfinished
 	// tasks need it, Remove returns an error; with force, these tasks fail instead.
 	Remove(ctx context.Context, name, release string, force bool) error
@@ -67,40 +66,6 @@ func (e *PackError) Error() string { return e.Message }
 // Code returns the code for programs.
 func (e *PackError) Code() string { return wire.CodeBadPack }
 
-// PackView is what the API shows of a pack.
-type PackView struct {
-	Name        string        `json:"name"`
-	Version     string        `json:"version"`
-	Kind        string        `json:"kind" doc:"python, command, wasm, or go if the pack is compiled in."`
-	Release     string        `json:"release,omitempty" doc:"New tasks run on this release, unless you ask for another one."`
-	Script      bool          `json:"script,omitempty" doc:"This release is a script that a client sent."`
-	Description string        `json:"description,omitempty"`
-	Tasks       []PackTask    `json:"tasks"`
-	Nodes       []PackNode    `json:"nodes" doc:"Which nodes have this release."`
-	Releases    []PackRelease `json:"releases,omitempty" doc:"Oldest first."`
-	Packages    []string      `json:"packages,omitempty" doc:"Python packages of the release, the same on all nodes."`
-	Warnings    []string      `json:"warnings,omitempty" doc:"Warnings for the author of the pack. Only in the answer to POST /packs."`
-}
-
-// PackTask is one task type of a pack.
-type PackTask struct {
-	Type        string          `json:"type"`
-	Doc         string          `json:"doc,omitempty"`
-	Protected   bool            `json:"require_authorization,omitempty"`
-	Timeout     float64         `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
-	Expires     float64         `json:"expires,omitempty" doc:"How long a task waits for its first attempt before it is revoked, in seconds."`
-	Deadline    float64         `json:"deadline,omitempty" doc:"Time limit for all attempts together, in seconds."`
-	Cache       any             `json:"cache,omitempty" doc:"Equal calls share one result. true, or how old the result may be, in seconds."`
-	Version     string          `json:"version,omitempty" doc:"Set by the author. The cache compares it instead of the code of the function."`
-	MaxAttempts int             `json:"max_attempts,omitempty"`
-	RetryOn     []string        `json:"retry_on,omitzero" doc:"Failures after which the task is retried. Absent if it is retried after every failure."`
-	Secrets     []string        `json:"secrets,omitempty" doc:"Environment variables that the task needs, see POST /env."`
-	Schedule    any             `json:"schedule,omitempty" doc:"A schedule that runs the task while the pack is installed, written like the body of POST /schedules."`
-	Schema      json.RawMessage `json:"schema" doc:"JSON Schema 2020-12 of the args."`
-	Returns     json.RawMessage `json:"returns,omitempty" doc:"JSON Schema of the result; absent if it can be any value."`
-	Code        string          `json:"code,omitempty" doc:"Changes whenever the code that the task uses changes."`
-}
-
 // The states of a release on a node.
 const (
 	PackReady      = "ready"
@@ -109,44 +74,20 @@ const (
 	PackIneligible = "ineligible" // the node can never run it
 )
 
-// PackNode is the state of a release on one node.
-type PackNode struct {
-	Name   string `json:"name"`
-	Status string `json:"status" enum:"ready,preparing,failed,ineligible" doc:"An ineligible node can never run it."`
-	Error  string `json:"error,omitempty"`
-}
-
-// PackRelease is one release of an installed pack.
-type PackRelease struct {
-	Release     string    `json:"release" doc:"The version and the beginning of the archive's SHA-256."`
-	Version     string    `json:"version"`
-	SHA256      string    `json:"sha256"`
-	Size        int64     `json:"size" doc:"Size of the archive in bytes."`
-	Current     bool      `json:"current"`
-	Script      bool      `json:"script,omitempty" doc:"This release is a script that a client sent. Unused scripts are removed."`
-	InstalledAt time.Time `json:"installed_at"`
-	Unfinished  int       `json:"unfinished" doc:"Number of unfinished tasks that need this release."`
-}
-
-// withoutNulls returns the pack with empty lists instead of nil, because JSON would show nil as
+// packWithoutNulls returns the pack with empty lists instead of nil, because JSON would show nil as
 // null.
-func (p PackView) withoutNulls() PackView {
+func packWithoutNulls(p wire.Pack) wire.Pack {
 	p.Tasks, p.Nodes = notNil(p.Tasks), notNil(p.Nodes)
 	return p
 }
 
-// packListView is the answer to GET /packs.
-type packListView struct {
-	Packs []PackView `json:"packs"`
-}
-
 // packs is GET /packs.
 func (c *call) packs() (any, error) {
-	list := []PackView{}
+	list := []wire.Pack{}
 	for _, p := range c.api.Packs.List() {
-		list = append(list, p.withoutNulls())
+		list = append(list, packWithoutNulls(p))
 	}
-	return packListView{list}, nil
+	return wire.PackList{Packs: list}, nil
 }
 
 // pack is GET /packs/:name. Callers who may submit tasks see the task types. Only callers who may
@@ -164,18 +105,18 @@ func (c *call) pack() (any, error) {
 	if c.claims == nil && !c.caller.May(auth.TasksRead) {
 		p.Nodes, p.Releases, p.Packages = nil, nil, nil
 	}
-	return p.withoutNulls(), nil
+	return packWithoutNulls(p), nil
 }
 
 // findPack returns a pack. If release is empty, it is the current one.
-func (c *call) findPack(name, release string) (p PackView, ok bool) {
+func (c *call) findPack(name, release string) (p wire.Pack, ok bool) {
 	if release != "" {
 		return c.api.Packs.Release(name, release)
 	}
 	list := c.api.Packs.List()
-	i := slices.IndexFunc(list, func(p PackView) bool { return p.Name == name })
+	i := slices.IndexFunc(list, func(p wire.Pack) bool { return p.Name == name })
 	if i < 0 {
-		return PackView{}, false
+		return wire.Pack{}, false
 	}
 	return list[i], true
 }
@@ -224,13 +165,13 @@ func (c *call) installPack() (any, error) {
 	}
 	c.extendDeadline(packInstallTimeout)
 	ctx, packs := c.withActor(c.r.Context()), c.api.Packs
-	var p PackView
+	var p wire.Pack
 	var err error
 	c.pulseDuring(received, func() { p, err = packs.Install(ctx, from) })
 	if err != nil {
 		return nil, c.failPack(err, from.Name, "")
 	}
-	return p.withoutNulls(), nil
+	return packWithoutNulls(p), nil
 }
 
 // readPackSource reads a JSON body that says where the pack is.
@@ -282,7 +223,7 @@ func (c *call) rollBackPack() (any, error) {
 	if err != nil {
 		return nil, c.failPack(err, name, release)
 	}
-	return p.withoutNulls(), nil
+	return packWithoutNulls(p), nil
 }
 
 // removePack is DELETE /packs/:name.
@@ -296,7 +237,7 @@ func (c *call) removePack() (any, error) {
 	if err := c.api.Packs.Remove(c.withActor(c.r.Context()), name, release, force); err != nil {
 		return nil, c.failPack(err, name, release)
 	}
-	return doneView{name, "removed"}, nil
+	return wire.Done{Name: name, Status: "removed"}, nil
 }
 
 // failPack returns the error for a failed request about a pack.

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 	"pytasks/taskpacks/archive"
 )
@@ -22,13 +23,13 @@ type receivedPacks struct {
 	archives chan string
 }
 
-func (r *receivedPacks) Install(_ context.Context, from PackSource) (PackView, error) {
+func (r *receivedPacks) Install(_ context.Context, from PackSource) (wire.Pack, error) {
 	body, err := io.ReadAll(from.Archive)
 	if err != nil {
-		return PackView{}, err
+		return wire.Pack{}, err
 	}
 	r.archives <- string(body)
-	return PackView{}, &PackError{Message: "The pack cannot be imported.", Traceback: "main.py, line 1\n    SyntaxError"}
+	return wire.Pack{}, &PackError{Message: "The pack cannot be imported.", Traceback: "main.py, line 1\n    SyntaxError"}
 }
 
 // TestDropPack: if the user drops a folder or a script on the dashboard, the dashboard packs it like

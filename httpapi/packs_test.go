@@ -11,41 +11,42 @@ import (
 	"testing"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 // fakePacks records the last call.
 type fakePacks struct {
-	list     []PackView
+	list     []wire.Pack
 	lastCall string
 	archive  string
 	err      error
 }
 
-func (f *fakePacks) List() []PackView { return f.list }
+func (f *fakePacks) List() []wire.Pack { return f.list }
 
-func (f *fakePacks) Release(name, release string) (PackView, bool) {
+func (f *fakePacks) Release(name, release string) (wire.Pack, bool) {
 	for _, p := range f.list {
 		if p.Name == name && p.Release == release {
 			return p, true
 		}
 	}
-	return PackView{}, false
+	return wire.Pack{}, false
 }
 
-func (f *fakePacks) Install(_ context.Context, from PackSource) (PackView, error) {
+func (f *fakePacks) Install(_ context.Context, from PackSource) (wire.Pack, error) {
 	f.lastCall = fmt.Sprintf("install url=%s index=%s name=%s sha256=%s", from.URL, from.Index, from.Name, from.SHA256)
 	if from.Archive != nil {
 		body, err := io.ReadAll(from.Archive)
 		if f.archive = string(body); err != nil {
-			return PackView{}, err
+			return wire.Pack{}, err
 		}
 	}
-	return PackView{Name: "hello"}, f.err
+	return wire.Pack{Name: "hello"}, f.err
 }
 
-func (f *fakePacks) Use(_ context.Context, name, release string) (PackView, error) {
+func (f *fakePacks) Use(_ context.Context, name, release string) (wire.Pack, error) {
 	f.lastCall = fmt.Sprintf("use %s %s", name, release)
-	return PackView{Name: name}, f.err
+	return wire.Pack{Name: name}, f.err
 }
 
 func (f *fakePacks) Remove(_ context.Context, name, release string, force bool) error {
@@ -88,9 +89,9 @@ func packSetup(f *fakePacks) *setup {
 // TestPackForSubmitters: callers who may submit tasks without a token see the arguments of tasks,
 // but nothing about the nodes.
 func TestPackForSubmitters(t *testing.T) {
-	list := []PackView{{
-		Name: "hello", Tasks: []PackTask{{Type: "hello.main.greet", Schema: json.RawMessage(`{"title":"args"}`)}},
-		Nodes: []PackNode{{Name: "ada", Status: PackFailed, Error: "no Python"}}, Releases: []PackRelease{{Release: "1.0+abc"}},
+	list := []wire.Pack{{
+		Name: "hello", Tasks: []wire.PackTask{{Type: "hello.main.greet", Schema: json.RawMessage(`{"title":"args"}`)}},
+		Nodes: []wire.PackNode{{Name: "ada", Status: PackFailed, Error: "no Python"}}, Releases: []wire.PackRelease{{Release: "1.0+abc"}},
 		Packages: []string{"numpy==2.1.0"},
 	}}
 	for mode, want := range map[Anonymous][4]bool{AnonymousSubmit: {true}, AnonymousRead: {true, true, true, true}, AnonymousNone: {}} {
@@ -179,7 +180,7 @@ func TestPackRequests(t *testing.T) {
 			t.Errorf("%s: got %d and asked %q, want %q", target, w.Code, f.lastCall, want)
 		}
 	}
-	s := packSetup(&fakePacks{list: []PackView{{Name: "a", Nodes: []PackNode{{Name: "n1", Status: "ready"}}}}})
+	s := packSetup(&fakePacks{list: []wire.Pack{{Name: "a", Nodes: []wire.PackNode{{Name: "n1", Status: "ready"}}}}})
 	if body := s.do("GET", "/packs", "").Body.String(); !strings.HasPrefix(body, `{"packs":[{"name":"a",`) {
 		t.Errorf("GET /packs = %s", body)
 	}
@@ -217,8 +218,8 @@ func TestPackErrors(t *testing.T) {
 
 // TestNoSuchPack: the answer says whether a pack does not exist, or exists but cannot be removed.
 func TestNoSuchPack(t *testing.T) {
-	f := &fakePacks{err: fsm.ErrNotFound, list: []PackView{
-		{Name: "own", Kind: "go"}, {Name: "a", Releases: []PackRelease{{Release: "1.0+ab"}, {Release: "1.1+cd"}}},
+	f := &fakePacks{err: fsm.ErrNotFound, list: []wire.Pack{
+		{Name: "own", Kind: "go"}, {Name: "a", Releases: []wire.PackRelease{{Release: "1.0+ab"}, {Release: "1.1+cd"}}},
 	}}
 	for target, want := range map[string]string{
 		"DELETE /packs/b":                  "There is no pack b. GET /packs",

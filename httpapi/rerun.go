@@ -18,19 +18,8 @@ import (
 // workflow is deleted, because later runs may use the results of their parts.
 const maxReruns = 1000
 
-// rerunRequest is the body of POST /workflows/:id/rerun.
-type rerunRequest struct {
-	From string `json:"from" doc:"Run this step again."`
-	Only string `json:"only" enum:"failed,changed" doc:"Which steps run again: those that failed (the default), or those whose code has changed."`
-}
-
-// rerunView is the answer to POST /workflows/:id/rerun.
-type rerunView struct {
-	ID       string        `json:"id"`
-	Status   statusShape   `json:"status"`
-	Steps    []string      `json:"steps" doc:"The steps that run again. If there are none, nothing has changed."`
-	Warnings warningsShape `json:"warnings,omitempty"`
-}
+// rerunRequest has a name of its own, because errors about the body mention it.
+type rerunRequest wire.RerunRequest
 
 // rerunWorkflow is POST /workflows/:id/rerun. It gives new tasks to some steps of a finished
 // workflow, and to all steps that wait for them. They run on the current release of their pack; for

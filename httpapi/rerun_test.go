@@ -34,7 +34,7 @@ func (s *setup) rerun(t *testing.T, id, body string) []string {
 	t.Helper()
 	w := s.do("POST", "/workflows/"+id+"/rerun", body)
 	wantStatus(t, w, 200)
-	var a rerunView
+	var a wire.Rerun
 	if err := json.Unmarshal(w.Body.Bytes(), &a); err != nil {
 		t.Fatal(err)
 	}

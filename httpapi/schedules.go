@@ -3,7 +3,6 @@ package httpapi
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
@@ -41,54 +40,16 @@ const (
 // task types, with dots.
 var scheduleName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
-// ScheduleView is what the API shows of a schedule.
-type ScheduleView struct {
-	Name     string     `json:"name"`
-	Cron     string     `json:"cron,omitempty"`
-	At       *time.Time `json:"at,omitempty" doc:"The only time, for a schedule without cron."`
-	Timezone string     `json:"timezone" doc:"The time zone of cron, and of the times in next_runs."`
-	Task     anyValue   `json:"task,omitempty" doc:"The task that it runs, written like the body of POST /task."`
-	Workflow anyValue   `json:"workflow,omitempty" doc:"The workflow that it runs instead of a task, written like the body of POST /workflows."`
-	Missed   string     `json:"missed" enum:"one,skip,all"`
-	Overlap  string     `json:"overlap" enum:"allow,forbid,replace"`
-	Paused   bool       `json:"paused"`
-	Pack     string     `json:"pack,omitempty" doc:"The pack whose code has this schedule."`
-	Owner    string     `json:"owner,omitempty" doc:"The user to whom its tasks belong."`
-	Problem  string     `json:"problem,omitempty" doc:"Why its last run could not start. The schedule tries again at its next time."`
-
-	NextRuns []time.Time       `json:"next_runs" doc:"Up to five; in a list of schedules, only the first."`
-	LastRuns []ScheduleRunView `json:"last_runs" doc:"Up to ten, newest first; in a list of schedules, only the newest."`
-}
-
-// anyValue is JSON that the API passes on.
-type anyValue = json.RawMessage
-
-// ScheduleRunView is what happened when a schedule was due.
-type ScheduleRunView struct {
-	At       time.Time   `json:"at" doc:"When it was due, or when somebody ran it."`
-	Since    *time.Time  `json:"since,omitempty" doc:"The first time, if this entry stands for several runs in a row that did not start for the same reason."`
-	Task     string      `json:"task,omitempty" doc:"The id of its task."`
-	Workflow string      `json:"workflow,omitempty" doc:"The id of its workflow."`
-	Status   statusShape `json:"status,omitempty" doc:"The status of the task or the workflow; absent if it is no longer kept."`
-	Reason   string      `json:"reason,omitempty" enum:"missed,overlap,error" doc:"Why it did not run: the cluster was down, an earlier task was unfinished, or there was an error."`
-	Error    string      `json:"error,omitempty"`
-}
-
-// scheduleListView is the answer to GET /schedules.
-type scheduleListView struct {
-	Schedules []ScheduleView `json:"schedules"`
-}
-
 // view returns a schedule with up to maxNext of its next runs, and up to maxLast of the last ones.
-func (c *call) view(s *fsm.Schedule, maxNext, maxLast int) ScheduleView {
+func (c *call) view(s *fsm.Schedule, maxNext, maxLast int) wire.Schedule {
 	zone, err := time.LoadLocation(s.Plan.Timezone)
 	if err != nil { // only nodes with a newer release know this time zone
 		zone = time.UTC
 	}
-	v := ScheduleView{
+	v := wire.Schedule{
 		Name: s.Name, Cron: s.Plan.Cron, Timezone: zone.String(), Task: s.Plan.Task, Workflow: s.Plan.Workflow,
 		Missed: s.Plan.Missed, Overlap: s.Plan.Overlap, Paused: s.Paused, Pack: s.Plan.Pack, Owner: s.Owner,
-		Problem: s.Problem(), NextRuns: []time.Time{}, LastRuns: []ScheduleRunView{},
+		Problem: s.Problem(), NextRuns: []time.Time{}, LastRuns: []wire.ScheduleRun{},
 	}
 	if s.Plan.AtMs != 0 {
 		at := time.UnixMilli(s.Plan.AtMs).UTC()
@@ -106,8 +67,8 @@ func (c *call) view(s *fsm.Schedule, maxNext, maxLast int) ScheduleView {
 	return v
 }
 
-func (c *call) viewRun(r *fsm.ScheduleRun, zone *time.Location) ScheduleRunView {
-	v := ScheduleRunView{At: time.UnixMilli(r.TickMs).In(zone), Reason: r.Reason, Error: r.Error}
+func (c *call) viewRun(r *fsm.ScheduleRun, zone *time.Location) wire.ScheduleRun {
+	v := wire.ScheduleRun{At: time.UnixMilli(r.TickMs).In(zone), Reason: r.Reason, Error: r.Error}
 	if r.SinceMs != 0 {
 		since := time.UnixMilli(r.SinceMs).In(zone)
 		v.Since = &since
@@ -115,13 +76,13 @@ func (c *call) viewRun(r *fsm.ScheduleRun, zone *time.Location) ScheduleRunView 
 	if r.Task != nil {
 		v.Task = fsm.Key(r.Task).String()
 		if t, err := c.api.Tasks.Task(c.r.Context(), v.Task, Stale); err == nil {
-			v.Status = statusShape(t.Status.String())
+			v.Status = wire.Status(t.Status.String())
 		}
 	}
 	if r.Workflow != nil {
 		v.Workflow = fsm.Key(r.Workflow).String()
 		if w, err := c.api.Workflows.Workflow(v.Workflow); err == nil {
-			v.Status = statusShape(w.Status.String())
+			v.Status = wire.Status(w.Status.String())
 		}
 	}
 	return v
@@ -130,13 +91,13 @@ func (c *call) viewRun(r *fsm.ScheduleRun, zone *time.Location) ScheduleRunView 
 // schedules is GET /schedules. It returns the caller's schedules, or all if the caller has the scope
 // tasks:read.
 func (c *call) schedules() (any, error) {
-	list := []ScheduleView{}
+	list := []wire.Schedule{}
 	for _, s := range c.api.Schedules.Schedules() {
 		if c.maySeeSchedule(s) {
 			list = append(list, c.view(s, 1, 1))
 		}
 	}
-	return scheduleListView{list}, nil
+	return wire.ScheduleList{Schedules: list}, nil
 }
 
 func (c *call) maySeeSchedule(s *fsm.Schedule) bool {
@@ -190,17 +151,8 @@ func (c *call) mayChangeSchedule(s *fsm.Schedule) bool {
 // but a schedule would go on acting for the task's owner.
 var errTaskToken = forbidden("The token of a running task cannot change schedules.")
 
-// scheduleChange is the body of POST /schedules.
-type scheduleChange struct {
-	Name     string          `json:"name" required:"true" doc:"1 to 64 letters, digits, _ and -"`
-	Cron     string          `json:"cron" doc:"Five fields (minute, hour, day of the month, month, day of the week), a name such as @daily, or an interval such as @every 10m."`
-	At       json.RawMessage `json:"at" doc:"Instead of cron: a single time, as RFC 3339 or in seconds since 1970."`
-	Timezone string          `json:"timezone" doc:"The time zone of cron, such as Europe/Berlin. The default is UTC."`
-	Task     json.RawMessage `json:"task" doc:"The body of POST /task, without id, delay and eta. Each run uses the current release of the pack."`
-	Workflow json.RawMessage `json:"workflow" doc:"Instead of task: the body of POST /workflows."`
-	Missed   string          `json:"missed" enum:"one,skip,all" doc:"What to do about times at which the cluster was down. one: run once, which is the default. skip: do not run. all: run once for each of these times, up to 100."`
-	Overlap  string          `json:"overlap" enum:"allow,forbid,replace" doc:"What to do if an earlier task is unfinished. allow: start another one, which is the default. forbid: do not start another one. replace: start another one, and cancel the earlier one."`
-}
+// scheduleChange has a name of its own, because errors about the body mention it.
+type scheduleChange wire.ScheduleChange
 
 // plan returns the plan that a change describes, or everything that is wrong with it apart from the
 // task.
@@ -366,7 +318,7 @@ func (c *call) removeSchedule() (any, error) {
 	if err := c.doSchedule(s.Name, &fsm.Command{Kind: &fsm.Command_ScheduleRemove{ScheduleRemove: remove}}); err != nil {
 		return nil, err
 	}
-	return doneView{s.Name, "removed"}, nil
+	return wire.Done{Name: s.Name, Status: "removed"}, nil
 }
 
 // pauseSchedule is POST /schedules/:name/pause.

@@ -90,11 +90,6 @@ func (l *loginCodes) take(code string, now time.Time) (c loginCode, ok bool) {
 	return c, now.Before(c.expires)
 }
 
-// codeView is the answer to POST /token/code.
-type codeView struct {
-	Code string `json:"code" doc:"Open / with #login=CODE in a browser. The code works once."`
-}
-
 // makeLoginCode is POST /token/code.
 func (c *call) makeLoginCode() (any, error) {
 	lifetime := codeLifetime
@@ -113,7 +108,7 @@ func (c *call) makeLoginCode() (any, error) {
 		return nil, &problem{code: wire.CodeTooMany, message: "You have too many unused login codes. Try again later."}
 	}
 	c.w.Header()["Cache-Control"] = []string{"no-store"}
-	return codeView{code}, nil
+	return wire.Code{Code: code}, nil
 }
 
 // loginCode is GET /token/code. The code is in a header, because proxies write paths into their
@@ -123,7 +118,7 @@ func (c *call) loginCode() (any, error) {
 	if !c.api.codes.valid(code, c.api.Now()) {
 		return nil, &problem{code: wire.CodeNotFound, message: "This code was already used, or has expired."}
 	}
-	return codeView{code}, nil
+	return wire.Code{Code: code}, nil
 }
 
 // bearer returns the token in the Authorization header, or "".
@@ -165,7 +160,7 @@ func (c *call) renew() (any, error) {
 
 // renewedToken returns a new token with the same permissions as the caller's. The LocalToken counts
 // as a login, because only the user who runs the node can read it.
-func (c *call) renewedToken() (tokenView, *problem) {
+func (c *call) renewedToken() (wire.Token, *problem) {
 	now := c.api.Now()
 	old := c.claims
 	switch {
@@ -175,7 +170,7 @@ func (c *call) renewedToken() (tokenView, *problem) {
 			Sub: localAdmin.Sub, Scopes: rights.Scopes, Allowed: rights.Allowed, LoggedIn: jwt.NewNumericDate(now),
 		}
 	case !now.Before(c.renewUntil()):
-		return tokenView{}, forbidden("This token cannot be renewed. Log in with your password.")
+		return wire.Token{}, forbidden("This token cannot be renewed. Log in with your password.")
 	}
 	return c.sign(&auth.Claims{
 		Sub: old.Sub, Epoch: old.Epoch, LoggedIn: old.LoggedIn,

@@ -9,13 +9,14 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // tokenOf returns the Authorization header for the token in an answer.
 func tokenOf(t *testing.T, w *httptest.ResponseRecorder) string {
 	t.Helper()
 	wantStatus(t, w, 200)
-	var v tokenView
+	var v wire.Token
 	if err := json.Unmarshal(w.Body.Bytes(), &v); err != nil || v.Token == "" || v.Exp == "" {
 		t.Fatalf("got %s, want a token", w.Body)
 	}
@@ -124,7 +125,7 @@ func TestLoginCode(t *testing.T) {
 		t.Helper()
 		w := s.local("POST", "/token/code"+query, "", "")
 		wantStatus(t, w, 200)
-		var v codeView
+		var v wire.Code
 		if err := json.Unmarshal(w.Body.Bytes(), &v); err != nil {
 			t.Fatal(err)
 		}

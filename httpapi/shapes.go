@@ -1,228 +1,16 @@
 package httpapi
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
-	"time"
 
 	"pytasks/httpapi/openapi"
 	"pytasks/httpapi/wire"
 )
 
-// The types in this file exist only for the OpenAPI document. They describe JSON that has no struct
-// of its own: handlers read it with rawjson, or write it by appending to a buffer, so that args and
-// results pass through unchanged. The tests check every request and answer against these types
-// (describe_test.go). If a type lacks a field, they notice that only in answers, not in requests.
-//
-// If a type has a method JSONSchema, that method returns its schema. Otherwise the schema comes
-// from the fields and their tags.
+// This file has the parameters and the special answers of routes, for the OpenAPI document.
 
-// newCacheShape describes whether a task may use an earlier result.
-type newCacheShape struct{}
-
-func (newCacheShape) JSONSchema() string { return wire.TaskOptions[wire.OptionCache].Schema() }
-
-// anyObject is an object with any fields.
-type anyObject struct{}
-
-func (anyObject) JSONSchema() string { return `{"type":"object"}` }
-
-// statusShape is the status of a task.
-type statusShape string
-
-func (statusShape) JSONSchema() string {
-	return `{"type":"string","enum":["` + strings.ReplaceAll(statusNames(), ", ", `","`) + `"]}`
-}
-
-// labelChangeShape is the body of POST /nodes/:name/labels.
-type labelChangeShape struct{}
-
-func (labelChangeShape) JSONSchema() string {
-	return `{"type":"object","description":"The labels to set. null removes a label.",` +
-		`"additionalProperties":{"type":["string","null"],"pattern":"^[A-Za-z0-9._/-]{1,63}$"}}`
-}
-
-// batchShape is the body of POST /tasks/batch.
-type batchShape struct {
-	Tasks []wire.Submission `json:"tasks" required:"true" doc:"Up to 10,000 tasks. Either all are queued, or none."`
-}
-
-// batchQueuedShape is the answer to POST /tasks/batch.
-type batchQueuedShape struct {
-	IDs      []string      `json:"ids" doc:"In the order of the tasks."`
-	Warnings warningsShape `json:"warnings,omitempty"`
-}
-
-// waitShape is the body of POST /tasks/wait.
-type waitShape struct {
-	IDs []string `json:"ids" required:"true" doc:"Up to 10,000 ids of tasks."`
-}
-
-// warningsShape are the warnings in the answer to a submission.
-type warningsShape struct{}
-
-func (warningsShape) JSONSchema() string {
-	return `{"type":"array","items":{"type":"string"},` +
-		`"description":"Fields of the request that were ignored, and reasons why a task cannot start yet."}`
-}
-
-// reasonShape is the reason why a task failed.
-type reasonShape struct{}
-
-func (reasonShape) JSONSchema() string {
-	return `{"type":"string","description":"Why the task failed: error, panic, timeout, deadline, crash, memory, ` +
-		`worker_lost or pack_removed. Or why it was revoked: cancelled or expired."}`
-}
-
-// taskShape is a task. Lists leave out args and results. The answer to a submission without ?wait=
-// has only id, type and status.
-type taskShape struct {
-	ID         string             `json:"id"`
-	Status     statusShape        `json:"status"`
-	Result     json.RawMessage    `json:"result,omitempty" doc:"The return value; {} unless the status is SUCCESS."`
-	Type       string             `json:"type"`
-	Args       anyObject          `json:"args,omitempty"`
-	Preview    string             `json:"preview,omitempty" doc:"The first 200 bytes of the args, as text; empty if the args are large. Only in lists with ?fields=preview."`
-	Release    string             `json:"release,omitempty" doc:"The release of its pack."`
-	Newer      string             `json:"newer_release,omitempty" doc:"A newer version of the task's script that the owner has run since. Only for finished tasks. To use it for a retry, send ?release=latest."`
-	Attempt    int                `json:"attempt,omitempty" doc:"Number of the last attempt; 0 before the first."`
-	Node       string             `json:"node,omitempty" doc:"The node of the last attempt."`
-	Owner      string             `json:"owner,omitempty" doc:"The user who submitted the task."`
-	Schedule   string             `json:"schedule,omitempty" doc:"The schedule that submitted the task."`
-	Cached     bool               `json:"cached,omitempty" doc:"The task did not run: it has the result of an equal call."`
-	CachedFrom string             `json:"cached_from,omitempty" doc:"The task that computed the result, if cached."`
-	CreatedAt  time.Time          `json:"created_at,omitempty"`
-	DueAt      time.Time          `json:"due_at,omitempty" doc:"When the task can start at the earliest."`
-	ExpiresAt  time.Time          `json:"expires_at,omitempty" doc:"When the task is revoked, if it has not started by then."`
-	Expires    float64            `json:"expires,omitempty" doc:"The option expires in seconds, if it was a duration."`
-	Deadline   float64            `json:"deadline,omitempty" doc:"The option deadline in seconds, if it was a duration."`
-	Cache      newCacheShape      `json:"cache,omitempty"`
-	CustomID   bool               `json:"custom_id,omitempty" doc:"The id is a UUID, but a user chose it, or it is the id of a retry."`
-	DeadlineAt time.Time          `json:"deadline_at,omitempty" doc:"When the task fails, if it has not finished by then."`
-	AssignedAt time.Time          `json:"assigned_at,omitempty" doc:"When the node got the task. Only while the task runs, or if it was stopped while it ran."`
-	StartedAt  time.Time          `json:"started_at,omitempty"`
-	FinishedAt time.Time          `json:"finished_at,omitempty"`
-	Workflow   string             `json:"workflow,omitempty" doc:"The workflow that the task belongs to."`
-	Step       string             `json:"step,omitempty" doc:"The step of the workflow that the task belongs to."`
-	Part       int                `json:"part,omitempty" doc:"If the step has each: the index of the item that the task runs for, from 0."`
-	Priority   int                `json:"priority,omitempty"`
-	Tags       []string           `json:"tags,omitempty"`
-	Where      map[string]string  `json:"where,omitempty" doc:"Labels that a node must have to run the task."`
-	CPU        float64            `json:"cpu,omitempty" doc:"How many CPUs the task needs; absent if it needs one CPU, no GPU, and no certain amount of memory."`
-	Memory     int64              `json:"memory,omitempty" doc:"How much memory the task needs, in bytes."`
-	GPU        int                `json:"gpu,omitempty" doc:"How many GPUs the task needs."`
-	Limit      *limitShape        `json:"limit,omitempty"`
-	Timeout    float64            `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
-	Retry      *retryShape        `json:"retry,omitempty"`
-	RetriedAs  string             `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
-	Reason     reasonShape        `json:"reason,omitempty"`
-	Pending    string             `json:"pending_reason,omitempty" doc:"Why a PENDING task has not started yet."`
-	Progress   *progressShape     `json:"progress,omitempty" doc:"What a running task has reported."`
-	Error      *taskErrorShape    `json:"error,omitempty"`
-	Attempts   []pastAttemptShape `json:"attempts,omitempty" doc:"The attempts before the last one."`
-	Warnings   warningsShape      `json:"warnings,omitempty"`
-}
-
-type limitShape struct {
-	Key     string `json:"key"`
-	Running int    `json:"running,omitempty"`
-	Rate    string `json:"rate,omitempty"`
-}
-
-type retryShape struct {
-	MaxAttempts int     `json:"max_attempts"`
-	Initial     float64 `json:"initial" doc:"In seconds."`
-	Factor      float64 `json:"factor"`
-	Max         float64 `json:"max" doc:"In seconds."`
-	Jitter      float64 `json:"jitter"`
-
-	On []string `json:"on,omitempty" doc:"The failures after which the task is retried; absent if it is retried after every failure."`
-}
-
-type progressShape struct {
-	Fraction float64 `json:"fraction" doc:"0 to 1."`
-	Text     string  `json:"text"`
-}
-
-type taskErrorShape struct {
-	Type      string `json:"type"`
-	Message   string `json:"message"`
-	Traceback string `json:"traceback,omitempty"`
-
-	Exception json.RawMessage `json:"exception,omitempty" doc:"For Python: the classes, args and attributes of the exception, from which the Python client rebuilds it."`
-}
-
-type pastAttemptShape struct {
-	Attempt   int       `json:"attempt"`
-	Node      string    `json:"node"`
-	StartedAt time.Time `json:"started_at,omitempty"`
-	EndedAt   time.Time `json:"ended_at,omitempty"`
-	Reason    string    `json:"reason"`
-	Message   string    `json:"message"`
-}
-
-// taskListShape is the answer to GET /task.
-type taskListShape struct {
-	Items      []taskShape `json:"items"`
-	NextCursor string      `json:"next_cursor,omitempty" doc:"The ?cursor= of the next page; absent on the last page."`
-}
-
-// taskTypesShape is the answer to GET /tasks.
-type taskTypesShape map[string]taskTypeShape
-
-type taskTypeShape struct {
-	Protected bool              `json:"require_authorization"`
-	Args      map[string]string `json:"args" doc:"The types of the parameters, in Python's notation."`
-	Returns   string            `json:"returns,omitempty" doc:"The type of the result; absent if it can be any value."`
-}
-
-// jwksShape is the answer to GET /.well-known/jwks.json, a JSON Web Key Set (RFC 7517).
-type jwksShape struct {
-	Keys []anyObject `json:"keys"`
-}
-
-// credentialsShape is the body of GET and POST /token.
-type credentialsShape struct {
-	User     string `json:"user" required:"true"`
-	Password string `json:"password" required:"true"`
-}
-
-// packFromShape is the JSON body of POST /packs, see readPackSource.
-type packFromShape struct {
-	URL    string `json:"url" doc:"URL of an archive."`
-	Name   string `json:"name" doc:"The name of a pack in an index that the node knows. Together with url, it is the name to give the pack."`
-	SHA256 string `json:"sha256" doc:"Expected hash of the archive."`
-}
-
-// errorShape is the answer to every request that fails.
-type errorShape struct {
-	Message   string      `json:"message" doc:"For people."`
-	Code      string      `json:"code" doc:"For programs; codes do not change."`
-	RequestID string      `json:"request_id" doc:"The X-Request-Id of the request, which is also in the logs."`
-	Detail    string      `json:"detail,omitempty"`
-	Errors    faultsShape `json:"errors,omitempty"`
-	ID        string      `json:"id,omitempty" doc:"The id of the task that the error is about. It may have been queued."`
-	IDs       []string    `json:"ids,omitempty" doc:"The ids, if the error is about several tasks. They may have been queued."`
-	Status    statusShape `json:"status,omitempty" doc:"The status of the task with this id."`
-}
-
-// faultsShape lists what is wrong with a request.
-type faultsShape struct{}
-
-func (faultsShape) JSONSchema() string {
-	const text = `{"type":"string"}`
-	return `{"description":"A list of everything that is wrong with a task or a workflow. ` +
-		`For other requests, an object with the field that is missing or invalid.","anyOf":[` +
-		`{"type":"array","items":{"type":"object","required":["message"],"properties":{` +
-		`"task":{"type":"integer","description":"The index of the task in a batch."},` +
-		`"step":{"type":"string","description":"The step of a workflow."},` +
-		`"param":` + text + `,"code":` + text + `,"message":` + text + `,"got":` + text + `,"want":` + text + `}}},` +
-		`{"type":"object","additionalProperties":` + text + `}]}`
-}
-
-// Answers that are neither a success nor an errorShape.
+// Answers that are neither a success nor a wire.Error.
 var (
 	notModified = []openapi.Answer{{
 		Status: 304, Doc: "The content has not changed since the ETag in If-None-Match.",
@@ -314,7 +102,7 @@ var (
 		inQuery("id", "Only tasks whose id begins with this.", anyString),
 		{
 			Name: "status", In: openapi.InQuery, Doc: "Only tasks with one of these statuses.", Many: true,
-			Schema: openapi.MustParse(statusShape("").JSONSchema()),
+			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
 		},
 		inQuery("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack.", anyString),
 		inQuery("tag", "Only tasks with this tag.", anyString),
@@ -360,7 +148,7 @@ var (
 			"The default is now.", anyString),
 		{
 			Name: "status", In: openapi.InQuery, Doc: "Only changes to one of these statuses.", Many: true,
-			Schema: openapi.MustParse(statusShape("").JSONSchema()),
+			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
 		},
 		inQuery("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack.", anyString),
 		inQuery("tag", "Only tasks with this tag.", anyString),

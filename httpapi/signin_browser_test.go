@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 )
 
@@ -19,7 +20,7 @@ func TestSignInWithLink(t *testing.T) {
 	link := func() string {
 		w := s.local("POST", "/token/code", "", "")
 		wantStatus(t, w, 200)
-		var v codeView
+		var v wire.Code
 		if err := json.Unmarshal(w.Body.Bytes(), &v); err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +67,7 @@ func TestSignInWithLink(t *testing.T) {
 	// A link from somebody else must not switch the browser to their account without asking.
 	s.withPassword(t, "mallory", "her password", 1)
 	w := s.do("POST", "/token/code", "", "Authorization", tokenOf(t, s.do("POST", "/token", `{"user":"mallory","password":"her password"}`)))
-	p.Eval(`void (location.hash = "#login=` + decodeAs[codeView](t, w).Code + `")`)
+	p.Eval(`void (location.hash = "#login=` + decodeAs[wire.Code](t, w).Code + `")`)
 	p.ClickNamed("button", "Go back")
 	p.Until(`!document.querySelector("dialog")`)
 	signedIn()

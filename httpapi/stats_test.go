@@ -4,16 +4,18 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pytasks/httpapi/wire"
 )
 
 type fakeStats struct{ step time.Duration }
 
-func (f *fakeStats) LastHour(step time.Duration) StatsView {
+func (f *fakeStats) LastHour(step time.Duration) wire.Stats {
 	f.step = step
-	ran := StatsFinished{Succeeded: 2, Wait: &StatsTimes{0.01, 0.5}, Run: &StatsTimes{1, 2.5}}
-	return StatsView{
-		Step: int(step.Seconds()), Total: StatsTotals{3, ran}, Types: []StatsType{{"p.f", ran}},
-		Points: []StatsPoint{{time.Unix(0, 0).UTC(), StatsTotals{}}, {time.Unix(60, 0).UTC(), StatsTotals{3, ran}}},
+	ran := wire.StatsFinished{Succeeded: 2, Wait: &wire.StatsTimes{Median: 0.01, P95: 0.5}, Run: &wire.StatsTimes{Median: 1, P95: 2.5}}
+	return wire.Stats{
+		Step: int(step.Seconds()), Total: wire.StatsTotals{Submitted: 3, StatsFinished: ran}, Types: []wire.StatsType{{Type: "p.f", StatsFinished: ran}},
+		Points: []wire.StatsPoint{{At: time.Unix(0, 0).UTC()}, {At: time.Unix(60, 0).UTC(), StatsTotals: wire.StatsTotals{Submitted: 3, StatsFinished: ran}}},
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/httpapi/wire"
 )
 
 // resumingTasks has a log with positions.
@@ -90,11 +91,11 @@ type slowPacks struct {
 	err   error
 }
 
-func (p slowPacks) Install(_ context.Context, from PackSource) (PackView, error) {
+func (p slowPacks) Install(_ context.Context, from PackSource) (wire.Pack, error) {
 	time.Sleep(time.Minute)
 	_, err := io.Copy(io.Discard, from.Archive)
 	time.Sleep(p.takes)
-	return PackView{Name: "p"}, errors.Join(err, p.err)
+	return wire.Pack{Name: "p"}, errors.Join(err, p.err)
 }
 
 func TestSlowInstallPulses(t *testing.T) {

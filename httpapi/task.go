@@ -108,12 +108,6 @@ func noSuchTask(id string) *problem {
 	return &problem{code: wire.CodeNotFound, message: "There is no task with the id " + id + "."}
 }
 
-// revokedView is the answer to POST /task/:id/cancel.
-type revokedView struct {
-	ID     string      `json:"id"`
-	Status statusShape `json:"status"`
-}
-
 // cancel is POST /task/:id/cancel. Cancelling a task twice succeeds, so that a caller who got no
 // answer can repeat the request.
 func (c *call) cancel() (any, error) {
@@ -144,7 +138,7 @@ func (c *call) cancel() (any, error) {
 			message: "The task has already finished.", code: wire.CodeFinished, ids: []string{id}, status: status.String(),
 		}
 	}
-	return revokedView{id, statusShape(status.String())}, nil
+	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
 }
 
 // mayCancel returns nil if the caller may cancel a task, otherwise the reason.

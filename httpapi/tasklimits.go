@@ -151,29 +151,11 @@ func (c *call) warnOfLimits(tasks []*fsm.NewTask) {
 	}
 }
 
-// TypeLimitView is the limit of a task type.
-type TypeLimitView struct {
-	Type    string `json:"type" doc:"A task type, pack.* for all tasks of a pack, or * for all tasks. All tasks that match share the limit."`
-	Running int    `json:"running,omitempty" doc:"How many of the tasks may run at once."`
-	Rate    string `json:"rate,omitempty" doc:"How many of the tasks may start in a period, such as 10/m."`
-	Paused  bool   `json:"paused" doc:"If true, no more of the tasks start."`
-
-	Started   int       `json:"started" doc:"How many of the tasks run now."`
-	Pending   int       `json:"pending" doc:"How many of the tasks wait."`
-	ChangedAt time.Time `json:"changed_at"`
-	ChangedBy string    `json:"changed_by,omitempty"`
-}
-
-// limitListView is the answer to GET /limits.
-type limitListView struct {
-	Limits []TypeLimitView `json:"limits"`
-}
-
 // limits is GET /limits.
 func (c *call) limits() (any, error) {
-	list := []TypeLimitView{}
+	list := []wire.TypeLimit{}
 	for _, l := range c.api.Limits.TypeLimits() {
-		v := TypeLimitView{
+		v := wire.TypeLimit{
 			Type: l.Type, Running: int(l.Limit), Paused: l.Paused, Started: l.Running, Pending: l.Pending,
 			ChangedAt: time.UnixMilli(l.ChangedMs).UTC(), ChangedBy: l.ChangedBy,
 		}
@@ -182,26 +164,11 @@ func (c *call) limits() (any, error) {
 		}
 		list = append(list, v)
 	}
-	return limitListView{list}, nil
+	return wire.LimitList{Limits: list}, nil
 }
 
-// limitChange is the body of PUT /limits/:type. Fields that are left out do not change.
-type limitChange struct {
-	Running json.RawMessage `json:"running"`
-	Rate    json.RawMessage `json:"rate"`
-	Paused  json.RawMessage `json:"paused"`
-}
-
-func (limitChange) JSONSchema() string {
-	return fmt.Sprintf(`{"type":"object","additionalProperties":false,`+
-		`"description":"Fields that you leave out keep their value, and null removes one.","properties":{`+
-		`"running":{"type":["integer","null"],"minimum":1,"maximum":%d,`+
-		`"description":"How many of the tasks may run at once."},`+
-		`"rate":{"type":["string","null"],`+
-		`"description":"How many of the tasks may start in a period, such as 10/s, 10/m, 10/h or 10/30s."},`+
-		`"paused":{"type":["boolean","null"],"description":"If true, no more tasks start. Running tasks finish."}}}`,
-		wire.MaxRunning)
-}
+// limitChange has a name of its own, because errors about the body mention it.
+type limitChange wire.LimitChange
 
 // command checks the change and returns its command.
 func (l *limitChange) command(taskType string) (*fsm.LimitPut, []taskpacks.Fault) {
@@ -247,7 +214,7 @@ func (c *call) setLimit() (any, error) {
 	if err := c.api.Limits.PutLimit(c.withActor(ctx), put); err != nil {
 		return nil, c.failLimit(err, taskType)
 	}
-	return doneView{taskType, "changed"}, nil
+	return wire.Done{Name: taskType, Status: "changed"}, nil
 }
 
 // removeLimit is DELETE /limits/:type.
@@ -258,7 +225,7 @@ func (c *call) removeLimit() (any, error) {
 	if err := c.api.Limits.RemoveLimit(c.withActor(ctx), taskType); err != nil {
 		return nil, c.failLimit(err, taskType)
 	}
-	return doneView{taskType, "removed"}, nil
+	return wire.Done{Name: taskType, Status: "removed"}, nil
 }
 
 func (c *call) failLimit(err error, taskType string) error {

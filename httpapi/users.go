@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
@@ -27,34 +26,21 @@ type Users interface {
 	UserRemove(ctx context.Context, name string) error
 }
 
-// userView is what the API shows of a user.
-type userView struct {
-	Name         string    `json:"name"`
-	Scopes       []string  `json:"scopes"`
-	AllowedTasks []string  `json:"allowed_tasks"`
-	CreatedAt    time.Time `json:"created_at"`
-	ChangedAt    time.Time `json:"changed_at"`
-}
-
-func viewUser(u *fsm.User) userView {
-	return userView{
+func viewUser(u *fsm.User) wire.User {
+	return wire.User{
 		Name: u.Name, Scopes: notNil(u.Scopes), AllowedTasks: notNil(u.AllowedTasks),
-		CreatedAt: time.UnixMilli(u.CreatedMs).UTC(), ChangedAt: time.UnixMilli(u.ChangedMs).UTC(),
+		CreatedAt: time.UnixMilli(u.CreatedMs).UTC().Format(time.RFC3339Nano),
+		ChangedAt: time.UnixMilli(u.ChangedMs).UTC().Format(time.RFC3339Nano),
 	}
-}
-
-// userListView is the answer to GET /users.
-type userListView struct {
-	Users []userView `json:"users"`
 }
 
 // users is GET /users.
 func (c *call) users() (any, error) {
-	list := []userView{}
+	list := []wire.User{}
 	for _, u := range c.api.Users.Users() {
 		list = append(list, viewUser(u))
 	}
-	return userListView{list}, nil
+	return wire.UserList{Users: list}, nil
 }
 
 // user is GET /users/:name.
@@ -73,16 +59,8 @@ func (c *call) noSuchUser() error {
 	}
 }
 
-// userChange is the body of POST /users. Fields that are nil stay as they are. allowed_tasks may
-// also be a map, as in tokens: {"pack.main.task": true}.
-type userChange struct {
-	Name         string          `json:"name" required:"true"`
-	Password     *string         `json:"password" doc:"Required for a new user."`
-	Scopes       *[]string       `json:"scopes"`
-	AllowedTasks json.RawMessage `json:"allowed_tasks" doc:"Protected tasks to allow, such as pack.main.task or pack.*"`
-	Create       bool            `json:"create" doc:"Fail if the user exists."`
-	Restore      bool            `json:"restore" doc:"Create the user even if a removed user had the name. The new user owns the tasks of the removed one."`
-}
+// userChange has a name of its own, because errors about the body mention it.
+type userChange wire.UserChange
 
 // putUser is POST /users. It creates or changes a user.
 func (c *call) putUser() (any, error) {
@@ -224,7 +202,7 @@ func (c *call) removeUser() (any, error) {
 	if err := c.api.Users.UserRemove(c.withActor(ctx), name); err != nil {
 		return nil, c.failUser(err)
 	}
-	return doneView{name, "removed"}, nil
+	return wire.Done{Name: name, Status: "removed"}, nil
 }
 
 func (c *call) failUser(err error) error {
@@ -236,11 +214,8 @@ func (c *call) failUser(err error) error {
 	}
 }
 
-// passwordChange is the body of POST /users/:name/password.
-type passwordChange struct {
-	Old *string `json:"old" doc:"Required for your own password."`
-	New *string `json:"new" required:"true"`
-}
+// passwordChange has a name of its own, because errors about the body mention it.
+type passwordChange wire.PasswordChange
 
 // changePassword is POST /users/:name/password. To change their own password, users must send the
 // old one. To change another user's password, they need the scope users:write.
@@ -277,5 +252,5 @@ func (c *call) changePassword() (any, error) {
 	if err := c.api.Users.UserPut(c.withActor(ctx), put); err != nil {
 		return nil, c.failUser(err)
 	}
-	return doneView{name, "changed"}, nil
+	return wire.Done{Name: name, Status: "changed"}, nil
 }

@@ -25,7 +25,7 @@ const (
 
 // waitTasks is POST /tasks/wait.
 func (c *call) waitTasks() (any, error) {
-	var body waitShape
+	var body wire.Wait
 	c.bodyLimit = maxWaitBody
 	if err := c.readStruct(&body); err != nil {
 		return nil, err

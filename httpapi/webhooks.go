@@ -69,32 +69,9 @@ const (
 	webhookDisabled = "disabled"
 )
 
-// WebhookView is what the API shows of a webhook.
-type WebhookView struct {
-	Name string `json:"name"`
-	URL  string `json:"url"`
-	event.Filter
-	State     string     `json:"state" enum:"ok,failing,disabled" doc:"failing: its last requests have failed. disabled: it has answered 410 or accepted nothing for a day, and gets no more events until a test succeeds; or its user is no administrator any more, and it must be set again."`
-	Error     string     `json:"error,omitempty" doc:"The error of the last request that failed."`
-	FailingAt *time.Time `json:"failing_since,omitempty"`
-	Accepted  uint64     `json:"accepted" doc:"How many events the webhook has accepted."`
-	LastAt    *time.Time `json:"last_accepted_at,omitempty"`
-	Retrying  int        `json:"retrying" doc:"How many events are sent again, because the webhook has not accepted them yet."`
-	Queued    int        `json:"queued" doc:"How many events were not sent yet."`
-	Dropped   uint64     `json:"dropped" doc:"How many events were given up, because the webhook did not accept them within a day, or before they were deleted."`
-	ChangedAt time.Time  `json:"changed_at"`
-	ChangedBy string     `json:"changed_by,omitempty"`
-	Secret    string     `json:"secret,omitempty" doc:"The secret that signs the requests to the webhook. Only in the answer to the request that has set it."`
-}
-
-// webhookListView is the answer to GET /webhooks.
-type webhookListView struct {
-	Webhooks []WebhookView `json:"webhooks"`
-}
-
-func (a *api) viewWebhook(w *fsm.Webhook) WebhookView {
+func (a *api) viewWebhook(w *fsm.Webhook) wire.Webhook {
 	p := w.Progress
-	v := WebhookView{
+	v := wire.Webhook{
 		Name: w.Name, URL: w.Url, State: webhookState(w), Error: p.Error, Accepted: p.Accepted,
 		Dropped: p.Dropped, ChangedAt: time.UnixMilli(w.ChangedMs).UTC(), ChangedBy: w.ChangedBy,
 	}
@@ -130,11 +107,11 @@ func webhookState(w *fsm.Webhook) string {
 
 // webhooks is GET /webhooks.
 func (c *call) webhooks() (any, error) {
-	list := []WebhookView{}
+	list := []wire.Webhook{}
 	for _, w := range c.api.Webhooks.Webhooks() {
 		list = append(list, c.api.viewWebhook(w))
 	}
-	return webhookListView{list}, nil
+	return wire.WebhookList{Webhooks: list}, nil
 }
 
 // webhook is GET /webhooks/:name.
@@ -159,13 +136,8 @@ func noSuchWebhook(name string) *problem {
 	return &problem{code: wire.CodeNotFound, message: "There is no webhook " + name + ". GET /webhooks lists them."}
 }
 
-// webhookChange is the body of PUT /webhooks/:name.
-type webhookChange struct {
-	URL string `json:"url" required:"true" doc:"Where to send events: http or https."`
-	event.Filter
-	Secret    string `json:"secret,omitempty" doc:"Your own secret: whsec_, and 24 to 64 bytes as Base64. By default, a new webhook gets a random one."`
-	NewSecret bool   `json:"new_secret,omitempty" doc:"Replace the secret with a random one."`
-}
+// webhookChange has a name of its own, because errors about the body mention it.
+type webhookChange wire.WebhookChange
 
 // key returns the signing key that the caller sent, or a new random one. It returns nil if the
 // webhook exists and keeps its key.
@@ -253,7 +225,7 @@ func (c *call) removeWebhook() (any, error) {
 	if err := c.api.Webhooks.Remove(c.withActor(ctx), name); err != nil {
 		return nil, c.failWebhook(err, name)
 	}
-	return doneView{name, "removed"}, nil
+	return wire.Done{Name: name, Status: "removed"}, nil
 }
 
 func (c *call) failWebhook(err error, name string) error {
@@ -270,14 +242,6 @@ func (c *call) failWebhook(err error, name string) error {
 	}
 }
 
-// webhookTestView is the answer to POST /webhooks/:name/test.
-type webhookTestView struct {
-	Accepted bool    `json:"accepted"`
-	Answer   string  `json:"answer,omitempty" doc:"What the webhook answered, such as 200 OK."`
-	Error    string  `json:"error,omitempty" doc:"Why the webhook has not accepted the message."`
-	Seconds  float64 `json:"seconds" doc:"How long the request took."`
-}
-
 // testWebhook is POST /webhooks/:name/test. If the webhook was disabled and works again, it gets
 // events again.
 func (c *call) testWebhook() (any, error) {
@@ -288,7 +252,7 @@ func (c *call) testWebhook() (any, error) {
 	c.extendDeadline(time.Minute)
 	began := time.Now()
 	answer, err := c.api.Webhooks.Test(c.r.Context(), w)
-	v := webhookTestView{Accepted: err == nil, Answer: answer, Seconds: time.Since(began).Seconds()}
+	v := wire.WebhookTest{Accepted: err == nil, Answer: answer, Seconds: time.Since(began).Seconds()}
 	if err != nil {
 		v.Error = err.Error()
 	} else if w.Progress.Disabled && !c.api.isAbandoned(w) { // a test must not take it over

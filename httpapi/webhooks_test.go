@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/event"
+	"pytasks/httpapi/wire"
 )
 
 // fakeWebhooks keeps webhooks in memory.
@@ -94,7 +95,7 @@ func TestSetWebhook(t *testing.T) {
 		if tt.status != 200 {
 			continue
 		}
-		var got WebhookView
+		var got wire.Webhook
 		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 			t.Fatal(err)
 		}

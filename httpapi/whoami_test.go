@@ -9,10 +9,11 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // whoami returns the answer to GET /whoami with an Authorization header.
-func (s *setup) whoami(t *testing.T, authorization string) (v whoamiView) {
+func (s *setup) whoami(t *testing.T, authorization string) (v wire.Whoami) {
 	t.Helper()
 	w := s.do("GET", "/whoami", "", "Authorization", authorization)
 	wantStatus(t, w, 200)
@@ -63,7 +64,7 @@ func TestWhoamiMatchesRequests(t *testing.T) {
 func TestWhoami(t *testing.T) {
 	s := newSetup(func(o *Options) { o.Anonymous = AnonymousNone })
 	s.cluster.status.Node = "n1"
-	if got, want := s.whoami(t, ""), (whoamiView{Anonymous: true, Scopes: []string{}, AllowedTasks: []string{}, Version: "1.2.3"}); !reflect.DeepEqual(got, want) {
+	if got, want := s.whoami(t, ""), (wire.Whoami{Anonymous: true, Scopes: []string{}, AllowedTasks: []string{}, Version: "1.2.3"}); !reflect.DeepEqual(got, want) {
 		t.Errorf("anonymous: got %+v, want %+v", got, want)
 	}
 	token := s.accounts.add(t, "ann", []string{auth.TasksRead, auth.AuditRead}, []string{"physics.*", "test.main.none"})
@@ -97,8 +98,8 @@ func TestWhoamiUnderOtherName(t *testing.T) {
 	}
 	w := s.do("GET", "/whoami", "", "Origin", "http://evil.example")
 	wantStatus(t, w, 200)
-	var v whoamiView
-	if err := json.Unmarshal(w.Body.Bytes(), &v); err != nil || v.Can != (canView{}) || !v.Anonymous || v.Node != "" {
+	var v wire.Whoami
+	if err := json.Unmarshal(w.Body.Bytes(), &v); err != nil || v.Can != (wire.Can{}) || !v.Anonymous || v.Node != "" {
 		t.Errorf("got %s, want a caller with no permissions", w.Body)
 	}
 }

@@ -106,24 +106,6 @@ func (c *call) failWorkflow(err error, id string) error {
 	return c.failFind(err, noSuchWorkflow(id))
 }
 
-// workflowSummaryView is a workflow in a list.
-type workflowSummaryView struct {
-	ID         string      `json:"id"`
-	Name       string      `json:"name,omitempty"`
-	Status     statusShape `json:"status" doc:"STARTED, SUCCESS, FAILURE or REVOKED."`
-	Owner      string      `json:"owner,omitempty" doc:"The user who started it."`
-	CreatedAt  time.Time   `json:"created_at"`
-	FinishedAt *time.Time  `json:"finished_at,omitempty"`
-	Reruns     int         `json:"reruns" doc:"How often steps of the workflow were run again."`
-	Steps      int         `json:"step_count"`
-}
-
-// workflowListView is the answer to GET /workflows.
-type workflowListView struct {
-	Workflows  []workflowSummaryView `json:"workflows"`
-	NextCursor string                `json:"next_cursor,omitempty" doc:"The ?cursor= of the next page; absent on the last page."`
-}
-
 // listWorkflows is GET /workflows. It returns the caller's workflows, or all if the caller has the
 // scope tasks:read.
 func (c *call) listWorkflows() (any, error) {
@@ -140,10 +122,10 @@ func (c *call) listWorkflows() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := workflowListView{Workflows: []workflowSummaryView{}, NextCursor: page.Next}
+	v := wire.WorkflowList{Workflows: []wire.WorkflowSummary{}, NextCursor: page.Next}
 	for _, w := range page.Workflows {
-		s := workflowSummaryView{
-			ID: fsm.Key(w.Key).String(), Name: w.Name, Status: statusShape(w.Status.String()), Owner: w.Owner,
+		s := wire.WorkflowSummary{
+			ID: fsm.Key(w.Key).String(), Name: w.Name, Status: wire.Status(w.Status.String()), Owner: w.Owner,
 			CreatedAt: time.UnixMilli(w.CreatedMs).UTC(), Reruns: int(w.Reruns), Steps: len(w.Steps),
 		}
 		if w.FinishedMs > 0 {
@@ -180,7 +162,7 @@ func (c *call) cancelWorkflow() (any, error) {
 			message: "The workflow has already finished.", code: wire.CodeFinished, ids: []string{id}, status: status.String(),
 		}
 	}
-	return revokedView{id, statusShape(status.String())}, nil
+	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
 }
 
 // changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"

@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/wire"
 )
 
 // shopSteps uses the task types of newCatalog. The steps are not in the order in which they run.
@@ -29,7 +30,7 @@ type stepAnswer struct {
 	Name, Type, Task, Status, Reason string
 	After                            []string
 	Each                             bool
-	Parts                            *partsShape
+	Parts                            *wire.Parts
 	Result                           json.RawMessage
 	ResultAt                         string `json:"result_at"`
 	Error                            *struct{ Type, Message string }
@@ -86,7 +87,7 @@ func TestWorkflow(t *testing.T) {
 	m.runParts(id, 1, `1`, `{"paid": 12345678901234567890}`, ``)
 	w = s.workflow(t, id)
 	charge := w.Steps[1]
-	if charge.Status != "FAILURE" || *charge.Parts != (partsShape{3, 3, 3, 1}) || !strings.HasPrefix(charge.Error.Message, "1 of 3 parts failed") {
+	if charge.Status != "FAILURE" || *charge.Parts != (wire.Parts{Total: 3, Created: 3, Finished: 3, Failed: 1}) || !strings.HasPrefix(charge.Error.Message, "1 of 3 parts failed") {
 		t.Errorf("the step with a failed part is %+v", charge)
 	}
 	m.skip(id, 2)
@@ -224,7 +225,7 @@ func TestListWorkflows(t *testing.T) {
 	} {
 		w := s.do("GET", "/workflows"+query, "")
 		wantStatus(t, w, 200)
-		var page workflowListView
+		var page wire.WorkflowList
 		if err := json.Unmarshal(w.Body.Bytes(), &page); err != nil {
 			t.Fatal(err)
 		}

@@ -2,44 +2,30 @@
 package event
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 )
 
 // MaxResult is the size of the largest result that an event contains, in bytes.
 const MaxResult = 4 << 10
 
-// Event is one change of a task or a workflow, as the API shows it. Its fields have the same names
-// as those of tasks.
-type Event struct {
-	ID       string          `json:"id" doc:"To get the events after this one, send its id as Last-Event-ID to any node."`
-	Kind     string          `json:"kind" enum:"task,workflow"`
-	Time     time.Time       `json:"time"`
-	Task     string          `json:"task,omitempty" doc:"The id of the task."`
-	Type     string          `json:"type,omitempty" doc:"The type of the task."`
-	Workflow string          `json:"workflow,omitempty" doc:"The id of the workflow, or of the workflow that the task belongs to."`
-	Name     string          `json:"name,omitempty" doc:"The name of the workflow. Only in its own events."`
-	Step     string          `json:"step,omitempty" doc:"The step of the workflow that the task belongs to."`
-	Part     *int            `json:"part,omitempty" doc:"If the step has each: the index of the item that the task runs for, from 0."`
-	Status   string          `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED" doc:"The new status."`
-	Attempt  uint32          `json:"attempt,omitempty"`
-	Node     string          `json:"node,omitempty" doc:"The node of the attempt."`
-	Owner    string          `json:"owner,omitempty" doc:"The user to whom the task or the workflow belongs."`
-	Tags     []string        `json:"tags,omitempty"`
-	Reason   string          `json:"reason,omitempty" doc:"Why the task or the attempt ended without a result."`
-	Error    *Failure        `json:"error,omitempty"`
-	Result   json.RawMessage `json:"result,omitempty" doc:"The result after SUCCESS, if it has at most 4 KiB. Otherwise, get it with GET /task/{id}."`
-}
+// Event is one change of a task or a workflow, as the API shows it.
+type Event = wire.Event
 
 // Failure is the error of a failed task or attempt.
-type Failure struct {
-	Type    string `json:"type,omitempty" doc:"Absent if the task was retried."`
-	Message string `json:"message"`
-}
+type Failure = wire.Failure
+
+// Filter selects events.
+type Filter = wire.Filter
+
+// The kinds of events.
+const (
+	KindTask     = wire.KindTask
+	KindWorkflow = wire.KindWorkflow
+)
 
 // Item is an event that many readers share. Nobody may change it.
 type Item struct {
@@ -88,7 +74,7 @@ func ofTask(t *fsm.Task, status fsm.Status, attempt uint32, from Records) Event 
 		Owner: t.Owner, Tags: t.Tags,
 	}
 	if t.Step != nil {
-		v.addStep(t.Step, from)
+		addStep(&v, t.Step, from)
 	}
 	node := uint32(0)
 	if attempt > 0 && attempt == t.Attempt {
@@ -98,7 +84,7 @@ func ofTask(t *fsm.Task, status fsm.Status, attempt uint32, from Records) Event 
 	case status.Final():
 		v.Reason = t.Reason
 		if t.Error != nil {
-			v.Error = &Failure{t.Error.Type, t.Error.Message}
+			v.Error = &Failure{Type: t.Error.Type, Message: t.Error.Message}
 		}
 		if status == fsm.Status_SUCCESS && len(t.Result) <= MaxResult {
 			v.Result = t.Result
@@ -123,7 +109,7 @@ func ofTask(t *fsm.Task, status fsm.Status, attempt uint32, from Records) Event 
 }
 
 // addStep adds the workflow and the step that a task belongs to.
-func (v *Event) addStep(step *fsm.StepRef, from Records) {
+func addStep(v *Event, step *fsm.StepRef, from Records) {
 	v.Workflow = fsm.Key(step.Workflow).String()
 	if w, err := from.Workflow(v.Workflow); err == nil && int(step.Step) < len(w.Steps) {
 		v.Step = w.Steps[step.Step].Name
@@ -132,13 +118,4 @@ func (v *Event) addStep(step *fsm.StepRef, from Records) {
 		part := int(step.Part) - 1
 		v.Part = &part
 	}
-}
-
-// Encode returns the event as JSON on one line.
-func (v *Event) Encode() ([]byte, error) {
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-	err := enc.Encode(v)
-	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
 }

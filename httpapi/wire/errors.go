@@ -148,3 +148,27 @@ func LookupError(code string) (e ErrorCode, ok bool) {
 	}
 	return e, false
 }
+
+// Error is the answer to every request that fails.
+type Error struct {
+	Message   string   `json:"message" doc:"For people."`
+	Code      string   `json:"code" doc:"For programs; codes do not change."`
+	Errors    any      `json:"errors,omitempty"` // a list of faults, or a map with the invalid field
+	Detail    string   `json:"detail,omitempty"`
+	ID        string   `json:"id,omitempty" doc:"The id of the task that the error is about. It may have been queued."`
+	IDs       []string `json:"ids,omitempty" doc:"The ids, if the error is about several tasks. They may have been queued."`
+	Status    string   `json:"status,omitempty" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED" doc:"The status of the task with this id."`
+	RequestID string   `json:"request_id" doc:"The X-Request-Id of the request, which is also in the logs."`
+}
+
+// JSONProperties returns the schema of errors.
+func (Error) JSONProperties() string {
+	const text = `{"type":"string"}`
+	return `{"errors":{"description":"A list of everything that is wrong with a task or a workflow. ` +
+		`For other requests, an object with the field that is missing or invalid.","anyOf":[` +
+		`{"type":"array","items":{"type":"object","required":["message"],"properties":{` +
+		`"task":{"type":"integer","description":"The index of the task in a batch."},` +
+		`"step":{"type":"string","description":"The step of a workflow."},` +
+		`"param":` + text + `,"code":` + text + `,"message":` + text + `,"got":` + text + `,"want":` + text + `}}},` +
+		`{"type":"object","additionalProperties":` + text + `}]}}`
+}

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"pytasks/node/config"
+	"pytasks/node/internal/local"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -44,7 +44,7 @@ func (c *Client) FindToken(ctx context.Context, base string) string {
 		return token
 	}
 	u, err := url.Parse(base)
-	if err != nil || found.dataDir == "" || !config.IsLoopback(u.Hostname()) {
+	if err != nil || found.dataDir == "" || !local.IsLoopback(u.Hostname()) {
 		return ""
 	}
 	found.mu.Lock()
@@ -52,12 +52,12 @@ func (c *Client) FindToken(ctx context.Context, base string) string {
 	if token, ok := found.loggedIn[base]; ok {
 		return token
 	}
-	password, err := textfile.Read(filepath.Join(found.dataDir, config.PasswordFile))
+	password, err := textfile.Read(filepath.Join(found.dataDir, local.PasswordFile))
 	if err != nil {
 		return ""
 	}
 	node := &Client{Addrs: []string{base}, http: c.http}
-	token, err := node.Login(ctx, config.FirstUser, strings.TrimSpace(string(password)))
+	token, err := node.Login(ctx, local.FirstUser, strings.TrimSpace(string(password)))
 	if err != nil {
 		return "" // the request may not need a token
 	}

@@ -20,8 +20,8 @@ import (
 	"time"
 	"unicode"
 
-	"pytasks/httpapi"
-	"pytasks/node/config"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -226,7 +226,7 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 			r.wait = min(r.wait, longest)
 		}
 		limit := r.wait + r.work + responseTimeout
-		late := fmt.Errorf("no response within %s", config.ShortDuration(limit))
+		late := fmt.Errorf("no response within %s", forms.FormatDuration(limit))
 		ctx, cancel := context.WithTimeoutCause(ctx, limit, late)
 		defer cancel()
 		if r.wait+r.work > 0 {
@@ -245,7 +245,7 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		if r.lines && isLines(resp) {
 			return lastLineError(base, body)
 		}
-		if c.OnStale != nil && resp.Header.Get(httpapi.StaleHeader) != "" {
+		if c.OnStale != nil && resp.Header.Get(wire.StaleHeader) != "" {
 			c.OnStale(base)
 		}
 		if resp.StatusCode == http.StatusAccepted { // not finished

@@ -10,7 +10,7 @@ import (
 	"net/url"
 	"time"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // readyTimeout is how long AwaitReady waits.
@@ -19,14 +19,11 @@ const readyTimeout = 20 * time.Second
 // Cluster is the response to GET /cluster.
 type Cluster struct {
 	Raw json.RawMessage `json:"-"` // the whole response
-	httpapi.ClusterStatus
-	Leader string          `json:"leader"` // name of the leader, or ""
-	Tasks  map[string]int  `json:"tasks"`  // number of tasks by status
-	Health *httpapi.Health `json:"health"` // nil from nodes that run an older release
+	wire.ClusterStatus
+	Leader string         `json:"leader"` // name of the leader, or ""
+	Tasks  map[string]int `json:"tasks"`  // number of tasks by status
+	Health *wire.Health   `json:"health"` // nil from nodes that run an older release
 }
-
-// Member is a node in the response to GET /cluster.
-type Member = httpapi.NodeStatus
 
 // Member returns the node with this name or id, or nil.
 func (v *Cluster) Member(nameOrID string) *Member {
@@ -40,12 +37,12 @@ func (v *Cluster) Member(nameOrID string) *Member {
 
 // WhyNoLeader returns the problem that keeps the cluster from accepting changes, or nil if there is
 // a leader.
-func (v *Cluster) WhyNoLeader() *httpapi.HealthProblem {
+func (v *Cluster) WhyNoLeader() *wire.HealthProblem {
 	switch {
 	case v.Leader != "":
 		return nil
 	case v.Health == nil || len(v.Health.Problems) == 0:
-		return &httpapi.HealthProblem{Message: "There is no leader."}
+		return &wire.HealthProblem{Message: "There is no leader."}
 	}
 	return &v.Health.Problems[0]
 }
@@ -119,8 +116,8 @@ func (c *Client) RotateSecret(ctx context.Context, secret string) error {
 }
 
 // Rotation returns the progress of RotateSecret. The phase is 0 if no rotation is running.
-func (c *Client) Rotation(ctx context.Context) (*httpapi.RotationView, error) {
-	r := &httpapi.RotationView{}
+func (c *Client) Rotation(ctx context.Context) (*wire.Rotation, error) {
+	r := &wire.Rotation{}
 	_, err := c.get(ctx, request{path: "/cluster/secret"}, r)
 	return r, err
 }

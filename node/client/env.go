@@ -6,13 +6,13 @@ import (
 	"net/http"
 	"net/url"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // Env returns the environment variables for tasks, without their values.
-func (c *Client) Env(ctx context.Context) ([]httpapi.EnvView, json.RawMessage, error) {
+func (c *Client) Env(ctx context.Context) ([]wire.Env, json.RawMessage, error) {
 	var list struct {
-		Variables []httpapi.EnvView `json:"variables"`
+		Variables []wire.Env `json:"variables"`
 	}
 	raw, err := c.get(ctx, request{path: "/env"}, &list)
 	return list.Variables, raw, err

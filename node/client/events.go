@@ -8,8 +8,7 @@ import (
 	"net/url"
 	"time"
 
-	"pytasks/httpapi"
-	"pytasks/httpapi/event"
+	"pytasks/httpapi/wire"
 )
 
 // EventReader reads the events of tasks and workflows, one page after the other.
@@ -59,23 +58,12 @@ func (r *EventReader) Next(ctx context.Context) ([]json.RawMessage, error) {
 	return page.Events, nil
 }
 
-// Event is a change of a task or a workflow.
-type Event = event.Event
-
-// Webhook is the body of PUT /webhooks/:name.
-type Webhook struct {
-	URL string `json:"url"`
-	event.Filter
-	Secret    string `json:"secret,omitempty"`
-	NewSecret bool   `json:"new_secret,omitempty"`
-}
-
 func webhookPath(name string) string { return "/webhooks/" + url.PathEscape(name) }
 
 // Webhooks returns the webhooks of the cluster.
-func (c *Client) Webhooks(ctx context.Context) ([]httpapi.WebhookView, json.RawMessage, error) {
+func (c *Client) Webhooks(ctx context.Context) ([]wire.Webhook, json.RawMessage, error) {
 	var list struct {
-		Webhooks []httpapi.WebhookView `json:"webhooks"`
+		Webhooks []wire.Webhook `json:"webhooks"`
 	}
 	raw, err := c.get(ctx, request{path: "/webhooks"}, &list)
 	return list.Webhooks, raw, err
@@ -84,8 +72,8 @@ func (c *Client) Webhooks(ctx context.Context) ([]httpapi.WebhookView, json.RawM
 // SetWebhook creates a webhook, or replaces the one with this name.
 func (c *Client) SetWebhook(
 	ctx context.Context, name string, w *Webhook,
-) (v *httpapi.WebhookView, raw json.RawMessage, err error) {
-	v = new(httpapi.WebhookView)
+) (v *wire.Webhook, raw json.RawMessage, err error) {
+	v = new(wire.Webhook)
 	raw, err = c.call(ctx, request{method: http.MethodPut, path: webhookPath(name), json: w}, v)
 	return v, raw, err
 }
@@ -94,13 +82,6 @@ func (c *Client) SetWebhook(
 func (c *Client) RemoveWebhook(ctx context.Context, name string) error {
 	_, err := c.do(ctx, request{method: http.MethodDelete, path: webhookPath(name)})
 	return err
-}
-
-// WebhookTest is the outcome of a test of a webhook.
-type WebhookTest struct {
-	Accepted bool   `json:"accepted"`
-	Answer   string `json:"answer"`
-	Error    string `json:"error"`
 }
 
 // TestWebhook sends a test message to a webhook.

@@ -6,13 +6,13 @@ import (
 	"net/http"
 	"net/url"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // Limits returns the limits of task types.
-func (c *Client) Limits(ctx context.Context) ([]httpapi.TypeLimitView, json.RawMessage, error) {
+func (c *Client) Limits(ctx context.Context) ([]wire.TypeLimit, json.RawMessage, error) {
 	var list struct {
-		Limits []httpapi.TypeLimitView `json:"limits"`
+		Limits []wire.TypeLimit `json:"limits"`
 	}
 	raw, err := c.get(ctx, request{path: "/limits"}, &list)
 	return list.Limits, raw, err

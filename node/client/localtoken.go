@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"pytasks/node/config"
+	"pytasks/node/internal/local"
 )
 
 // While a node runs, it keeps a token in a file, so that the user who runs the node can use
@@ -42,7 +42,7 @@ func localTokenFile(addr string) string {
 // WriteLocalToken writes a new token for the node that listens on addr. Call remove when the node
 // stops.
 func WriteLocalToken(dir, addr string) (token string, remove func() error, err error) {
-	if err := config.MakeOwnDir(dir); err != nil {
+	if err := local.MakeOwnDir(dir); err != nil {
 		return "", nil, err
 	}
 	token = "local-" + rand.Text()
@@ -64,7 +64,7 @@ func WriteLocalToken(dir, addr string) (token string, remove func() error, err e
 // ReadLocalToken returns the token for the node at a base URL, or "" if there is none.
 func ReadLocalToken(dir, base string) string {
 	u, err := url.Parse(base)
-	if err != nil || !config.IsLoopback(u.Hostname()) || config.CheckOwnDir(dir) != nil {
+	if err != nil || !local.IsLoopback(u.Hostname()) || local.CheckOwnDir(dir) != nil {
 		return ""
 	}
 	port := u.Port()

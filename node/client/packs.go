@@ -7,39 +7,32 @@ import (
 	"net/url"
 	"time"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // installTimeout is how long a node may take to install a pack, including the download and the
 // Python environment.
 const installTimeout = 15 * time.Minute
 
-// PackSource is the JSON body of POST /packs: where a node finds a pack.
-type PackSource struct {
-	URL    string `json:"url,omitempty"`
-	Name   string `json:"name,omitempty"`
-	SHA256 string `json:"sha256,omitempty"`
-}
-
 // Packs returns the installed packs.
-func (c *Client) Packs(ctx context.Context) ([]httpapi.PackView, json.RawMessage, error) {
+func (c *Client) Packs(ctx context.Context) ([]wire.Pack, json.RawMessage, error) {
 	var list struct {
-		Packs []httpapi.PackView `json:"packs"`
+		Packs []wire.Pack `json:"packs"`
 	}
 	raw, err := c.get(ctx, request{path: "/packs"}, &list)
 	return list.Packs, raw, err
 }
 
 // Pack returns one pack.
-func (c *Client) Pack(ctx context.Context, name string) (*httpapi.PackView, json.RawMessage, error) {
-	p := &httpapi.PackView{}
+func (c *Client) Pack(ctx context.Context, name string) (*wire.Pack, json.RawMessage, error) {
+	p := &wire.Pack{}
 	raw, err := c.get(ctx, request{path: packPath(name)}, p)
 	return p, raw, err
 }
 
 // Release returns a pack with the tasks of one of its releases.
-func (c *Client) Release(ctx context.Context, name, release string) (*httpapi.PackView, error) {
-	p := &httpapi.PackView{}
+func (c *Client) Release(ctx context.Context, name, release string) (*wire.Pack, error) {
+	p := &wire.Pack{}
 	_, err := c.get(ctx, request{path: packPath(name), query: releaseQuery(release)}, p)
 	return p, err
 }
@@ -48,7 +41,7 @@ func (c *Client) Release(ctx context.Context, name, release string) (*httpapi.Pa
 // with the number of bytes that were sent.
 func (c *Client) InstallArchive(
 	ctx context.Context, archive []byte, contentType string, query url.Values, progress func(int),
-) (*httpapi.PackView, error) {
+) (*wire.Pack, error) {
 	return c.packCall(ctx, request{
 		method: http.MethodPost, path: "/packs", query: query, body: archive, contentType: contentType,
 		work: installTimeout, idempotent: true, lines: true, progress: progress,
@@ -56,14 +49,14 @@ func (c *Client) InstallArchive(
 }
 
 // InstallFrom makes a node download a pack and install it.
-func (c *Client) InstallFrom(ctx context.Context, s PackSource) (*httpapi.PackView, error) {
+func (c *Client) InstallFrom(ctx context.Context, s PackSource) (*wire.Pack, error) {
 	return c.packCall(ctx, request{
 		method: http.MethodPost, path: "/packs", json: s, work: installTimeout, idempotent: true, lines: true,
 	})
 }
 
 // UsePack makes another release current. An empty release means the previous one.
-func (c *Client) UsePack(ctx context.Context, name, release string) (*httpapi.PackView, error) {
+func (c *Client) UsePack(ctx context.Context, name, release string) (*wire.Pack, error) {
 	return c.packCall(ctx, request{
 		method: http.MethodPost, path: packPath(name) + "/rollback", query: releaseQuery(release), idempotent: release != "",
 	})
@@ -88,8 +81,8 @@ func releaseQuery(release string) url.Values {
 	return url.Values{"release": {release}}
 }
 
-func (c *Client) packCall(ctx context.Context, r request) (*httpapi.PackView, error) {
-	p := &httpapi.PackView{}
+func (c *Client) packCall(ctx context.Context, r request) (*wire.Pack, error) {
+	p := &wire.Pack{}
 	if _, err := c.call(ctx, r, p); err != nil {
 		return nil, err
 	}

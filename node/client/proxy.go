@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"pytasks/node/config"
+	"pytasks/node/internal/local"
 )
 
 // commonProxyVariables are what other programs use. They are often set for the internet on machines that reach
@@ -47,7 +47,7 @@ func (c *Client) Proxy(r *http.Request) (*url.URL, error) { return c.proxy.forRe
 
 // forRequest never returns a proxy for a node on this machine, whose token must stay here.
 func (p proxy) forRequest(r *http.Request) (*url.URL, error) {
-	if config.IsLoopback(r.URL.Hostname()) {
+	if local.IsLoopback(r.URL.Hostname()) {
 		return nil, nil
 	}
 	return p.url, nil
@@ -57,7 +57,7 @@ func (p proxy) forRequest(r *http.Request) (*url.URL, error) {
 func (p proxy) explain(err error, addrs []string) error {
 	remote := slices.ContainsFunc(addrs, func(addr string) bool {
 		u, err := url.Parse(addr)
-		return err == nil && !config.IsLoopback(u.Hostname())
+		return err == nil && !local.IsLoopback(u.Hostname())
 	})
 	op, _ := errors.AsType[*net.OpError](err)
 	switch {

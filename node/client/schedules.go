@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // Schedule is the body of POST /schedules. It has either Cron or At, a time in RFC 3339.
@@ -23,21 +23,21 @@ type Schedule struct {
 }
 
 // Schedules returns the schedules that the caller may see.
-func (c *Client) Schedules(ctx context.Context) ([]httpapi.ScheduleView, json.RawMessage, error) {
+func (c *Client) Schedules(ctx context.Context) ([]wire.Schedule, json.RawMessage, error) {
 	var list struct {
-		Schedules []httpapi.ScheduleView `json:"schedules"`
+		Schedules []wire.Schedule `json:"schedules"`
 	}
 	raw, err := c.get(ctx, request{path: "/schedules"}, &list)
 	return list.Schedules, raw, err
 }
 
 // Schedule returns a schedule with its next and its last runs.
-func (c *Client) Schedule(ctx context.Context, name string) (*httpapi.ScheduleView, json.RawMessage, error) {
+func (c *Client) Schedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 	return c.scheduleCall(ctx, request{method: http.MethodGet, path: schedulePath(name)})
 }
 
 // SetSchedule creates a schedule, or replaces the one with the same name.
-func (c *Client) SetSchedule(ctx context.Context, s *Schedule) (*httpapi.ScheduleView, json.RawMessage, error) {
+func (c *Client) SetSchedule(ctx context.Context, s *Schedule) (*wire.Schedule, json.RawMessage, error) {
 	return c.scheduleCall(ctx, request{method: http.MethodPost, path: "/schedules", json: s, idempotent: true})
 }
 
@@ -48,12 +48,12 @@ func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
 }
 
 // PauseSchedule pauses a schedule.
-func (c *Client) PauseSchedule(ctx context.Context, name string) (*httpapi.ScheduleView, json.RawMessage, error) {
+func (c *Client) PauseSchedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 	return c.scheduleCall(ctx, request{method: http.MethodPost, path: schedulePath(name) + "/pause", idempotent: true})
 }
 
 // ResumeSchedule resumes a paused schedule.
-func (c *Client) ResumeSchedule(ctx context.Context, name string) (*httpapi.ScheduleView, json.RawMessage, error) {
+func (c *Client) ResumeSchedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 	return c.scheduleCall(ctx, request{method: http.MethodPost, path: schedulePath(name) + "/resume", idempotent: true})
 }
 
@@ -65,8 +65,8 @@ func (c *Client) RunSchedule(ctx context.Context, name string) (*Task, error) {
 
 func schedulePath(name string) string { return "/schedules/" + url.PathEscape(name) }
 
-func (c *Client) scheduleCall(ctx context.Context, r request) (*httpapi.ScheduleView, json.RawMessage, error) {
-	s := &httpapi.ScheduleView{}
+func (c *Client) scheduleCall(ctx context.Context, r request) (*wire.Schedule, json.RawMessage, error) {
+	s := &wire.Schedule{}
 	raw, err := c.call(ctx, r, s)
 	return s, raw, err
 }

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"pytasks/node/config"
+	"pytasks/taskpacks/forms"
 )
 
 // snapshotStall is how long a snapshot stream may pause before the client gives up.
@@ -26,7 +26,7 @@ func (c *Client) Snapshot(ctx context.Context, read func(io.Reader) error) error
 	}
 	defer resp.close()
 	stalled := time.AfterFunc(snapshotStall, func() {
-		cancel(fmt.Errorf("received nothing for %s", config.ShortDuration(snapshotStall)))
+		cancel(fmt.Errorf("received nothing for %s", forms.FormatDuration(snapshotStall)))
 	})
 	defer stalled.Stop()
 	body := readerFunc(func(p []byte) (int, error) {

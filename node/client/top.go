@@ -12,17 +12,17 @@ import (
 	"strings"
 	"time"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // TopView is what `pytasks top` shows: the cluster at one moment.
 type TopView struct {
 	At       time.Time
 	Cluster  *Cluster
-	Running  []*Task              // longest running first; only the newest ListPage tasks are considered
-	Counters *TopCounters         // nil if the leader's metrics could not be read
-	Rates    *TopRates            // see TopCounters.Since
-	LastHour *httpapi.StatsTotals // nil if the node runs an older release without GET /stats
+	Running  []*Task           // longest running first; only the newest ListPage tasks are considered
+	Counters *TopCounters      // nil if the leader's metrics could not be read
+	Rates    *TopRates         // see TopCounters.Since
+	LastHour *wire.StatsTotals // nil if the node runs an older release without GET /stats
 }
 
 // TopRates are numbers of tasks per second.
@@ -71,7 +71,7 @@ func (c *Client) Top(ctx context.Context, clientFor func(url string) (*Client, e
 		return nil, err
 	}
 	slices.SortStableFunc(v.Running, func(a, b *Task) int { return cmp.Compare(a.AssignedAt, b.AssignedAt) })
-	var stats httpapi.StatsView
+	var stats wire.Stats
 	if _, err := c.get(ctx, request{path: "/stats", query: url.Values{"step": {"1h"}}}, &stats); err == nil {
 		v.LastHour = &stats.Total
 	}

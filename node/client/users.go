@@ -10,19 +10,11 @@ import (
 	"net/url"
 	"strconv"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // auditPage is how many lines of the audit log one request asks for.
 const auditPage = 10_000
-
-// User is a user as the API returns it.
-type User struct {
-	Name         string   `json:"name"`
-	Scopes       []string `json:"scopes"`
-	AllowedTasks []string `json:"allowed_tasks"`
-	CreatedAt    string   `json:"created_at"`
-}
 
 // UserChange is the body of POST /users. Fields that are empty or nil do not change.
 type UserChange struct {
@@ -62,9 +54,9 @@ func (c *Client) RemoveUser(ctx context.Context, name string) error {
 }
 
 // Keys returns the keys that sign and verify tokens.
-func (c *Client) Keys(ctx context.Context) ([]httpapi.KeyView, json.RawMessage, error) {
+func (c *Client) Keys(ctx context.Context) ([]wire.Key, json.RawMessage, error) {
 	var list struct {
-		Keys []httpapi.KeyView `json:"keys"`
+		Keys []wire.Key `json:"keys"`
 	}
 	raw, err := c.get(ctx, request{path: "/keys"}, &list)
 	return list.Keys, raw, err

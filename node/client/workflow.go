@@ -9,70 +9,6 @@ import (
 	"time"
 )
 
-// Workflow is a workflow as the API returns it. Raw is the complete JSON. Times are RFC 3339 text.
-type Workflow struct {
-	Raw json.RawMessage `json:"-"`
-
-	ID         string   `json:"id"`
-	Name       string   `json:"name"`
-	Status     string   `json:"status"`
-	Owner      string   `json:"owner"`
-	CreatedAt  string   `json:"created_at"`
-	FinishedAt string   `json:"finished_at"`
-	Reruns     int      `json:"reruns"`
-	StepCount  int      `json:"step_count"` // only in lists
-	Steps      []*Step  `json:"steps"`      // not in lists; each step comes after the steps that it waits for
-	Warnings   []string `json:"warnings"`
-}
-
-// Step is a step of a workflow.
-type Step struct {
-	Name       string          `json:"name"`
-	Type       string          `json:"type"`
-	Task       string          `json:"task"`  // id
-	After      []string        `json:"after"` // names of the steps that it waits for
-	Status     string          `json:"status"`
-	Parts      *Parts          `json:"parts"` // only if it runs once for each item of a list
-	StartedAt  string          `json:"started_at"`
-	FinishedAt string          `json:"finished_at"`
-	Reason     string          `json:"reason"`
-	Error      *taskError      `json:"error"`
-	Result     json.RawMessage `json:"result"`
-	ResultAt   string          `json:"result_at"` // where to get a result that is too large for the answer
-}
-
-// Parts is the progress of a step that runs once for each item of a list.
-type Parts struct {
-	Total    int `json:"total"`
-	Finished int `json:"finished"`
-	Failed   int `json:"failed"`
-}
-
-// Finished reports whether the workflow has ended.
-func (w *Workflow) Finished() bool { return w.Status != "STARTED" }
-
-// Finished reports whether the step has ended.
-func (s *Step) Finished() bool {
-	switch s.Status {
-	case "SCHEDULED", "PENDING", "STARTED", "RETRY":
-		return false
-	}
-	return true
-}
-
-// Why returns why the step failed, was cancelled or was skipped. It returns "" for other steps.
-func (s *Step) Why() string {
-	switch {
-	case s.Error != nil && s.Status == "SKIPPED":
-		return s.Error.Message
-	case s.Error != nil:
-		return s.Error.String()
-	case s.Status == "SKIPPED":
-		return ""
-	}
-	return s.Reason
-}
-
 // StartWorkflow starts a workflow. The definition is the body of POST /workflows, and the idempotency key can
 // be empty.
 func (c *Client) StartWorkflow(ctx context.Context, definition json.RawMessage, key string) (*Workflow, error) {
@@ -134,12 +70,6 @@ func (c *Client) CancelWorkflow(ctx context.Context, id string) (*Workflow, erro
 // DeleteWorkflow deletes a finished workflow with all its tasks. The answer has only its id and the status DELETED.
 func (c *Client) DeleteWorkflow(ctx context.Context, id string) (*Workflow, error) {
 	return c.workflowCall(ctx, request{method: http.MethodDelete, path: workflowPath(id)})
-}
-
-// Rerun selects the steps of a finished workflow that run again. Only one of the fields may be set.
-type Rerun struct {
-	From string `json:"from,omitempty"` // name of a step
-	Only string `json:"only,omitempty"` // failed or changed
 }
 
 // RerunWorkflow runs steps of a finished workflow again, and returns their names. If no step has to run again,

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"pytasks/node/internal/local"
 	"pytasks/taskpacks/machine"
 )
 
@@ -200,11 +201,11 @@ const (
 )
 
 // FirstUser is the name of the user that a new cluster creates.
-const FirstUser = "admin"
+const FirstUser = local.FirstUser
 
 // PasswordFile contains the password of FirstUser. It is in the data directory of the node that
 // created the user.
-const PasswordFile = "admin-password"
+const PasswordFile = local.PasswordFile
 
 const (
 	// maxBody limits MaxBody, because a node holds whole bodies in memory.

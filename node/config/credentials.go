@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"syscall"
 
 	"pytasks/cluster/secret"
+	"pytasks/node/internal/local"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -78,22 +78,7 @@ func CheckPrivate(path string) error {
 }
 
 // MakeOwnDir creates a folder that only this user can access. If it exists, it must pass CheckOwnDir.
-func MakeOwnDir(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return CheckOwnDir(dir)
-}
+func MakeOwnDir(dir string) error { return local.MakeOwnDir(dir) }
 
 // CheckOwnDir returns an error for a folder that other users can access or may have created.
-func CheckOwnDir(dir string) error {
-	info, err := os.Lstat(dir)
-	if err != nil {
-		return err
-	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	if !info.IsDir() || info.Mode().Perm()&0o077 != 0 || ok && int(stat.Uid) != os.Geteuid() {
-		return fmt.Errorf("%s must be a folder that only this user can access", dir)
-	}
-	return nil
-}
+func CheckOwnDir(dir string) error { return local.CheckOwnDir(dir) }

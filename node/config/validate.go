@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/local"
 )
 
 // minTaskMemory is the smallest memory limit for a task, in bytes. An interpreter needs about as
@@ -313,10 +314,7 @@ func checkAddr(flag, addr, example string) error {
 
 // IsLoopback reports whether a host is a loopback address or localhost. Other names could resolve
 // to any address.
-func IsLoopback(host string) bool {
-	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
-}
+func IsLoopback(host string) bool { return local.IsLoopback(host) }
 
 func (c *Config) checkLabels() error {
 	seen := map[string]bool{}

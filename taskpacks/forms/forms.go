@@ -9,6 +9,7 @@ package forms
 import (
 	"errors"
 	"math/big"
+	"path"
 	"regexp"
 	"strconv"
 	"strings"
@@ -71,4 +72,13 @@ func scale(digits string, unit int64) *big.Int {
 	}
 	r.Mul(r, new(big.Rat).SetInt64(unit)).Add(r, big.NewRat(1, 2))
 	return new(big.Int).Quo(r.Num(), r.Denom())
+}
+
+// MatchesType reports whether a pattern matches a task type. In the pattern, * stands for any text.
+func MatchesType(taskType, pattern string) bool {
+	if !strings.Contains(pattern, "*") {
+		return taskType == pattern
+	}
+	ok, err := path.Match(pattern, taskType)
+	return ok && err == nil // no type has the characters that make a pattern invalid
 }

@@ -1,0 +1,117 @@
+package wire
+
+import (
+	"encoding/json"
+	"time"
+)
+
+// Credentials is the body of GET and POST /token.
+type Credentials struct {
+	User     string `json:"user" required:"true"`
+	Password string `json:"password" required:"true"`
+}
+
+// Token is the answer to GET and POST /token.
+type Token struct {
+	Token string `json:"token" doc:"Send it as the header Authorization: Bearer TOKEN."`
+	Exp   string `json:"exp" doc:"When the token expires, in seconds since 1970, or infinity."`
+}
+
+// Code is the answer to POST /token/code.
+type Code struct {
+	Code string `json:"code" doc:"Open / with #login=CODE in a browser. The code works once."`
+}
+
+// Whoami is the answer to GET /whoami.
+type Whoami struct {
+	User         string   `json:"user,omitempty" doc:"Absent if there is no token, or if it names no user."`
+	Anonymous    bool     `json:"anonymous" doc:"The request has no token."`
+	Scopes       []string `json:"scopes" doc:"All scopes that you have now. An administrator has every scope."`
+	AllowedTasks []string `json:"allowed_tasks" doc:"The protected tasks that you may run: task types, pack.* or *."`
+	Can          Can      `json:"can"`
+
+	ExpiresAt  *time.Time `json:"expires_at,omitempty" doc:"When your token expires; absent if it does not."`
+	RenewUntil *time.Time `json:"renew_until,omitempty" doc:"Until when POST /token renews your token; absent if it cannot be renewed."`
+
+	Node    string `json:"node,omitempty" doc:"The name of the node that answers; absent for callers with no permissions."`
+	Version string `json:"version" doc:"The version of this node."`
+}
+
+// Can tells a web page what to show. Callers may always read and cancel their own tasks.
+type Can struct {
+	Submit    bool `json:"submit" doc:"Submit tasks: those in allowed_tasks, or more."`
+	SubmitAll bool `json:"submit_all" doc:"Submit all tasks that are not protected."`
+	Read      bool `json:"read" doc:"Read all tasks and the state of the cluster, not only your own tasks."`
+	Cancel    bool `json:"cancel" doc:"Cancel all tasks, not only your own."`
+	Packs     bool `json:"packs" doc:"Install and remove packs, and set their environment variables."`
+	Nodes     bool `json:"nodes" doc:"Drain, label and remove nodes."`
+	Users     bool `json:"users" doc:"Manage users."`
+	Audit     bool `json:"audit" doc:"Read the audit log."`
+	Admin     bool `json:"admin" doc:"Everything, such as managing keys and taking snapshots."`
+}
+
+// User is what the API shows of a user.
+type User struct {
+	Name         string   `json:"name"`
+	Scopes       []string `json:"scopes"`
+	AllowedTasks []string `json:"allowed_tasks"`
+	CreatedAt    string   `json:"created_at" jsonschema:"format=date-time"`
+	ChangedAt    string   `json:"changed_at" jsonschema:"format=date-time"`
+}
+
+// UserList is the answer to GET /users.
+type UserList struct {
+	Users []User `json:"users"`
+}
+
+// UserChange is the body of POST /users. Fields that are nil stay as they are. allowed_tasks may
+// also be a map, as in tokens: {"pack.main.task": true}.
+type UserChange struct {
+	Name         string          `json:"name" required:"true"`
+	Password     *string         `json:"password" doc:"Required for a new user."`
+	Scopes       *[]string       `json:"scopes"`
+	AllowedTasks json.RawMessage `json:"allowed_tasks" doc:"Protected tasks to allow, such as pack.main.task or pack.*"`
+	Create       bool            `json:"create" doc:"Fail if the user exists."`
+	Restore      bool            `json:"restore" doc:"Create the user even if a removed user had the name. The new user owns the tasks of the removed one."`
+}
+
+// PasswordChange is the body of POST /users/:name/password.
+type PasswordChange struct {
+	Old *string `json:"old" doc:"Required for your own password."`
+	New *string `json:"new" required:"true"`
+}
+
+// Key is what the API shows of a signing key.
+type Key struct {
+	ID          string     `json:"id"`
+	Algorithm   string     `json:"algorithm"`
+	Signs       bool       `json:"signs"`
+	CreatedAt   *time.Time `json:"created_at,omitempty"`
+	VerifyUntil *time.Time `json:"verify_until,omitempty" doc:"When the key stops verifying tokens; absent if it never does."`
+}
+
+// KeyList is the answer to GET /keys.
+type KeyList struct {
+	Keys []Key `json:"keys" doc:"The first key signs."`
+}
+
+// JWKS is the answer to GET /.well-known/jwks.json, a JSON Web Key Set (RFC 7517).
+type JWKS struct {
+	Keys []Object `json:"keys"`
+}
+
+// SchemaName returns its name in the OpenAPI document.
+func (JWKS) SchemaName() string { return "Jwks" }
+
+// AuditLine is one line of GET /audit.
+type AuditLine struct {
+	Index  uint64    `json:"index" doc:"The index of the log entry. One entry may have several lines."`
+	Time   time.Time `json:"time"`
+	Sub    string    `json:"sub" doc:"The user; empty for a caller without a token."`
+	Addr   string    `json:"addr" doc:"The IP address of the caller, or the word task and an id if a task sent the request."`
+	Action string    `json:"action"`
+	Target string    `json:"target,omitempty"`
+	Code   string    `json:"code"`
+	Count  uint64    `json:"count,omitempty"`
+	Detail string    `json:"detail,omitempty"`
+}

@@ -1,0 +1,203 @@
+package wire
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Status is the status of a task or a workflow.
+type Status string
+
+// statuses are the names of all statuses, in the order in which tasks go through them.
+var statuses = []string{"SCHEDULED", "PENDING", "STARTED", "RETRY", "SUCCESS", "FAILURE", "REVOKED"}
+
+// JSONSchema returns its schema.
+func (Status) JSONSchema() string {
+	return `{"type":"string","enum":["` + strings.Join(statuses, `","`) + `"]}`
+}
+
+// Object is a JSON object with any fields.
+type Object map[string]any
+
+// JSONSchema returns its schema.
+func (Object) JSONSchema() string { return `{"type":"object"}` }
+
+// Task is a task. Lists leave out args and results. The answer to a submission without ?wait=
+// has only id, type and status.
+type Task struct {
+	Raw json.RawMessage `json:"-"` // the complete JSON; only the Go client sets it
+
+	ID         string            `json:"id"`
+	Status     string            `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED"`
+	Result     json.RawMessage   `json:"result,omitempty" doc:"The return value; {} unless the status is SUCCESS."`
+	Type       string            `json:"type"`
+	Args       json.RawMessage   `json:"args,omitempty" jsonschema:"type=object"`
+	Preview    string            `json:"preview,omitempty" doc:"The first 200 bytes of the args, as text; empty if the args are large. Only in lists with ?fields=preview."`
+	Release    string            `json:"release,omitempty" doc:"The release of its pack."`
+	Newer      string            `json:"newer_release,omitempty" doc:"A newer version of the task's script that the owner has run since. Only for finished tasks. To use it for a retry, send ?release=latest."`
+	Attempt    int               `json:"attempt,omitempty" doc:"Number of the last attempt; 0 before the first."`
+	Node       string            `json:"node,omitempty" doc:"The node of the last attempt."`
+	Owner      string            `json:"owner,omitempty" doc:"The user who submitted the task."`
+	Schedule   string            `json:"schedule,omitempty" doc:"The schedule that submitted the task."`
+	Cached     bool              `json:"cached,omitempty" doc:"The task did not run: it has the result of an equal call."`
+	CachedFrom string            `json:"cached_from,omitempty" doc:"The task that computed the result, if cached."`
+	CreatedAt  string            `json:"created_at,omitempty" jsonschema:"format=date-time"`
+	DueAt      string            `json:"due_at,omitempty" jsonschema:"format=date-time" doc:"When the task can start at the earliest."`
+	ExpiresAt  string            `json:"expires_at,omitempty" jsonschema:"format=date-time" doc:"When the task is revoked, if it has not started by then."`
+	Expires    float64           `json:"expires,omitempty" doc:"The option expires in seconds, if it was a duration."`
+	Deadline   float64           `json:"deadline,omitempty" doc:"The option deadline in seconds, if it was a duration."`
+	Cache      json.RawMessage   `json:"cache,omitempty"`
+	CustomID   bool              `json:"custom_id,omitempty" doc:"The id is a UUID, but a user chose it, or it is the id of a retry."`
+	DeadlineAt string            `json:"deadline_at,omitempty" jsonschema:"format=date-time" doc:"When the task fails, if it has not finished by then."`
+	AssignedAt string            `json:"assigned_at,omitempty" jsonschema:"format=date-time" doc:"When the node got the task. Only while the task runs, or if it was stopped while it ran."`
+	StartedAt  string            `json:"started_at,omitempty" jsonschema:"format=date-time"`
+	FinishedAt string            `json:"finished_at,omitempty" jsonschema:"format=date-time"`
+	Workflow   string            `json:"workflow,omitempty" doc:"The workflow that the task belongs to."`
+	Step       string            `json:"step,omitempty" doc:"The step of the workflow that the task belongs to."`
+	Part       *int              `json:"part,omitempty" doc:"If the step has each: the index of the item that the task runs for, from 0."`
+	Priority   json.Number       `json:"priority,omitempty" jsonschema:"type=integer"`
+	Tags       []string          `json:"tags,omitempty"`
+	Where      map[string]string `json:"where,omitempty" doc:"Labels that a node must have to run the task."`
+	CPU        json.Number       `json:"cpu,omitempty" jsonschema:"type=number" doc:"How many CPUs the task needs; absent if it needs one CPU, no GPU, and no certain amount of memory."`
+	Memory     int64             `json:"memory,omitempty" doc:"How much memory the task needs, in bytes."`
+	GPU        int               `json:"gpu,omitempty" doc:"How many GPUs the task needs."`
+	Limit      *Limit            `json:"limit,omitempty"`
+	Timeout    float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
+	Retry      *TaskRetry        `json:"retry,omitempty"`
+	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
+	Reason     string            `json:"reason,omitempty" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
+	Pending    string            `json:"pending_reason,omitempty" doc:"Why a PENDING task has not started yet."`
+	Progress   *Progress         `json:"progress,omitempty" doc:"What a running task has reported."`
+	Error      *TaskError        `json:"error,omitempty"`
+	Attempts   []PastAttempt     `json:"attempts,omitempty" doc:"The attempts before the last one."`
+	Warnings   []string          `json:"warnings,omitempty" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
+}
+
+// Finished reports whether the task has ended.
+func (t *Task) Finished() bool {
+	return t.Status == "SUCCESS" || t.Status == "FAILURE" || t.Status == "REVOKED"
+}
+
+// Failure returns why a finished task has no result, or nil if it succeeded.
+func (t *Task) Failure() error {
+	if t.Status == "SUCCESS" {
+		return nil
+	}
+	text := fmt.Sprintf("task %s ended as %s", t.ID, t.Status)
+	if t.Reason != "" {
+		text += " (" + t.Reason + ")"
+	}
+	if t.Error != nil {
+		text += ": " + t.Error.String()
+		if t.Error.Traceback != "" {
+			text += "\n" + strings.TrimRight(t.Error.Traceback, "\n")
+		}
+	}
+	return errors.New(text)
+}
+
+// JSONProperties returns the schema of cache, which is that of the option.
+func (Task) JSONProperties() string { return `{"cache":` + TaskOptions[OptionCache].Schema() + `}` }
+
+// Limit is the limit that a task shares with others that have the same key.
+type Limit struct {
+	Key     string `json:"key"`
+	Running int    `json:"running,omitempty"`
+	Rate    string `json:"rate,omitempty"`
+}
+
+// TaskRetry says how a task is retried, with the defaults filled in.
+type TaskRetry struct {
+	MaxAttempts int     `json:"max_attempts"`
+	Initial     float64 `json:"initial" doc:"In seconds."`
+	Factor      float64 `json:"factor"`
+	Max         float64 `json:"max" doc:"In seconds."`
+	Jitter      float64 `json:"jitter"`
+
+	On []string `json:"on,omitempty" doc:"The failures after which the task is retried; absent if it is retried after every failure."`
+}
+
+// SchemaName returns its name in the OpenAPI document.
+func (TaskRetry) SchemaName() string { return "Retry" }
+
+// Progress is what a running task reports about itself.
+type Progress struct {
+	Fraction float64 `json:"fraction" doc:"0 to 1."`
+	Text     string  `json:"text"`
+}
+
+// TaskError is the error of a task that failed.
+type TaskError struct {
+	Type      string `json:"type"`
+	Message   string `json:"message"`
+	Traceback string `json:"traceback,omitempty"`
+
+	Exception *json.RawMessage `json:"exception,omitempty" doc:"For Python: the classes, args and attributes of the exception, from which the Python client rebuilds it."`
+}
+
+// String returns the error on one line, without the traceback.
+func (e *TaskError) String() string {
+	if e.Type == "" {
+		return e.Message
+	}
+	return e.Type + ": " + e.Message
+}
+
+// PastAttempt is an earlier attempt of a task.
+type PastAttempt struct {
+	Attempt   int    `json:"attempt"`
+	Node      string `json:"node"`
+	StartedAt string `json:"started_at,omitempty" jsonschema:"format=date-time"`
+	EndedAt   string `json:"ended_at,omitempty" jsonschema:"format=date-time"`
+	Reason    string `json:"reason"`
+	Message   string `json:"message"`
+}
+
+// File is a file in the form in which args and results refer to it: see taskpacks.File.
+type File struct {
+	SHA256 string `json:"$file" doc:"SHA-256 of the content."`
+	Name   string `json:"name"`
+	Size   int64  `json:"size" doc:"In bytes."`
+	Type   string `json:"type" doc:"Media type."`
+}
+
+// TaskFile is a file of a task.
+type TaskFile struct {
+	File
+	In  string `json:"in" enum:"args,result" doc:"Where the task refers to it."`
+	URL string `json:"url" doc:"Where to download it."`
+}
+
+// TaskFileList is the answer to GET /task/:id/files.
+type TaskFileList struct {
+	Files []TaskFile `json:"files"`
+}
+
+// Explanation is the answer to GET /task/:id/explain.
+type Explanation struct {
+	ID     string       `json:"id"`
+	Status Status       `json:"status"`
+	Reason string       `json:"reason" doc:"Why the task has not started yet, or where it runs."`
+	Advice string       `json:"advice,omitempty" doc:"What to do about it; absent if waiting is enough."`
+	Nodes  []NodeReason `json:"nodes" doc:"For a PENDING task: why each node does not run it."`
+}
+
+// NodeReason says why a node does not run a task.
+type NodeReason struct {
+	Node   string `json:"node"`
+	Reason string `json:"reason"`
+}
+
+// Revoked is the answer to POST /task/:id/cancel.
+type Revoked struct {
+	ID     string `json:"id"`
+	Status Status `json:"status"`
+}
+
+// Deleted is the answer to DELETE /task/:id and DELETE /workflows/:id.
+type Deleted struct {
+	ID     string `json:"id"`
+	Status string `json:"status" enum:"DELETED"`
+}
