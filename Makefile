@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate clean
+.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate generate-proto clean
 
 # each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
 # Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
@@ -128,8 +128,13 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
 	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh
 
-generate: ## generate the Go code for fsm/fsm.proto
-	@command -v protoc >/dev/null || { echo "This needs protoc. On Debian: apt-get install protobuf-compiler"; exit 1; }
+generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there
+	@if command -v protoc >/dev/null; then $(MAKE) generate-proto; \
+	else echo "Without protoc, fsm/*.pb.go stay as they are. On Debian: apt-get install protobuf-compiler"; fi
+	go generate ./...
+	go test ./node/test/manual ./node/test/deploy -run 'TestGenerated|TestMetrics/page' -short -update
+
+generate-proto:
 	GOBIN=$(CURDIR)/$(BUILD)/bin go install $(PROTOC_GEN_GO)
 	GOBIN=$(CURDIR)/$(BUILD)/bin go install $(PROTOC_GEN_VT)
 	PATH=$(CURDIR)/$(BUILD)/bin:$$PATH protoc --go_out=. --go_opt=paths=source_relative \

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"pytasks/node/config"
-	"pytasks/node/test/harness"
 )
 
 // beyondDrain is how much time a node needs to stop after its drain timeout, with some reserve.
@@ -36,7 +35,7 @@ func TestDeployOptions(t *testing.T) {
 	variable := regexp.MustCompile(`PYTASKS_[A-Z][A-Z_]*[A-Z]`)
 	grace := regexp.MustCompile(`(?m)^ *(?:stop_grace_period: |terminationGracePeriodSeconds: |TimeoutStopSec=)([0-9]+)`)
 	for file, kills := range map[string]bool{"Dockerfile": false, "compose.yaml": true, "kubernetes.yaml": true,
-		"pytasks.service": true, "pytasks.yaml": false, "README.md": false} {
+		"pytasks.service": true, "pytasks.yaml": false, "../" + deployPage: false} {
 		text, err := os.ReadFile(filepath.Join("../../../deploy", file))
 		if err != nil {
 			t.Fatal(err)
@@ -65,45 +64,6 @@ func TestDeployOptions(t *testing.T) {
 		if want := config.Default().DrainTimeout + beyondDrain; err != nil || d < want {
 			t.Errorf("%s gives a node %s to stop, want %s or more: %v", file, d, want, err)
 		}
-	}
-}
-
-// TestDeployCommands runs the commands of deploy/README.md for systemd and Kubernetes that need
-// neither of them.
-func TestDeployCommands(t *testing.T) {
-	page, err := os.ReadFile("../../../deploy/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	if err := os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS("../../../deploy")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(harness.Program(t), filepath.Join(dir, "pytasks")); err != nil {
-		t.Fatal(err)
-	}
-	for heading, want := range map[string]string{"systemd": "http: 192.0.2.1:8080", "Kubernetes": ""} {
-		t.Run(heading, func(t *testing.T) {
-			script, commands := harness.ScriptOf(section(t, string(page), heading))
-			if commands == 0 {
-				t.Fatal("found no commands: does ScriptOf still understand the page?")
-			}
-			if _, err := exec.LookPath("kubectl"); err != nil && strings.Contains(script, "kubectl") {
-				t.Skip("no kubectl on the PATH")
-			}
-			// ScriptOf only checks the flags of commands that start nodes. This one starts none.
-			script = regexp.MustCompile(`(?m)^(pytasks start .*--print-config) --help >/dev/null$`).ReplaceAllString(script, "$1")
-			cmd := exec.CommandContext(t.Context(), "bash", "-eu")
-			cmd.Dir, cmd.Stdin = dir, strings.NewReader(script)
-			cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
-			if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
-				t.Errorf("%v\n%s\n%s", err, script, out)
-			}
-		})
-	}
-	if text, err := os.ReadFile(filepath.Join(dir, "secret.yaml")); err == nil &&
-		!strings.Contains(string(text), "\n  secret: ") {
-		t.Errorf("the secret for Kubernetes has no key %q:\n%s", "secret", text)
 	}
 }
 

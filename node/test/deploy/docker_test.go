@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -19,32 +18,17 @@ import (
 )
 
 // TestDocker runs the image and compose.yaml on a real Docker engine, with the commands of
-// deploy/README.md. It starts a node on scratch, one container, three replicas, five, and again
+// the manual. It starts a node on scratch, one container, three replicas, five, and again
 // three with different addresses. In between it kills the leader and checks that the cluster still
 // works.
 func TestDocker(t *testing.T) {
 	e := needEngine(t)
 	e.makeBase()
-	page, err := os.ReadFile(filepath.Join(e.dir, "deploy", "README.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	e.onScratch()
-	e.oneContainer(commandsOf(section(t, string(page), "One container")))
-	e.compose(commandsOf(section(t, string(page), "Compose")))
-	e.upgrade(commandsOf(section(t, string(page), "Upgrades")))
+	e.oneContainer(commandsOf(t, deployPage, "One container"))
+	e.compose(commandsOf(t, deployPage, "Compose"))
+	e.upgrade(commandsOf(t, "docs/operate/upgrades.md", "Compose"))
 	e.sh("deploy", "docker compose --profile monitoring config --quiet")
-}
-
-// section returns the text of a page below one of its headings.
-func section(t *testing.T, page, heading string) string {
-	t.Helper()
-	_, text, ok := strings.Cut(page, "\n## "+heading+"\n")
-	if !ok {
-		t.Fatalf("the page has no section %q", heading)
-	}
-	text, _, _ = strings.Cut(text, "\n## ")
-	return text
 }
 
 // onScratch runs the program in an image that contains nothing else.

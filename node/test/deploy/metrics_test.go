@@ -22,14 +22,15 @@ import (
 	"github.com/prometheus/common/model"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/manual"
 )
 
 // scraper is the user that reads metrics in these tests.
 const scraper = "prometheus"
 
-// TestMetrics checks the metrics of three nodes after some work. They pass a linter, match the list
-// in monitoring.md, include everything that the dashboard and the alerts use, and work with a real
-// Prometheus.
+// TestMetrics checks the metrics of three nodes after some work. They pass a linter, match
+// docs/reference/metrics.md, include everything that the dashboard and the alerts use, and work with a
+// real Prometheus. With -update it writes that page; delete the row of a metric that you remove first.
 func TestMetrics(t *testing.T) {
 	ps := harness.StartCluster(t, 3, "--anonymous", "submit", "--cpus", "2", "--backup-every", "1h")
 	password := strings.TrimSpace(ps[0].CLI("user", "add", scraper, "--scopes", "metrics:read"))
@@ -47,8 +48,8 @@ func TestMetrics(t *testing.T) {
 		maps.Copy(shown, families(t, text))
 	}
 	// Some metrics exist only on the leader, which may have changed between the nodes' responses.
-	harness.Eventually(t, 30*time.Second, "the nodes have all metrics of monitoring.md", func() error {
-		for name := range metricsOfPage(t) {
+	harness.Eventually(t, 30*time.Second, "the nodes have all metrics of their page", func() error {
+		for _, name := range metricsOfPage(t) {
 			if _, ok := shown[name]; !ok && !(name == workersMetric && !hasPython()) {
 				for _, p := range ps {
 					maps.Copy(shown, families(t, metrics(p, password)))
@@ -59,7 +60,10 @@ func TestMetrics(t *testing.T) {
 		return nil
 	})
 	t.Run("labels", func(t *testing.T) { checkLabels(t, shown) })
-	t.Run("page", func(t *testing.T) { checkPage(t, shown) })
+	t.Run("page", func(t *testing.T) {
+		harness.NeedPython(t)
+		manual.CheckGenerated(t, "metrics.md", "the metrics of running nodes", metricsPage(t, shown))
+	})
 	t.Run("dashboard and alerts", func(t *testing.T) {
 		for _, file := range []string{"../../../deploy/grafana/dashboard.json", "../../../deploy/alerts.yml",
 			"../../../deploy/alerts_test.yml"} {
@@ -162,35 +166,59 @@ func checkLabels(t *testing.T, shown map[string]*dto.MetricFamily) {
 	}
 }
 
-// metricsOfPage returns the kind and the labels of the metrics in the tables of monitoring.md, by
-// name.
-func metricsOfPage(t *testing.T) map[string]string {
+// metricsOfPage returns the names of the metrics in docs/reference/metrics.md.
+func metricsOfPage(t *testing.T) (names []string) {
 	t.Helper()
-	page := map[string]string{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\| ([a-z]+) \\| (.*?) \\|").FindAllStringSubmatch(deployFile(t, "monitoring.md"), -1) {
-		page[row[1]] = row[2] + " " + strings.Join(regexp.MustCompile("[a-z_]+").FindAllString(row[3], -1), " ")
+	page := readPage(t, "docs/reference/metrics.md")
+	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\|").FindAllStringSubmatch(page, -1) {
+		names = append(names, row[1])
 	}
-	return page
+	return names
 }
 
-// checkPage compares the metrics with the tables of monitoring.md.
-func checkPage(t *testing.T, shown map[string]*dto.MetricFamily) {
-	page := metricsOfPage(t)
-	for name, f := range shown {
-		if strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "process_") {
-			continue
-		}
-		labels := map[string]bool{}
-		for _, m := range f.Metric {
-			for _, l := range m.Label {
-				labels[l.GetName()] = true
+// metricGroups are the sections of the page. A metric belongs to the first one whose pattern matches.
+var metricGroups = []struct{ title, pattern, note string }{
+	{"The queue", `^pytasks_(task|resource|idempotency|file|schedule|workflow|stale|entry)`,
+		"Only the leader exports these."},
+	{"Disks and backups", `^pytasks_(state_bytes|raft_(log|snapshot)_bytes|blob|backup|disk)`,
+		"The metrics of backups exist only with `--backup-every`."},
+	{"Nodes", `^pytasks_(build|node)_`, "`" + workersMetric + "` exists only if there are Python packs."},
+	{"The cluster", `^pytasks_(cluster|raft|state)_`, "Each node reports what it sees."},
+	{"HTTP and webhooks", `^pytasks_(http|webhook)`, "Each node counts its own requests."},
+	{"Libraries", `^(raft|memberlist)_`, "These come from the libraries for Raft and gossip."},
+}
+
+// metricsPage returns the text of docs/reference/metrics.md.
+func metricsPage(t *testing.T, shown map[string]*dto.MetricFamily) string {
+	page := "# Metrics\n\nEvery node serves these at `/metrics`, and the usual `go_*` and `process_*` metrics. " +
+		"[Monitoring](../operate/monitoring.md) sets up Prometheus.\n\n" +
+		"Counters start at 0 when a node starts. To add them up over all nodes and changes of the leader, use for " +
+		"example `sum by (type) (rate(pytasks_tasks_finished_total[5m]))`. A task type has its own series while its " +
+		"pack is installed. Types beyond the 500th are counted together as `other`.\n"
+	left := maps.Clone(shown)
+	for _, group := range metricGroups {
+		page += "\n## " + group.title + "\n\n" + group.note + "\n" + manual.Head("metric", "type", "labels", "meaning")
+		for _, name := range slices.Sorted(maps.Keys(left)) {
+			if !regexp.MustCompile(group.pattern).MatchString(name) {
+				continue
 			}
-		}
-		want := strings.ToLower(f.GetType().String()) + " " + strings.Join(slices.Sorted(maps.Keys(labels)), " ")
-		if page[name] != want {
-			t.Errorf("monitoring.md lists %s as %q, but nodes have %q: %s", name, page[name], want, f.GetHelp())
+			f, labels := left[name], map[string]bool{}
+			for _, m := range f.Metric {
+				for _, l := range m.Label {
+					labels["`"+l.GetName()+"`"] = true
+				}
+			}
+			page += manual.Row("`"+name+"`", strings.ToLower(f.GetType().String()),
+				strings.Join(slices.Sorted(maps.Keys(labels)), ", "), manual.Prose(f.GetHelp()))
+			delete(left, name)
 		}
 	}
+	for name := range left {
+		if !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
+			t.Errorf("%s is in none of metricGroups", name)
+		}
+	}
+	return page
 }
 
 // metricsIn returns the names of metrics in a file, without the suffixes of histograms.
@@ -262,11 +290,11 @@ func TestDashboard(t *testing.T) {
 	}
 }
 
-// TestAlerts checks that monitoring.md lists every alert with its severity, and that promtool has a
-// test for each.
+// TestAlerts checks that docs/operate/monitoring.md lists every alert with its severity, and that
+// promtool has a test for each.
 func TestAlerts(t *testing.T) {
-	texts := map[string]string{}
-	for _, name := range []string{"alerts.yml", "alerts_test.yml", "monitoring.md"} {
+	texts := map[string]string{"monitoring.md": readPage(t, "docs/operate/monitoring.md")}
+	for _, name := range []string{"alerts.yml", "alerts_test.yml"} {
 		texts[name] = deployFile(t, name)
 	}
 	found := func(name, pattern string) (all []string) {

@@ -194,7 +194,7 @@ func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
 	ps.ReportTo(t)
 	var page sync.WaitGroup
 	defer page.Wait()
-	page.Go(func() { testMonitoringPage(t, bin, ps[0]) })
+	page.Go(func() { testMonitoringPage(t, bin) })
 	p := startPrometheus(t, filepath.Join(bin, "prometheus"), ps, password)
 	p.waitValue(`count(up{job="pytasks"} == 1)`, "3")
 	p.waitValue("max(pytasks_cluster_voters_alive)", "3")
@@ -245,33 +245,18 @@ func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
 	p.waitValue(`count(ALERTS{alertname="PytasksNoLeader", alertstate="firing"}) or vector(0)`, "0")
 }
 
-// testMonitoringPage runs the commands of monitoring.md. It creates a different user, because the
-// one of the page exists already.
-func testMonitoringPage(t *testing.T, bin string, p *harness.Process) {
+// testMonitoringPage runs the commands of docs/operate/monitoring.md that need promtool.
+func testMonitoringPage(t *testing.T, bin string) {
+	script := strings.Join(commandsOf(t, "docs/operate/monitoring.md", "Alerts"), "\n")
+	harness.CheckContains(t, script, "promtool check config", "promtool test rules")
 	dir := t.TempDir()
-	var script string
-	for _, name := range []string{"monitoring.md", "prometheus.yml", "alerts.yml", "alerts_test.yml"} {
-		text, err := os.ReadFile(filepath.Join("../../..", "deploy", name))
-		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, name), text, 0o600)
-		}
-		if err != nil {
-			t.Error(err)
-			return
-		}
-		if name == "monitoring.md" {
-			script, _ = harness.ScriptOf(string(text))
-		}
-	}
-	script = strings.ReplaceAll(script, "user add "+scraper, "user add another") + "\ntest -s prometheus.password\n"
-	for _, command := range []string{"pytasks user add", "promtool check config", "promtool test rules"} {
-		if !strings.Contains(script, command) {
-			t.Errorf("the page has no %s", command)
-		}
+	if err := os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS("../../../deploy")); err != nil {
+		t.Error(err)
+		return
 	}
 	cmd := exec.CommandContext(t.Context(), "bash", "-eux")
 	cmd.Dir, cmd.Stdin = dir, strings.NewReader(script)
-	cmd.Env = append(os.Environ(), "PATH="+bin+":"+filepath.Dir(p.Program)+":"+os.Getenv("PATH"), "PYTASKS_ADDR="+p.URL)
+	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -60,11 +61,16 @@ type reader struct {
 func follow(t *testing.T, blocks []Block) error {
 	r := &reader{t: t, program: harness.Program(t), records: t.TempDir(), ports: map[string]string{}}
 	blocks = slices.DeleteFunc(slices.Clone(blocks), func(b Block) bool { return !b.Runs() })
+	script := prelude
 	if !slices.ContainsFunc(blocks, func(b Block) bool { return b.StartsNodes }) {
 		node := harness.StartDev(t, r.program)
 		r.ports["8080"] = node.URL[strings.LastIndex(node.URL, ":")+1:]
+		if !slices.ContainsFunc(blocks, func(b Block) bool { return strings.Contains(b.Text, "pip install") }) {
+			wheel := node.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
+			must(t, os.WriteFile(filepath.Join(r.records, "pytasks.whl"), wheel, 0o600))
+			script += "export PYTHONPATH=$RECORDS/pytasks.whl\n"
+		}
 	}
-	script := prelude
 	for _, b := range blocks {
 		text, err := r.script(b)
 		if err != nil {

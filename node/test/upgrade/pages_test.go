@@ -28,7 +28,7 @@ func TestReleasedPages(t *testing.T) {
 			addresses := p.node.PageAddresses()
 			for _, page := range slices.Sorted(maps.Keys(pages)) {
 				t.Run(page, func(t *testing.T) {
-					script, _ := harness.ScriptOf(pages[page])
+					script := scriptOf(pages[page])
 					script = strings.ReplaceAll(script, "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
 					script = readsSnapshot.ReplaceAllString(script, "'"+p.node.Program+"' $1")
 					p.run(t, addresses.Replace(script))
@@ -51,4 +51,46 @@ func (r release) testedPages(t *testing.T) map[string]string {
 		t.Fatalf("found only %d pages in the release's docs_test.go", len(pages))
 	}
 	return pages
+}
+
+// fileName matches a line that names a file. The fenced block after it has the file's content.
+var fileName = regexp.MustCompile("^`([a-zA-Z0-9_./-]+)`.*:$")
+
+// runsProgram matches commands that start a node for one program, and end with it.
+var runsProgram = regexp.MustCompile(`^    pytasks dev .*\.py\b`)
+
+// startsNode matches commands that would start a node or contact other servers. For them, the script
+// only checks that their flags exist.
+var startsNode = regexp.MustCompile(`^    pytasks (dev|start|manager)\b`)
+
+// scriptOf turns a released page into a shell script. Indented lines are commands;
+// fenced blocks are files if the line before names one, and otherwise ignored.
+func scriptOf(text string) (script string) {
+	file, fenced := "", false
+	for _, line := range strings.Split(text, "\n") {
+		body, indented := strings.CutPrefix(line, "    ")
+		name := fileName.FindStringSubmatch(line)
+		switch {
+		case strings.HasPrefix(line, "```"):
+			fenced = !fenced
+			if file != "" && fenced {
+				script += "mkdir -p " + filepath.Dir(file) + "; cat >" + file + " <<'END OF FILE'\n"
+			} else if file != "" {
+				script += "END OF FILE\n"
+				file = ""
+			}
+		case fenced && file != "":
+			script += line + "\n"
+		case fenced:
+		case name != nil:
+			file = name[1]
+		case startsNode.MatchString(line) && !runsProgram.MatchString(line):
+			script += body + " --help >/dev/null\n"
+		case indented && strings.TrimSpace(body) != "" && body[0] != '{':
+			script += body + "\n"
+		case strings.TrimSpace(line) != "":
+			file = "" // the name belonged to something else
+		}
+	}
+	return script
 }
