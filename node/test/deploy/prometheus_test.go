@@ -194,7 +194,7 @@ func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
 	ps.ReportTo(t)
 	var page sync.WaitGroup
 	defer page.Wait()
-	page.Go(func() { testMonitoringPage(t, bin) })
+	page.Go(func() { testMonitoringPage(t, bin, ps[0]) })
 	p := startPrometheus(t, filepath.Join(bin, "prometheus"), ps, password)
 	p.waitValue(`count(up{job="pytasks"} == 1)`, "3")
 	p.waitValue("max(pytasks_cluster_voters_alive)", "3")
@@ -245,18 +245,20 @@ func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
 	p.waitValue(`count(ALERTS{alertname="PytasksNoLeader", alertstate="firing"}) or vector(0)`, "0")
 }
 
-// testMonitoringPage runs the commands of docs/operate/monitoring.md that need promtool.
-func testMonitoringPage(t *testing.T, bin string) {
-	script := strings.Join(commandsOf(t, "docs/operate/monitoring.md", "Alerts"), "\n")
-	harness.CheckContains(t, script, "promtool check config", "promtool test rules")
+// testMonitoringPage runs the commands of docs/operate/monitoring.md. It creates a different user,
+// because the one of the page exists already.
+func testMonitoringPage(t *testing.T, bin string, p *harness.Process) {
+	script := strings.Join(commandsOf(t, "docs/operate/monitoring.md", "Set up Prometheus"), "\n")
+	script = strings.ReplaceAll(script, "user add "+scraper, "user add another") + "\ntest -s prometheus.password\n"
+	harness.CheckContains(t, script, "pytasks user add", "promtool check config", "promtool test rules")
 	dir := t.TempDir()
-	if err := os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS("../../../deploy")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("../../../deploy")); err != nil {
 		t.Error(err)
 		return
 	}
 	cmd := exec.CommandContext(t.Context(), "bash", "-eux")
 	cmd.Dir, cmd.Stdin = dir, strings.NewReader(script)
-	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "PATH="+bin+":"+filepath.Dir(p.Program)+":"+os.Getenv("PATH"), "PYTASKS_ADDR="+p.URL)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

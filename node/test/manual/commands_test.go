@@ -37,7 +37,7 @@ On SIGHUP, a node reloads its certificates, and the log level from the file. Oth
 [Typed values](../guide/inputs.md) lists the spellings of durations and sizes. ~--slots~ is an older name of ~--cpus~.
 `
 
-// TestGeneratedNodeOptions writes node-options.md.
+// TestGeneratedNodeOptions writes docs/reference/node-options.md.
 func TestGeneratedNodeOptions(t *testing.T) {
 	cfg, flags := config.Default(), pflag.NewFlagSet("", pflag.ContinueOnError)
 	config.Bind(flags, &cfg)
@@ -154,7 +154,7 @@ func isNodeOption(name string) bool {
 	return slices.ContainsFunc(config.Options(&config.Config{}), func(o config.Option) bool { return o.Name == name })
 }
 
-// TestGeneratedCommands writes commands.md.
+// TestGeneratedCommands writes docs/reference/commands.md.
 func TestGeneratedCommands(t *testing.T) {
 	root := commands(t)
 	var shared []option // the flags of all commands that call a cluster

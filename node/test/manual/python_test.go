@@ -11,7 +11,8 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// TestGeneratedPython writes python.md, and checks that it has every variable that the package names.
+// TestGeneratedPython writes docs/reference/python.md, and checks that it has every variable
+// that the package names.
 func TestGeneratedPython(t *testing.T) {
 	harness.NeedPython(t)
 	const client = "taskpacks/python/client"

@@ -26,7 +26,7 @@ A task that fails is not an error of the API: see [how tasks run](../guide/runni
 [exit codes](commands.md), and Python has [exceptions](python.md#exceptions).
 `
 
-// TestGeneratedErrors writes errors.md.
+// TestGeneratedErrors writes docs/reference/errors.md.
 func TestGeneratedErrors(t *testing.T) {
 	page := backquotes(errorsIntro) + Head("status", "code", "try again", "meaning")
 	for _, e := range wire.ErrorCodes {
@@ -93,7 +93,7 @@ example, users see their own tasks. Each route lists its [errors](errors.md), ap
 var commonErrors = []string{"`bad_request`", "`token_*`", "`forbidden`", "`too_many_requests`", "`internal`",
 	"`no_keys`", "`no_leader`", "`timeout`"}
 
-// TestGeneratedRoutes writes rest.md.
+// TestGeneratedRoutes writes docs/reference/rest.md.
 func TestGeneratedRoutes(t *testing.T) {
 	var doc openAPI
 	node := harness.StartDev(t, harness.Program(t))

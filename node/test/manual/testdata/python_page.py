@@ -59,17 +59,17 @@ VARIABLES = {
 }
 
 
-def markdown(docstring: str) -> str:
+def markdown(docstring: str, lists: bool = True) -> str:
     """Turns indented examples into fences, and lines that each describe an argument into a list."""
     paragraphs = []
     for text in inspect.cleandoc(docstring).split("\n\n"):
         lines = text.split("\n")
         if text.startswith("    "):
             text = "```python\n%s\n```" % "\n".join(line[4:] for line in lines)
-        elif re.match(r"[\w.]+\(.*\)$", text):
+        elif re.match(r"[\w.]+\(.*\)$", lines[0]):
             text = "```python\n%s\n```" % text
-        elif len(lines) > 4 and text[0].islower() and "(" not in lines[0].split()[0]:
-            starts = [True] + [line.endswith(".") for line in lines]
+        elif lists and len(lines) > 4 and text[0].islower() and "(" not in lines[0].split()[0]:
+            starts = [before.endswith(".") and line[0].islower() for before, line in zip([".", *lines], lines)]
             text = "\n".join(("- " if start else "  ") + line for start, line in zip(starts, lines))
         paragraphs.append(text)
     return "\n\n".join(paragraphs)
@@ -93,7 +93,7 @@ def members(prefix: str, owner: type, names: List[str]) -> Iterator[str]:
         member = getattr(owner, name)
         shown = "`%s%s`" % (name, signature(member) if inspect.isfunction(member) else "")
         if (inspect.isfunction(member) or isinstance(member, property)) and member.__doc__:
-            text = re.sub(r"```python\n.*?```", "", markdown(member.__doc__), flags=re.S)
+            text = re.sub(r"```python\n.*?```", "", markdown(member.__doc__, lists=False), flags=re.S)
             rows.append("| %s | %s |" % (shown, " ".join(text.split()).replace("|", "\\|")))
         else:
             plain.append(shown)
