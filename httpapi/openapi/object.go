@@ -19,17 +19,6 @@ type Member struct {
 // With returns the object with another member at the end.
 func (o Object) With(name string, value any) Object { return append(o, Member{name, value}) }
 
-// set returns the object with another value for a member. It adds the member if there is none.
-func (o Object) set(name string, value any) Object {
-	for i := range o {
-		if o[i].Name == name {
-			o[i].Value = value
-			return o
-		}
-	}
-	return o.With(name, value)
-}
-
 // withText is With for texts. It leaves out empty ones.
 func (o Object) withText(name, text string) Object {
 	if text == "" {

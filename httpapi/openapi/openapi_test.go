@@ -35,14 +35,14 @@ type thingView struct {
 
 func TestSchemas(t *testing.T) {
 	var s Schemas
-	if got := textOf(t, s.Of([]thingView{})); got != `{"type":"array","items":{"$ref":"#/components/schemas/Thing"}}` {
+	if got := textOf(t, s.Of([]thingView{})); got != `{"items":{"$ref":"#/components/schemas/Thing"},"type":"array"}` {
 		t.Errorf("got %s", got)
 	}
-	want := `{"Thing":{"type":"object","properties":{"id":{"type":"string","description":"Its name."},"kind":{"type":"string","enum":["a","b"]},` +
+	want := `{"Thing":{"properties":{"id":{"type":"string","description":"Its name."},"kind":{"type":"string","enum":["a","b"]},` +
 		`"at":{"type":"string","format":"date-time"},"raw":{},"maybe":{"anyOf":[{"$ref":"#/components/schemas/Inner"},{"type":"null"}],"description":"Or null."},` +
-		`"absent":{"type":"number"},"counts":{"type":"object","additionalProperties":{"type":"integer","minimum":0}},` +
-		`"length":{"type":["number","string"],"description":"A length."},"flag":{"type":"boolean"}},"required":["id","kind","at","maybe","counts"]},` +
-		`"Inner":{"type":"object","properties":{"deep":{"type":"array","items":{"$ref":"#/components/schemas/Inner"}}}}}`
+		`"absent":{"type":"number"},"counts":{"additionalProperties":{"type":"integer","minimum":0},"type":"object"},` +
+		`"length":{"description":"A length.","type":["number","string"]},"flag":{"type":"boolean"}},"type":"object","required":["id","kind","at","maybe","counts"]},` +
+		`"Inner":{"properties":{"deep":{"items":{"$ref":"#/components/schemas/Inner"},"type":"array"}},"type":"object"}}`
 	if got := textOf(t, s.named); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
@@ -54,8 +54,31 @@ func TestSchemas(t *testing.T) {
 	}
 	if got := textOf(t, request.OfRequest(struct {
 		A int `json:"a"`
-	}{})); got != `{"type":"object","properties":{"a":{"type":"integer"}}}` {
+	}{})); got != `{"properties":{"a":{"type":"integer"}},"type":"object"}` {
 		t.Errorf("got %s", got)
+	}
+}
+
+type custom struct {
+	A      string      `json:"a"`
+	B      json.Number `json:"b" jsonschema:"type=integer"`
+	Hidden int         `json:"hidden" jsonschema:"-"`
+	Plain  struct {
+		C any `json:"c" doc:"Anything."`
+	} `json:"plain"`
+}
+
+func (custom) SchemaName() string     { return "Other" }
+func (custom) JSONProperties() string { return `{"z":{"type":"null"},"a":{"type":"boolean"}}` }
+
+// TestSchemasCustom: a struct chooses its name, and replaces and adds properties.
+func TestSchemasCustom(t *testing.T) {
+	var s Schemas
+	s.OfRequest(&custom{})
+	want := `{"Other":{"properties":{"a":{"type":"boolean"},"b":{"type":"integer"},` +
+		`"plain":{"properties":{"c":{"description":"Anything."}},"type":"object"},"z":{"type":"null"}},"type":"object"}}`
+	if got := textOf(t, s.named); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
 
