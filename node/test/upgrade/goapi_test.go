@@ -11,29 +11,21 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// apidiff is run as a tool, so that it is no dependency of the module.
-const apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
-
-// harmless matches the lines of apidiff that break no program.
-var harmless = regexp.MustCompile(`^(` + strings.Join([]string{
-	`Ignoring internal package `,
-	`- (package pytasks|\.)/node/test[/:]`, // tools of our own tests
-	`- \./fsm\.MaxLevel: value changed `,   // rises with each release
+// harmless matches the changes after which programs still compile.
+var harmless = regexp.MustCompile(`^pytasks/(` + strings.Join([]string{
+	`fsm\.MaxLevel: value changed`, // rises with each release
+	// It takes an interface that its old parameter, *event.Item, implements.
+	`httpapi(/event\.Filter|\.WebhookView)\.Matches: changed .*wire\.AnyEvent\) bool$`,
+	`node/client\.Webhook\.Matches: changed .*wire\.AnyEvent\) bool$`,
 }, "|") + `)`)
 
 // TestGoAPI checks that Go programs which use the exported names of a release still compile.
 func TestGoAPI(t *testing.T) {
-	export := func(t *testing.T, dir string) string {
-		file := filepath.Join(t.TempDir(), "api")
-		output(t, dir, "go", "run", apidiff, "-m", "-w", file, "pytasks")
-		return file
-	}
-	today := export(t, harness.Repository(t))
+	today := loadGoAPI(t, harness.Repository(t))
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		report := output(t, "", "go", "run", apidiff, "-m", "-incompatible", export(t, r.source(t)), today)
-		for line := range strings.Lines(report) {
-			if !harmless.MatchString(line) {
-				t.Error(strings.TrimSpace(line))
+		for _, change := range breakingChanges(loadGoAPI(t, r.source(t)), today) {
+			if !harmless.MatchString(change) {
+				t.Error(change)
 			}
 		}
 	})
