@@ -40,11 +40,15 @@ func TestCredentials(t *testing.T) {
 	if err := os.WriteFile(key, []byte("key"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+	typo := "x"
+	if strings.EqualFold(a.Text()[20:21], typo) {
+		typo = "y"
+	}
 	for want, c := range map[string]struct {
 		cfg Config
 		env map[string]string
 	}{
-		"PYTASKS_SECRET: the secret has a typing error": {Config{}, map[string]string{"PYTASKS_SECRET": a.Text()[:20] + "x" + a.Text()[21:]}},
+		"PYTASKS_SECRET: the secret has a typing error": {Config{}, map[string]string{"PYTASKS_SECRET": a.Text()[:20] + typo + a.Text()[21:]}},
 		"--secret-file: open /nowhere":                  {Config{SecretFile: "/nowhere"}, nil},
 		"chmod 0600 " + key:                             {Config{JWTPrivateKey: key}, nil},
 	} {
