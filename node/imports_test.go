@@ -52,6 +52,29 @@ func TestTaskpacksCoreIsSmall(t *testing.T) {
 	}
 }
 
+// TestClientHasNoServer checks everything that the Go client and the types of the API link, because
+// users import them into their own programs.
+func TestClientHasNoServer(t *testing.T) {
+	for path, allowed := range map[string][]string{
+		"pytasks/httpapi/wire": {"pytasks/taskpacks/forms", "pytasks/taskpacks/rawjson"},
+		"pytasks/node/client": {
+			"pytasks/httpapi/wire", "pytasks/node/internal/local", "pytasks/taskpacks", "pytasks/taskpacks/forms",
+			"pytasks/taskpacks/rawjson", "pytasks/taskpacks/textfile", "github.com/golang-jwt/jwt/v5",
+		},
+	} {
+		const notStandard = "{{if not .Standard}}{{.ImportPath}}{{end}}"
+		out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", notStandard, path).Output()
+		if err != nil {
+			t.Fatalf("go list %s: %v", path, err)
+		}
+		for _, linked := range strings.Fields(string(out)) {
+			if linked != path && !slices.Contains(allowed, linked) {
+				t.Errorf("%s links %s, want only the standard library and %v", path, linked, allowed)
+			}
+		}
+	}
+}
+
 // TestTestToolsNotLinked checks that the program contains nothing from node/test.
 func TestTestToolsNotLinked(t *testing.T) {
 	for _, p := range modulePackages(t) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/httpapi/wire"
 	"pytasks/node/internal/local"
 	"pytasks/taskpacks/textfile"
 )
@@ -70,9 +71,7 @@ func (c *Client) FindToken(ctx context.Context, base string) string {
 
 // Login returns a token for a user and a password.
 func (c *Client) Login(ctx context.Context, user, password string) (string, error) {
-	var response struct {
-		Token string `json:"token"`
-	}
+	var response wire.Token
 	_, err := c.call(ctx, request{
 		method: http.MethodPost, path: "/token", user: user, password: password, idempotent: true,
 	}, &response)
@@ -82,9 +81,7 @@ func (c *Client) Login(ctx context.Context, user, password string) (string, erro
 // LoginCode returns a code that signs a browser in with the client's token. The code works once, and
 // only at the node with the returned base URL. lifetime is at most an hour.
 func (c *Client) LoginCode(ctx context.Context, lifetime time.Duration) (base, code string, err error) {
-	var response struct {
-		Code string `json:"code"`
-	}
+	var response wire.Code
 	query := url.Values{"lifetime": {lifetime.String()}}
 	_, err = c.call(ctx, request{method: http.MethodPost, path: "/token/code", query: query, idempotent: true}, &response)
 	return c.Addrs[c.preferred.Load()], response.Code, err

@@ -153,7 +153,9 @@ func TestAPIError(t *testing.T) {
 			w.WriteHeader(tt.status)
 			w.Write([]byte(tt.body))
 		}))
-		_, err := newTestClient(t, server.URL).Types(t.Context())
+		c := newTestClient(t, server.URL)
+		c.RetryFor = 0
+		_, err := c.Types(t.Context())
 		server.Close()
 		if err == nil || !strings.HasSuffix(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q", tt.body, err, tt.want)

@@ -103,16 +103,14 @@ func forceQuery(force bool) url.Values {
 
 // StepDown moves leadership to another node and returns the name of that node.
 func (c *Client) StepDown(ctx context.Context) (leader string, err error) {
-	var response struct {
-		Leader string `json:"leader"`
-	}
+	var response wire.Leader
 	_, err = c.call(ctx, request{method: http.MethodPost, path: "/cluster/stepdown"}, &response)
 	return response.Leader, err
 }
 
 // RotateSecret starts replacing the cluster secret. Rotation returns the progress.
 func (c *Client) RotateSecret(ctx context.Context, secret string) error {
-	return c.post(ctx, "/cluster/secret", map[string]string{"secret": secret}, true)
+	return c.post(ctx, "/cluster/secret", wire.SecretChange{Secret: secret}, true)
 }
 
 // Rotation returns the progress of RotateSecret. The phase is 0 if no rotation is running.

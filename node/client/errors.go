@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"pytasks/httpapi/wire"
 )
 
 // UnreachableError means that no node responded.
@@ -63,7 +65,7 @@ func (e *APIError) Error() string {
 		text = "the workflow has mistakes:\n  " + strings.Join(e.Faults, "\n  ")
 	case len(e.Faults) > 0:
 		text = strings.Join(e.Faults, "; ")
-	case e.Code == "no_such_path", e.Code == "method_not_allowed": // a node of this client's release has the path
+	case e.Code == wire.CodeNoPath, e.Code == wire.CodeMethod: // a node of this client's release has the path
 		text = fmt.Sprintf("%s cannot do this, probably because it runs an older release; "+
 			"use --addr to ask an upgraded node", e.Addr)
 	}

@@ -62,9 +62,7 @@ func webhookPath(name string) string { return "/webhooks/" + url.PathEscape(name
 
 // Webhooks returns the webhooks of the cluster.
 func (c *Client) Webhooks(ctx context.Context) ([]wire.Webhook, json.RawMessage, error) {
-	var list struct {
-		Webhooks []wire.Webhook `json:"webhooks"`
-	}
+	var list wire.WebhookList
 	raw, err := c.get(ctx, request{path: "/webhooks"}, &list)
 	return list.Webhooks, raw, err
 }

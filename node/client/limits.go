@@ -11,9 +11,7 @@ import (
 
 // Limits returns the limits of task types.
 func (c *Client) Limits(ctx context.Context) ([]wire.TypeLimit, json.RawMessage, error) {
-	var list struct {
-		Limits []wire.TypeLimit `json:"limits"`
-	}
+	var list wire.LimitList
 	raw, err := c.get(ctx, request{path: "/limits"}, &list)
 	return list.Limits, raw, err
 }

@@ -16,9 +16,7 @@ const installTimeout = 15 * time.Minute
 
 // Packs returns the installed packs.
 func (c *Client) Packs(ctx context.Context) ([]wire.Pack, json.RawMessage, error) {
-	var list struct {
-		Packs []wire.Pack `json:"packs"`
-	}
+	var list wire.PackList
 	raw, err := c.get(ctx, request{path: "/packs"}, &list)
 	return list.Packs, raw, err
 }

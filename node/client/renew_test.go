@@ -199,6 +199,7 @@ func TestMessagesHaveNoSecrets(t *testing.T) {
 		c, err := New(o)
 		page := ""
 		if err == nil {
+			c.RetryFor = 0
 			page = c.TaskPage("a")
 			_, err = c.Task(t.Context(), "a", 0)
 		}

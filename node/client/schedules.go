@@ -24,9 +24,7 @@ type Schedule struct {
 
 // Schedules returns the schedules that the caller may see.
 func (c *Client) Schedules(ctx context.Context) ([]wire.Schedule, json.RawMessage, error) {
-	var list struct {
-		Schedules []wire.Schedule `json:"schedules"`
-	}
+	var list wire.ScheduleList
 	raw, err := c.get(ctx, request{path: "/schedules"}, &list)
 	return list.Schedules, raw, err
 }

@@ -28,9 +28,7 @@ type UserChange struct {
 
 // Users returns all users.
 func (c *Client) Users(ctx context.Context) ([]User, json.RawMessage, error) {
-	var list struct {
-		Users []User `json:"users"`
-	}
+	var list wire.UserList
 	raw, err := c.get(ctx, request{path: "/users"}, &list)
 	return list.Users, raw, err
 }
@@ -55,9 +53,7 @@ func (c *Client) RemoveUser(ctx context.Context, name string) error {
 
 // Keys returns the keys that sign and verify tokens.
 func (c *Client) Keys(ctx context.Context) ([]wire.Key, json.RawMessage, error) {
-	var list struct {
-		Keys []wire.Key `json:"keys"`
-	}
+	var list wire.KeyList
 	raw, err := c.get(ctx, request{path: "/keys"}, &list)
 	return list.Keys, raw, err
 }
@@ -65,12 +61,6 @@ func (c *Client) Keys(ctx context.Context) ([]wire.Key, json.RawMessage, error) 
 // RotateKeys creates a new key that signs tokens from now on.
 func (c *Client) RotateKeys(ctx context.Context) error {
 	return c.post(ctx, "/keys/rotate", nil, false)
-}
-
-// post sends v as JSON, or no body if v is nil, and ignores the body of the response.
-func (c *Client) post(ctx context.Context, path string, v any, idempotent bool) error {
-	_, err := c.do(ctx, request{method: http.MethodPost, path: path, json: v, idempotent: idempotent})
-	return err
 }
 
 // AuditFilter selects entries of the audit log.

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/url"
 	"time"
+
+	"pytasks/httpapi/wire"
 )
 
 // StartWorkflow starts a workflow. The definition is the body of POST /workflows, and the idempotency key can
@@ -77,7 +79,7 @@ func (c *Client) DeleteWorkflow(ctx context.Context, id string) (*Workflow, erro
 func (c *Client) RerunWorkflow(
 	ctx context.Context, id string, which Rerun,
 ) (raw json.RawMessage, steps, warnings []string, err error) {
-	var answer struct{ Steps, Warnings []string }
+	var answer wire.Rerun
 	raw, err = c.call(ctx, request{method: http.MethodPost, path: workflowPath(id) + "/rerun", json: which}, &answer)
 	return raw, answer.Steps, answer.Warnings, err
 }

@@ -1,0 +1,290 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/forms"
+)
+
+const (
+	// responseTimeout is how long to wait for a response, in addition to request.wait and
+	// request.work.
+	responseTimeout = 10 * time.Second
+	// defaultRetryAfter is the pause before a retry if the response has no Retry-After header.
+	defaultRetryAfter = 500 * time.Millisecond
+	// minWait is the shortest time that a wait takes if nothing happens. A node that is stopping, or a proxy,
+	// may answer at once, and callers wait in a loop.
+	minWait = 250 * time.Millisecond
+	// largeBody is the size in bytes from which a request asks whether the node takes its body. A node that
+	// refuses it closes the connection, and a client that is still sending may not see the reason.
+	largeBody = 1 << 20
+	// maxFetched limits the size of the response that Fetch reads, in bytes.
+	maxFetched = 64 << 20
+)
+
+// request is an API request that can go to any node.
+type request struct {
+	method, path string
+	query        url.Values
+	json         any // the body as JSON; replaces body
+	body         []byte
+	file         string        // path of a file to send as the body; replaces body
+	contentType  string        // of body; default JSON
+	key          string        // Idempotency-Key header, if not empty
+	wait         time.Duration // ?wait=: how long the node may wait for a task to finish
+	work         time.Duration // extra time for slow requests, such as installing a pack
+	idempotent   bool          // safe to repeat, although it is a POST
+	progress     func(int)     // if set, called with the number of bytes of body that were sent
+	user         string        // log in with user and password instead of a token
+	password     string
+	token        string // replaces the client's token
+	lines        bool   // ask for JSON lines; for do, they are empty lines and then the outcome
+	from         int64  // get the body of the response from this byte on
+}
+
+// repeatable reports whether the request can be sent twice.
+func (r request) repeatable() bool {
+	return r.method == http.MethodGet || r.method == http.MethodDelete || r.key != "" || r.idempotent
+}
+
+// do sends a request and returns the body of the response.
+func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
+	if r.json != nil {
+		if r.body, err = json.Marshal(r.json); err != nil {
+			return nil, fmt.Errorf("encode the body of %s %s: %w", r.method, r.path, err)
+		}
+	}
+	err = c.tryNodes(ctx, r, func(base string) error {
+		r := r
+		if longest := time.Duration(c.longestWait.Load()); longest > 0 {
+			r.wait = min(r.wait, longest)
+		}
+		limit := r.wait + r.work + responseTimeout
+		late := fmt.Errorf("no response within %s", forms.FormatDuration(limit))
+		ctx, cancel := context.WithTimeoutCause(ctx, limit, late)
+		defer cancel()
+		if r.wait+r.work > 0 {
+			defer c.keepRenewing(ctx, base)()
+		}
+		sent := time.Now()
+		resp, err := c.open(ctx, base, r)
+		if err != nil {
+			c.learnLongestWait(err, r.wait, time.Since(sent))
+			return err
+		}
+		defer resp.Body.Close()
+		if body, err = io.ReadAll(resp.Body); err != nil {
+			return sendError(ctx, err)
+		}
+		if r.lines && isLines(resp) {
+			return lastLineError(base, body)
+		}
+		if c.OnStale != nil && resp.Header.Get(wire.StaleHeader) != "" {
+			c.OnStale(base)
+		}
+		if resp.StatusCode == http.StatusAccepted { // not finished
+			return pauseIfEarly(ctx, sent, r.wait)
+		}
+		return nil
+	})
+	return body, err
+}
+
+// pauseIfEarly makes a wait that has ended without news take at least minWait.
+func pauseIfEarly(ctx context.Context, sent time.Time, wait time.Duration) error {
+	return Pause(ctx, min(wait, minWait)-time.Since(sent))
+}
+
+// open sends a request to one node. It returns an *APIError if the node refuses; otherwise the
+// caller must close the body.
+func (c *Client) open(ctx context.Context, base string, r request) (*http.Response, error) {
+	resp, err := c.send(ctx, base, r)
+	if err != nil || resp.StatusCode < 300 && (r.from == 0 || resp.StatusCode == http.StatusPartialContent) {
+		return resp, err
+	}
+	defer resp.Body.Close()
+	switch {
+	case resp.StatusCode < 300:
+		return nil, errors.New("a proxy has ignored the header Range, so the download cannot continue")
+	case resp.StatusCode == http.StatusUnauthorized && r.token == "" && c.hasNewerToken(ctx, base, resp.Request):
+		return nil, errTokenRenewed
+	}
+	// Read only the JSON: a node ends its answer to a refused upload when the upload ends.
+	var body bytes.Buffer
+	var complete json.RawMessage
+	if json.NewDecoder(io.TeeReader(resp.Body, &body)).Decode(&complete) != nil {
+		if _, err := body.ReadFrom(resp.Body); err != nil {
+			return nil, sendError(ctx, err)
+		}
+	}
+	return nil, readAPIError(base, resp, body.Bytes())
+}
+
+// send sends a request to one node and returns its response, whatever the status. The caller must
+// close the body.
+func (c *Client) send(ctx context.Context, base string, r request) (*http.Response, error) {
+	target, query := base+r.path, r.query
+	if r.wait > 0 {
+		if query = maps.Clone(query); query == nil {
+			query = url.Values{}
+		}
+		query.Set("wait", r.wait.String())
+	}
+	if len(query) > 0 {
+		target += "?" + query.Encode()
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, target, bytes.NewReader(r.body))
+	if err != nil {
+		return nil, err
+	}
+	if r.file != "" {
+		file, err := os.Open(r.file)
+		if err != nil {
+			return nil, err
+		}
+		info, err := file.Stat()
+		if err != nil {
+			return nil, errors.Join(err, file.Close())
+		}
+		req.Body, req.ContentLength = file, info.Size() // the transport closes it
+		req.GetBody = nil
+		if info.Size() == 0 {
+			req.Body = http.NoBody
+			_ = file.Close()
+		}
+		req.Header.Set("Content-Type", "application/octet-stream")
+	}
+	if r.progress != nil && len(r.body) > 0 {
+		req.GetBody = func() (io.ReadCloser, error) {
+			return io.NopCloser(&progressReader{bytes.NewReader(r.body), len(r.body), r.progress}), nil
+		}
+		req.Body, _ = req.GetBody()
+	}
+	if r.body != nil {
+		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
+	}
+	if r.key != "" {
+		req.Header.Set("Idempotency-Key", r.key)
+	}
+	if req.ContentLength >= largeBody {
+		req.Header.Set("Expect", "100-continue")
+	}
+	if r.lines {
+		req.Header.Set("Accept", typeLines)
+	}
+	if r.from > 0 {
+		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", r.from))
+	}
+	c.authorize(req, base, r)
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return nil, sendError(ctx, err)
+	}
+	return resp, nil
+}
+
+// authorize adds the password or the token to a request.
+func (c *Client) authorize(req *http.Request, base string, r request) {
+	if r.user != "" {
+		req.SetBasicAuth(r.user, r.password)
+		return
+	}
+	token := r.token
+	if token == "" {
+		token, _ = c.currentToken(req.Context(), base, false)
+	}
+	if login := c.logins[base]; token == "" && login != nil {
+		password, _ := login.Password()
+		req.SetBasicAuth(login.Username(), password)
+	} else if token != "" {
+		req.Header.Set("Authorization", "Bearer "+token)
+	}
+}
+
+// progressReader reports how much of a request body has been read.
+type progressReader struct {
+	body     *bytes.Reader
+	size     int
+	progress func(int)
+}
+
+func (r *progressReader) Read(p []byte) (int, error) {
+	n, err := r.body.Read(p)
+	r.progress(r.size - r.body.Len())
+	return n, err
+}
+
+// get sends a GET request and decodes the JSON response into a value. It also returns the raw JSON.
+func (c *Client) get(ctx context.Context, r request, into any) (json.RawMessage, error) {
+	r.method = http.MethodGet
+	return c.call(ctx, r, into)
+}
+
+// call sends a request and decodes the JSON response into a value. It also returns the raw JSON.
+func (c *Client) call(ctx context.Context, r request, into any) (json.RawMessage, error) {
+	body, err := c.do(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(body, into); err != nil {
+		return nil, fmt.Errorf("decode the response to %s %s: %w", r.method, r.path, err)
+	}
+	return body, nil
+}
+
+// post sends v as JSON, or no body if v is nil, and ignores the body of the response.
+func (c *Client) post(ctx context.Context, path string, v any, idempotent bool) error {
+	_, err := c.do(ctx, request{method: http.MethodPost, path: path, json: v, idempotent: idempotent})
+	return err
+}
+
+// Fetched is the response from one node, whatever its status.
+type Fetched struct {
+	Status int
+	Body   []byte
+	Clock  time.Time     // the node's clock, to the second; zero if it sent no Date header
+	Took   time.Duration // until the response was complete
+}
+
+// Fetch sends one GET request to one node.
+func (c *Client) Fetch(ctx context.Context, base, path string) (*Fetched, error) {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	start := time.Now()
+	resp, err := c.send(ctx, base, request{method: http.MethodGet, path: path})
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	f := &Fetched{Status: resp.StatusCode}
+	f.Clock, _ = http.ParseTime(resp.Header.Get("Date"))
+	if f.Body, err = io.ReadAll(io.LimitReader(resp.Body, maxFetched)); err != nil {
+		return nil, sendError(ctx, err)
+	}
+	f.Took = time.Since(start)
+	return f, nil
+}
+
+// Pause waits for d. It returns an error if ctx ends first.
+func Pause(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-timer.C:
+		return nil
+	}
+}
