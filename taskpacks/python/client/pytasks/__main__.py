@@ -11,10 +11,9 @@ def main(arguments):
     if arguments != ["stubs"]:
         return "usage: python -m pytasks stubs\n\n" + __doc__
     from . import ClusterError, cluster
-    from ._connection import Response
 
     try:
-        text = cluster._queue.nodes.open("GET", "/simple/pytasks/tasks.pyi", read=Response.finish)
+        text = cluster._queue.nodes.read("GET", "/simple/pytasks/tasks.pyi")
     except ClusterError as err:
         return str(err)
     try:

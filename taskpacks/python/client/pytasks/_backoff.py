@@ -20,8 +20,8 @@ class Stopwatch:
         return time.monotonic() - self.began
 
 
-class Backoff:
-    """Pauses for longer after each failure in a row."""
+class Backoff(Stopwatch):
+    """Pauses for longer after each failure in a row. elapsed is the time since the last progress."""
 
     def __init__(self) -> None:
         self.reset()
@@ -30,11 +30,6 @@ class Backoff:
         """Notes that the loop has made progress."""
         self.began = self.resumed = time.monotonic()
         self.next_pause = FIRST_PAUSE
-
-    @property
-    def elapsed(self) -> float:
-        """The seconds since the last progress."""
-        return time.monotonic() - self.began
 
     def pause(self) -> None:
         time.sleep(self.next_pause)

@@ -1,5 +1,6 @@
 """One connection to a node: how it is opened, and how an answer or an error is read from it."""
 
+import functools
 import http.client
 import json
 import socket
@@ -58,20 +59,13 @@ class Response:
         """Yields the bytes of the body as they arrive."""
         return iter(lambda: self.response.read1(1 << 16), b"")
 
-    def lines(self, whole=False):
-        """Yields lists of the lines of the body as they arrive, also empty ones. whole leaves out a last line that
-        lacks its end."""
-        begun = []  # the parts of a line that has not ended: joining them for each part would be slow
-        for part in self.parts():
-            end, *others = part.split(b"\n")
-            begun.append(end)
-            if others:
-                lines = [b"".join(begun), *others]
-                begun = [lines.pop()]
-                yield lines
-        if any(begun) and not whole:
-            yield [b"".join(begun)]
-        self.finish()
+    def lines(self):
+        """Yields lists of the complete lines of the body, also empty ones, until it ends or breaks off."""
+        try:
+            yield from split_lines(self.parts(), whole=True)
+            self.finish()
+        except (OSError, ValueError, AttributeError, http.client.HTTPException):
+            pass  # http.client raises all of these if another thread closes the response
 
     def close(self):
         """Ends the connection if the answer has not ended. Another thread that reads from it wakes up."""
@@ -83,6 +77,20 @@ class Response:
         except OSError:
             pass  # the node has closed it
         self.connection.close()
+
+
+def split_lines(parts, whole=False):
+    """Yields lists of the lines in some parts as they arrive. whole leaves out a last line that lacks its end."""
+    begun = []  # the parts of a line that has not ended: joining them for each part would be slow
+    for part in parts:
+        end, *others = part.split(b"\n")
+        begun.append(end)
+        if others:
+            lines = [b"".join(begun), *others]
+            begun = [lines.pop()]
+            yield lines
+    if any(begun) and not whole:
+        yield [b"".join(begun)]
 
 
 def connect(address, proxy):
@@ -98,14 +106,10 @@ def connect(address, proxy):
     return connection
 
 
-_tls: list = []
-
-
+@functools.lru_cache(maxsize=None)
 def tls_context():
     """Returns the settings for HTTPS. They take a while to load."""
-    if not _tls:
-        _tls.append(ssl.create_default_context())
-    return _tls[0]
+    return ssl.create_default_context()
 
 
 def is_temporary(err):

@@ -4,7 +4,6 @@ import time
 from urllib.parse import urlencode
 
 from ._backoff import Backoff
-from ._connection import Response
 from ._json import loads
 from ._options import read_moment
 
@@ -39,4 +38,4 @@ def read(nodes, query, wait):
     query = {name: value for name, value in query.items() if value}
     path = "/events?wait=%d&%s" % (wait, urlencode(query, doseq=True))
     # After the first answer, retry without a limit until a node answers: the loop continues where it was.
-    return loads(nodes.open("GET", path, wait=wait, patience=float("inf") if wait else None, read=Response.finish))
+    return loads(nodes.read("GET", path, wait=wait, patience=float("inf") if wait else None))

@@ -9,12 +9,11 @@ and those of the standard library among the bases of the exception. A group also
 from __future__ import annotations
 
 import builtins
-import json
 import sys
 from typing import Any, Dict, List, Optional
 
 from ._stdlib import is_library_file
-from ._values import MAX_DEPTH, MAX_SIZE, NotData, encode_typed, message_of
+from ._values import MAX_DEPTH, MAX_SIZE, NotData, encode_typed, message_of, to_json
 
 # The attributes of built-in exceptions, which are not in their __dict__.
 FIELDS = (
@@ -134,7 +133,7 @@ def find_class(name: str) -> Optional[type]:
 
 
 def size_of(data: object) -> int:
-    return len(json.dumps(data, separators=(",", ":")))
+    return len(to_json(data))
 
 
 def shorten(text: str, length: int) -> str:

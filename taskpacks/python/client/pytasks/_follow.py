@@ -7,32 +7,20 @@ import http.client
 import json
 import os
 import zlib
-from typing import Any, Iterator, List, Optional
+from typing import Any, Iterator, Optional
 from urllib.parse import quote
 
 from . import _backoff
-from ._connection import LINES, Response, is_temporary
+from ._connection import LINES, is_temporary, split_lines
 from ._failures import ClusterError
 from ._http import WORKED_AFTER
-from ._watcher import whole_lines
 
 
 def follow_log(nodes: Any, task_path: str) -> Iterator[str]:
     """Returns the lines of a log as they come. It sends the first request at once, so that this call has its error."""
     log = Log(nodes, task_path)
-    return lines_of(log.parts(log.open(nodes.patience)))
-
-
-def lines_of(parts: Iterator[bytes]) -> Iterator[str]:
-    begun: List[bytes] = []
-    for part in parts:
-        *ends, rest = part.split(b"\n")
-        for end in ends:
-            line, begun = b"".join([*begun, end]), []
-            yield line.decode(errors="replace")
-        begun.append(rest)
-    if any(begun):
-        yield b"".join(begun).decode(errors="replace")
+    parts = log.parts(log.open(nodes.patience))
+    return (line.decode(errors="replace") for lines in split_lines(parts) for line in lines)
 
 
 class Log:
@@ -61,7 +49,7 @@ class Log:
                 if not is_temporary(err):
                     raise
                 # An earlier release sends nothing while the task is silent. So only another request can tell.
-                self.nodes.open("GET", self.task_path, patience=patience, read=Response.finish)
+                self.nodes.read("GET", self.task_path, patience=patience)
                 self.pause()
                 continue
             self.repeated, self.repeated_checksum = (self.size, self.checksum) if self.position else (0, 0)
@@ -88,7 +76,7 @@ class Log:
 
     def read_lines(self, response: Any) -> Iterator[bytes]:
         connected = _backoff.Stopwatch()
-        for lines in whole_lines(response):
+        for lines in response.lines():
             for event in map(json.loads, filter(None, lines)):
                 if "after" in event:
                     part = self.new(base64.b64decode(event.get("base64", "")) + event.get("text", "").encode())

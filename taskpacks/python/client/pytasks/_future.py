@@ -10,7 +10,6 @@ from typing import Optional
 from urllib.parse import quote
 
 from . import _runtime, _waits
-from ._connection import Response
 from ._failures import ClusterError, explain_type, failure_of
 from ._json import loads
 from ._lost import Loss, Reporter, log
@@ -206,14 +205,14 @@ class TaskFuture(concurrent.futures.Future):
         """Returns what the task has printed. With follow=True, returns an iterator that yields the lines
         while the task prints them."""
         if not follow:
-            return self.queue.nodes.open("GET", self._path("/logs"), read=Response.finish).decode(errors="replace")
+            return self.queue.nodes.read("GET", self._path("/logs")).decode(errors="replace")
         from ._follow import follow_log
 
         return follow_log(self.queue.nodes, self._path())
 
     def stack(self) -> str:
         """Returns the current stack trace of the running task, as text like a traceback. The task keeps running."""
-        return self.queue.nodes.open("GET", self._path("/stack"), read=Response.finish).decode(errors="replace")
+        return self.queue.nodes.read("GET", self._path("/stack")).decode(errors="replace")
 
     def items(self):
         """Returns an iterator over the items of a task whose function is a generator. It yields them while the

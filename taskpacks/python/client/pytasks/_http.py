@@ -88,6 +88,10 @@ class Nodes:
         in seconds."""
         return self.decode(self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible))
 
+    def read(self, method, path, *args, **options):
+        """Is like open, but returns the whole body."""
+        return self.open(method, path, *args, read=Response.finish, **options)
+
     def decode(self, text):
         """Decodes the JSON of an answer. Files in it become objects of the class File."""
         return decode_answer(text, self)

@@ -4,7 +4,6 @@ import inspect
 import time
 from urllib.parse import quote
 
-from ._connection import Response
 from ._errors import not_celery
 from ._failures import ClusterError, InvalidCall
 from ._function import RemoteTask
@@ -155,7 +154,7 @@ def read_pack(cluster, name, patience=None):
     """Asks the cluster for a pack."""
     nodes, path = cluster._queue.nodes, "/packs/" + quote(name, safe="")
     try:
-        return Pack(nodes.decode(nodes.open("GET", path, patience=patience, read=Response.finish)))
+        return Pack(nodes.decode(nodes.read("GET", path, patience=patience)))
     except ClusterError as err:
         if err.status != 404:
             raise

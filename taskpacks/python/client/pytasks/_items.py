@@ -4,7 +4,6 @@ import os
 
 from ._backoff import Backoff
 from ._failures import ClusterError
-from ._watcher import whole_lines
 
 
 class TaskItems:
@@ -55,7 +54,7 @@ def read(future, position, cancel):
             response = nodes.open("GET", future._path("/items?follow=1"))
             try:
                 count = 0  # the items of this attempt
-                for lines in whole_lines(response):
+                for lines in response.lines():
                     for line in filter(None, lines):
                         event = nodes.decode(line)
                         if "item" in event:

@@ -2,7 +2,6 @@
 
 from urllib.parse import urlencode
 
-from ._connection import Response
 from ._future import FINAL, TaskFuture
 from ._json import loads
 from ._values import dump
@@ -14,7 +13,7 @@ def find(queue, filters, with_failed):
     """Yields a TaskFuture for each task that matches, newest first."""
     query = {"fields": "args,result", "limit": PAGE, **{name: value for name, value in filters.items() if value}}
     while True:
-        text = queue.nodes.open("GET", "/task?" + urlencode(query), read=Response.finish)
+        text = queue.nodes.read("GET", "/task?" + urlencode(query))
         page = loads(text)
         if b'"$file"' in text:  # each file must know its task
             page["items"] = [queue.nodes.decode(dump(task).encode()) for task in page["items"]]

@@ -127,7 +127,8 @@ class Submitter:
         try:
             self.send_parts(parts)
         except BaseException as err:  # nobody else would notice
-            fail([future for part in parts for future in part], err)
+            for future in [future for part in parts for future in part]:
+                future.fail(err)
             if threading.current_thread() is not self.thread and not isinstance(err, Exception):
                 raise
 
@@ -232,11 +233,6 @@ def too_large(request, err):
         " and --max-body of the nodes set the limits."
     )
     return ClusterError(text % (_future.type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)
-
-
-def fail(futures, err):
-    for future in futures:
-        future.fail(err)
 
 
 class Queue:

@@ -59,14 +59,6 @@ class Script:
             self.checked.add(fn)
             warn_about_settings(fn, self.source, self.path)
 
-    def check_wrapper(self, task):
-        """Raises a TypeError if a program calls a task through a decorator that the cluster would leave out."""
-        if task.is_copy and task not in self.checked:
-            from ._wrappers import check_copy
-
-            check_copy(task.fn, task, self.source)
-            self.checked.add(task)
-
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
         from ._connection import LINES
@@ -95,11 +87,7 @@ def locate(task):
     """Returns the type of a pytasks._task.Task, and the release to run it on. The release is "" for the current
     one."""
     if task.type:  # inside a task, the node knows both
-        if task.is_copy and task not in _checked:
-            from ._wrappers import check_copy
-
-            check_copy(task.fn, task)
-            _checked.add(task)
+        check_wrapper(task, _checked)
         return task.type, task.release
     fn = original(task.fn)
     file = fn.__globals__.get("__file__") or ""
@@ -113,8 +101,17 @@ def locate(task):
     else:
         script = script_of_cells(fn)
     type = script.type_of(task)
-    script.check_wrapper(task)
+    check_wrapper(task, script.checked, script.source)
     return type, script.release
+
+
+def check_wrapper(task, checked, source=None):
+    """Raises a TypeError if a program calls a task through a decorator that the cluster would leave out."""
+    if task.is_copy and task not in checked:
+        from ._wrappers import check_copy
+
+        check_copy(task.fn, task, source)
+        checked.add(task)
 
 
 def script_in(request):

@@ -28,11 +28,6 @@ def decode_text(data: bytes, filename: str) -> str:
         ) from None
 
 
-def read_source(path: str | os.PathLike[str]) -> str:
-    """Returns the code in a Python file. See decode_source."""
-    return decode_source(read_bytes(path), os.fspath(path))
-
-
 def decode_source(data: bytes, filename: str) -> str:
     """Decodes code as Python does: as UTF-8, unless a comment in the first two lines names another encoding. The
     result has no byte order mark, and its lines end with \\n. If Python would refuse the file, it raises a ValueError

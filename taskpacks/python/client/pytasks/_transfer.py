@@ -9,7 +9,6 @@ import time
 from urllib.parse import quote
 
 from ._backoff import Backoff
-from ._connection import Response
 from ._failures import ClusterError
 
 CHUNK = 1 << 20
@@ -56,14 +55,14 @@ def upload(nodes, file):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(info.st_size)}
         wait = info.st_size // SLOWEST
         path = "/files?name=" + quote(file.name)
-        digest = json.loads(nodes.open("POST", path, body, headers, wait, read=Response.finish))["$file"]
+        digest = json.loads(nodes.read("POST", path, body, headers, wait))["$file"]
     file.sha256, file.size, file._sent = digest, info.st_size, (nodes, content, time.monotonic())
 
 
 def has(nodes, digest):
     """Reports whether the cluster has a file that the caller may use."""
     try:
-        nodes.open("HEAD", "/files/" + digest, read=Response.finish)
+        nodes.read("HEAD", "/files/" + digest)
         return True
     except ClusterError as err:
         if err.status != 404:

@@ -6,7 +6,6 @@ join only a request with few tasks, and a future that the program has dropped is
 from __future__ import annotations
 
 import collections
-import http.client
 import itertools
 import json
 import re
@@ -179,7 +178,7 @@ class Stream:
                 if self.outdated:
                     return True
                 self.response = response
-            for lines in whole_lines(response):
+            for lines in response.lines():
                 for line in filter(None, lines):
                     if not self.deliver(line):  # the last line says why the node stops
                         nodes.avoid(response.address)
@@ -232,11 +231,3 @@ class Stream:
         with self.changed:
             watches = self.watches.pop(id, ())
         return [future for future in (watch() for watch in watches) if future is not None]
-
-
-def whole_lines(response: Any) -> Iterable[list[bytes]]:
-    """Yields lists of the complete lines of an answer, until it ends or breaks off."""
-    try:
-        yield from response.lines(whole=True)
-    except (OSError, ValueError, AttributeError, http.client.HTTPException):
-        pass  # http.client raises all of these if another thread closes the response

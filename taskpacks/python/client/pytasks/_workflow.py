@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from . import _runtime
 from ._backoff import Backoff
-from ._connection import Response, is_temporary
+from ._connection import is_temporary
 from ._failures import ClusterError, explain_type
 from ._function import block
 from ._future import FINAL, SKIPPED
@@ -254,7 +254,7 @@ class Workflow:
     def _ask(self, query, wait=0, patience=None):
         path = "/workflows/%s%s" % (self.id, query)
         nodes = self._cluster._queue.nodes
-        info = nodes.decode(nodes.open("GET", path, wait=wait, patience=patience, read=Response.finish))
+        info = nodes.decode(nodes.read("GET", path, wait=wait, patience=patience))
         self._tasks = {step["name"]: step["task"] for step in info["steps"]}
         return info
 

@@ -26,7 +26,7 @@ from fake import SCHEMA, Node
 
 import pytasks
 from pytasks import TaskFailed, _backoff, _cancel, _future, _runtime, cluster, task
-from pytasks._connection import Response
+from pytasks._connection import Response, split_lines
 from pytasks._http import Nodes
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
@@ -108,7 +108,7 @@ class ClientTest(unittest.TestCase):
         parts = iter([b"a", b"b\n\nc\nd", b"\n", *[piece] * 20_000, b"\nend", b""])  # slow if each part copies the line
         answer = unittest.mock.Mock(read1=lambda _: next(parts))
         response = Response(unittest.mock.Mock(), "", unittest.mock.Mock(), None, answer)
-        self.assertEqual(list(response.lines()), [[b"ab", b"", b"c"], [b"d"], [piece * 20_000], [b"end"]])
+        self.assertEqual(list(split_lines(response.parts())), [[b"ab", b"", b"c"], [b"d"], [piece * 20_000], [b"end"]])
 
     def test_options(self):
         future = add.options(timeout="5m", max_attempts=3).options(gpu=1).submit(1)
