@@ -19,10 +19,11 @@
 // with the same requirements share one. environment.go finds it, and build.go builds it with the
 // steps in installer.py and the operator's settings for pip and uv from settings.go.
 //
-// runner.py is the part that runs inside the interpreter, Python 3.8 or later. This package checks
-// the arguments with Spec.Check. runner.py converts them to the annotated types, and results to
-// JSON. It uses modules of the package pytasks in client: _modules.py and _discovery.py to import a
-// pack, _wrappers.py for decorators, _logs.py, _workdir.py and _exceptions.py.
+// The folder runner has the part that runs inside the interpreter, Python 3.8 or later. This package
+// checks the arguments with Spec.Check. The runner converts them to the annotated types, and results
+// to JSON. It uses modules of the package pytasks in client: _values.py for all values, _modules.py
+// and _discovery.py to import a pack, _wrappers.py for decorators, _logs.py, _workdir.py and
+// _exceptions.py.
 //
-// Start reading in pack.go, then with main at the end of runner.py.
+// Start reading in pack.go, then in runner/__main__.py.
 package python

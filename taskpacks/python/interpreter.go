@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	_ "embed"
+	"embed"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -29,8 +29,12 @@ const killGrace = time.Second
 // maxOutput limits how much of a failed program's output goes into an error, in bytes.
 const maxOutput = 4 << 10
 
-//go:embed runner.py
-var runnerSource []byte
+// runnerPackage is the name under which Python imports the folder runner. It must differ from the
+// names of all modules that a pack may have.
+const runnerPackage = "_pytasks_runner"
+
+//go:embed runner/*.py
+var runnerSource embed.FS
 
 // interpreter is a Python that can run packs.
 type interpreter struct {
@@ -38,7 +42,7 @@ type interpreter struct {
 	Folders    []string // with everything that belongs to it
 	Version    string   // such as "3.11.7"
 	Platform   string   // such as "linux-x86_64"
-	Runner     string   // the path of runner.py, compiled for this interpreter; its folder has all that it needs
+	Runner     string   // the runner's __main__.py, compiled for this interpreter; its folder has all that it needs
 }
 
 // probe prints what type interpreter contains, and compiles the runner and the package pytasks. Their
@@ -51,9 +55,9 @@ if sys.version_info < (3, 8):
 import importlib.util, os, sysconfig
 folder = sys.argv[1]
 runner = os.path.join(folder, "runner.%s.pyc" % sys.implementation.cache_tag)
-paths = [entry.path for entry in os.scandir(os.path.join(folder, "pytasks")) if entry.name.endswith(".py")]
-files = {path: importlib.util.cache_from_source(path) for path in paths}
-files[os.path.join(folder, "runner.py")] = runner  # the last one
+paths = [os.path.join(parent, name) for parent, _, names in os.walk(folder) for name in names if name.endswith(".py")]
+files = {path: importlib.util.cache_from_source(path) for path in paths if not path.endswith("__main__.py")}
+files[os.path.join(folder, "` + runnerPackage + `", "__main__.py")] = runner  # the last one
 for source, compiled in files.items():
     if os.path.exists(compiled):
         continue
@@ -160,11 +164,18 @@ func probeInterpreter(ctx context.Context, path, folder string, env []string) (i
 	return found, nil
 }
 
-// writeRunner writes runner.py and the package pytasks into a folder in dir, and returns its path. The
+// writeRunner writes the runner and the package pytasks into a folder in dir, and returns its path. The
 // name of the folder has a hash of its content.
 func writeRunner(dir string) (string, error) {
 	files := client.Files()
-	files["runner.py"] = runnerSource
+	entries, err := runnerSource.ReadDir("runner")
+	for i := 0; i < len(entries) && err == nil; i++ {
+		name := entries[i].Name()
+		files[runnerPackage+"/"+name], err = runnerSource.ReadFile("runner/" + name)
+	}
+	if err != nil {
+		return "", fmt.Errorf("read the Python runner: %w", err)
+	}
 	sum := sha256.New()
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		fmt.Fprintf(sum, "%s %d\n%s", path, len(files[path]), files[path])

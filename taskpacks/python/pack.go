@@ -61,7 +61,7 @@ type ImportError struct {
 
 // Error describes the exception in one line.
 func (e *ImportError) Error() string {
-	if e.Type == "PackError" { // from runner.py; the message is a complete sentence
+	if e.Type == "PackError" { // from the runner; the message is a complete sentence
 		return e.Message
 	}
 	text := cmp.Or(e.script, "the pack") + " cannot be imported: " + e.Type + ": " + e.Message
@@ -216,7 +216,7 @@ func (p *Pack) where(node string) string {
 	return text
 }
 
-// program returns the command that starts runner.py for the pack.
+// program returns the command that starts the runner for the pack.
 func (p *Pack) program(mode string) process.Program {
 	python, vars := p.base.Executable, []string(nil)
 	if p.env.path != "" {

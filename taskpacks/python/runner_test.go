@@ -39,7 +39,7 @@ var (
 	pythonBlock = regexp.MustCompile("(?ms)^```python\n(.*?)^```$")
 )
 
-// TestOldestPython checks that runner.py, new packs and the examples in the docs work with the
+// TestOldestPython checks that the runner, new packs and the examples in the docs work with the
 // oldest Python that the docs promise.
 func TestOldestPython(t *testing.T) {
 	needPython(t)
@@ -71,5 +71,55 @@ func TestOldestPython(t *testing.T) {
 	cmd.Stdin = strings.NewReader(string(text))
 	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
 		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+// A pack may have modules with the names of the runner's modules. The processes that its tasks start
+// with multiprocessing find these modules and the runner, and see the same program as the task.
+func TestRunnerKeepsOutOfTheWay(t *testing.T) {
+	names := []string{"runner"}
+	entries, err := runnerSource.ReadDir("runner")
+	must(t, err)
+	for _, e := range entries {
+		if name := strings.TrimSuffix(e.Name(), ".py"); name[0] != '_' {
+			names = append(names, name)
+		}
+	}
+	files := map[string]string{"main.py": "import " + strings.Join(names, ", ") + `
+import multiprocessing, os, pickle, sys
+from typing import List
+from pytasks import task
+
+def look():
+    main = sys.modules["__main__"].__file__
+    return [[m.mine for m in (` + strings.Join(names, ", ") + `)], main == sys.argv[0], os.path.dirname(main) in sys.path]
+
+@task
+def f(methods: List[str]):
+    found = [look()]
+    for method in methods:
+        with multiprocessing.get_context(method).Pool(1) as pool:
+            found.append(pool.apply(look))
+    return found
+
+@task
+def unwritable():
+    try:
+        yield object()
+    except Exception as err:
+        raise pickle.loads(pickle.dumps(err)) from None
+`}
+	for _, name := range names {
+		files[name+".py"] = "mine = 1\n"
+	}
+	p := newOpener(t).pack(t, files)
+	one := "[[1" + strings.Repeat(",1", len(names)-1) + "],true,false]"
+	want := "[" + one + strings.Repeat(","+one, 3) + "]"
+	if got := answer(t, p, "f", `{"methods":["fork","spawn","forkserver"]}`); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	got := run(t.Context(), t, p, "unwritable", `{}`, nil).failure(t)
+	if got.Type != "ResultError" || !strings.Contains(got.Traceback, "\nResultError: ") {
+		t.Errorf("got %s with the traceback\n%s\nwant ResultError without a module", got.Type, got.Traceback)
 	}
 }

@@ -46,7 +46,7 @@ func TestStack(t *testing.T) {
 				}
 				got = text
 			}
-			if strings.Contains(got, "runner.py") || strings.Contains(got, "_bootstrap") || strings.HasSuffix(got, "last):\n") {
+			if strings.Contains(got, "runner") || strings.Contains(got, "_bootstrap") || strings.HasSuffix(got, "last):\n") {
 				t.Errorf("the stack has frames or threads of pytasks:\n%s", got)
 			}
 			cancel()

@@ -8,6 +8,7 @@ import json
 import math
 import os
 import re
+import sys
 
 from ._json import JSONError, dump_long, loads
 
@@ -256,6 +257,45 @@ def decode_with_files(text, may_be_file):
         return file
 
     return loads(text, object_hook=convert), files
+
+
+def match_time(text):
+    """Matches a date, or a time in RFC 3339 whose zone may be missing."""
+    pattern = r"(\d{4})-(\d\d)-(\d\d)(?:[T ](\d\d):(\d\d):(\d\d)(?:\.(\d+))?(?:(Z)|([+-])(\d\d):(\d\d))?)?"
+    return re.fullmatch(pattern, text, re.ASCII)
+
+
+def to_datetime(text):
+    import datetime
+
+    match = match_time(text)
+    if match is None:
+        raise ValueError("%r is not a time such as 2006-01-02T15:04:05Z" % text)
+    year, month, day, hour, minute, second = (int(part or 0) for part in match.groups()[:6])
+    fraction, utc, sign, hours, minutes = match.groups()[6:]
+    zone = datetime.timezone.utc if utc else None
+    if sign:
+        offset = datetime.timedelta(hours=int(hours), minutes=int(minutes))
+        zone = datetime.timezone(-offset if sign == "-" else offset)
+    return datetime.datetime(year, month, day, hour, minute, second, int((fraction or "0").ljust(6, "0")[:6]), zone)
+
+
+def to_date(text):
+    if len(text) != len("2006-01-02"):
+        raise ValueError("%r is not a date such as 2006-01-02" % text)
+    return to_datetime(text).date()
+
+
+def to_array(values, dtype):
+    """Returns a numpy array. null becomes NaN, because NaN is null in JSON."""
+    numpy = sys.modules["numpy"]
+    array = numpy.array(values)
+    if array.dtype == object and {type(None)} < {type(value) for value in array.flat} <= {type(None), int, float}:
+        array = array.astype(float)
+    converted = array if dtype is None else array.astype(dtype)
+    if converted.dtype.kind in "iub" and (converted != array).any():
+        raise ValueError("%s cannot represent all its values" % converted.dtype)
+    return converted
 
 
 # ---- The values in exceptions, which keep their types ----

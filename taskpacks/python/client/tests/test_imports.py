@@ -5,7 +5,7 @@ import pathlib
 import unittest
 
 CLIENT = pathlib.Path(__file__).resolve().parent.parent
-PACKAGES = {"pytasks": CLIENT / "pytasks", "pytasks._runner": CLIENT.parent / "runner"}
+PACKAGES = {"pytasks": CLIENT / "pytasks", "_pytasks_runner": CLIENT.parent / "runner"}
 
 
 def read_imports():
@@ -50,6 +50,11 @@ def find_cycle(imports):
 class ImportsTest(unittest.TestCase):
     def test_no_cycles(self):
         self.assertEqual(find_cycle(read_imports()), [])
+
+    def test_client_does_not_import_the_runner(self):
+        imports = read_imports()
+        users = {name.partition(".")[0] for name in imports if any("_runner" in other for other in imports[name])}
+        self.assertEqual(users, {"_pytasks_runner"})
 
     def test_finds_a_cycle_through_a_function(self):
         imports = read_imports()

@@ -1,0 +1,152 @@
+"""Describes exceptions for the node, with tracebacks that show only the pack's code."""
+
+import os
+import sys
+
+from pytasks import Retry, _modules
+from pytasks._errors import failure_name
+from pytasks._values import message_of
+
+FOLDER = os.path.dirname(os.path.dirname(__file__)) + os.sep  # has this package and pytasks
+MAX_TEXT = 8 << 10  # for messages and tracebacks, in characters: every node stores them with the task
+
+
+class PackError(Exception):
+    """The whole pack is unusable."""
+
+
+class ArgumentError(Exception):
+    """An argument cannot be converted to the type that the function expects."""
+
+
+class ResultError(Exception):
+    """The return value cannot be written as JSON."""
+
+
+PackError.__module__ = ArgumentError.__module__ = ResultError.__module__ = "__main__"  # tracebacks show only the name
+
+
+def describe_error(pack, err, whose):
+    """Describes an exception for the node. whose is the code that raised it, such as "the task". It is
+    only needed for the message about sys.exit."""
+    if isinstance(err, SystemExit):
+        message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
+    else:
+        message = message_of(err)
+        if isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
+            message += SANDBOX_HINT
+        variable = missing_variable(err)
+        if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
+            message += SECRETS_HINT % variable
+        if isinstance(err, (NameError, TypeError)) and not pack.is_loaded:
+            from pytasks._signature import version_note
+
+            message += version_note(err)
+    try:
+        text = traceback_of(pack, err)
+    except Exception:
+        text = ""
+    if text and isinstance(err, FileNotFoundError):
+        from pytasks._workdir import missing_file_note
+
+        text += missing_file_note(err, pack.modules.roots, pack.script)
+    described = {
+        "type": type(err).__name__, "message": shorten(message), "traceback": shorten(text), "classes": classes_of(err),
+    }
+    try:
+        from pytasks._exceptions import describe
+
+        described["exception"] = describe(err, described["message"])
+    except Exception:
+        pass  # for example, the task has used up its memory; the caller still gets the rest
+    if isinstance(err, Retry):
+        described["retry"] = True
+        if err.after is not None:
+            described["retry_after"] = max(1, round(err.after * 1000))  # in ms; 0 would mean that it is not set
+    return described
+
+
+def classes_of(err):
+    """Returns the names of an exception's classes, for the option retry_on."""
+    names = [failure_name(cls) for cls in type(err).__mro__[:-1]]
+    if type(err).__name__ == "timeout":  # socket.timeout is a class of its own before Python 3.10
+        names.append("TimeoutError")
+    return names[:20]
+
+
+SANDBOX_HINT = (
+    ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile."
+    " For others, start the nodes with --task-read or --task-write"
+)
+
+
+def is_outside(path):
+    """Reports whether a file, or the folder where it should be, is missing from the sandbox."""
+    try:
+        if not os.path.isabs(path):
+            return False
+        while not os.path.exists(path):
+            path = os.path.dirname(path)
+        os.listdir(path if os.path.isdir(path) else os.path.dirname(path))
+        return False
+    except PermissionError:
+        with open("/proc/self/status") as status:  # is there a sandbox?
+            return "NoNewPrivs:\t1" in status.read()
+    except Exception:
+        return False  # for example, the path is a descriptor or bytes, or this system has no /proc
+
+
+SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task, and read it in the function'
+
+
+def missing_variable(err):
+    """Returns the name of the environment variable that the code looked up in os.environ, if err says
+    that it is not set."""
+    last = err.__traceback__ if isinstance(err, KeyError) else None
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    if last is not None and last.tb_frame.f_code is os._Environ.__getitem__.__code__:
+        return os.fsdecode(last.tb_frame.f_locals["key"])  # os.environb has bytes
+    return None
+
+
+def traceback_of(pack, err):
+    """Returns the traceback of the pack's code, without the frames of this program, importlib and
+    asyncio around it."""
+    import traceback
+
+    if isinstance(err, ArgumentError) and err.__cause__ is not None:
+        err = err.__cause__  # the pack's own code may have raised it, for example the constructor of a dataclass
+    asyncio = sys.modules.get("asyncio")
+    machinery = (FOLDER, "<frozen importlib") + ((os.path.dirname(asyncio.__file__),) if asyncio else ())
+    frames, last, frame = None, None, err.__traceback__
+    while frame is not None:
+        name = frame.tb_frame.f_code.co_filename
+        if frames is None and not name.startswith(machinery):
+            frames = frame
+        if frames is not None and not name.startswith(FOLDER):
+            if last is not None and last.tb_next.tb_frame.f_code.co_filename == _modules.__file__:
+                last.tb_next = frame  # leaves out a redirected import
+            last = frame
+        frame = frame.tb_next
+    if last is not None:
+        last.tb_next = None  # leaves out the frames of progress() and retry() when they raise an exception
+    chained = err.__cause__ or not err.__suppress_context__ and err.__context__
+    if frames is None and not chained and not isinstance(err, SyntaxError):
+        return ""
+    try:
+        text = "".join(traceback.format_exception(type(err), err, frames))
+    except Exception:  # Python 3.15 searches the pack's package for a missing module, and fails to list it
+        text = "Traceback (most recent call last):\n%s%s: %s\n" % (
+            "".join(traceback.format_tb(frames)), type(err).__name__, message_of(err)
+        )
+    return pack.shorten_paths(text)
+
+
+def shorten(text):
+    """Shortens a long text. It keeps the start and, because it matters more in a traceback, a
+    longer part of the end."""
+    if len(text) <= MAX_TEXT:
+        return text
+    head = MAX_TEXT // 4
+    return text[:head] + "\n...\n" + text[head + 5 - MAX_TEXT:]

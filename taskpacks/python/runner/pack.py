@@ -1,0 +1,214 @@
+"""Imports a pack or a script, and collects its tasks."""
+
+import os
+import sys
+
+from pytasks import Permanent, _logs, _modules, _runtime
+from pytasks._values import message_of
+
+from .errors import ArgumentError, PackError, ResultError
+
+
+class Task:
+    """A function with the @task decorator."""
+
+    strict = True  # mistakes in a signature stop the pack from loading, so that its author notices
+    bound = ignore_result = is_celery = False
+    call_wrapper = None  # calls the function through its decorators, unless a call by name does that
+    wrapper_is_known = False
+
+    def __init__(self, pack, definition):
+        """Takes a pytasks._task.Task."""
+        self.definition = definition
+        self.fn = fn = definition.fn
+        self.doc = fn.__doc__
+        self.converters = None  # set by the first call: see convert_arguments
+        self.path = pack.modules.path_of(fn.__module__)  # "" if it is from a library
+        name = definition.name
+        if name is None or "." not in name:
+            self.name = "%s%s.%s" % (pack.name, pack.modules.public_name(fn.__module__), name or fn.__name__)
+        elif name.startswith(pack.name + "."):
+            self.name = name
+        else:
+            raise ValueError("task %s: name=%r: use a name without dots, or one that begins with %s." % (
+                fn.__name__, name, pack.name
+            ))
+        self.strict = not pack.is_loaded  # a file that is imported later must not stop the pack from loading
+        self.release = pack.release
+        self.rename(self.name)
+
+    def rename(self, name):
+        self.name = name
+        for definition in filter(None, [self.definition, self.definition.copy]):
+            definition.type, definition.release = name, self.release  # for calls from other tasks
+
+    def find_wrapper(self, warn):
+        """Looks for decorators above @task, once the pack is imported. Returns a warning, or "". Without warn, it
+        takes less time."""
+        fn, self.wrapper_is_known = self.fn, True
+        if hasattr(fn, "__wrapped__"):
+            from pytasks._wrappers import below
+
+            self.call_wrapper = below(fn)
+        if getattr(sys.modules.get(fn.__module__), "__dict__", {}).get(fn.__name__) is fn:
+            return ""
+        if not hasattr(_runtime.original(fn), "__code__") or not warn and "<locals>" in fn.__qualname__:
+            return ""
+        from pytasks._wrappers import prepare
+
+        self.call_wrapper, warning = prepare(fn)
+        return warning and "task %s %s" % (self.name, warning)
+
+    def options(self):
+        return self.definition.spec()
+
+    def is_permanent(self, err):
+        return isinstance(err, (Permanent, ArgumentError, ResultError))
+
+    def run(self, kwargs):
+        if not self.wrapper_is_known:
+            self.find_wrapper(warn=False)
+        return self.call_wrapper(kwargs) if self.call_wrapper else self.fn(**kwargs)
+
+
+class Pack:
+    """The modules and tasks of the pack. Its folder is the package tasks.packs.NAME, whatever the
+    folder's own name is."""
+
+    def __init__(self, folder, name, script=""):
+        self.folder, self.name, self.module = folder, name, _modules.PACKS + "." + name
+        self.script = script  # the path of the file that a client has sent
+        self.release = os.path.basename(folder).partition("@")[2]  # nodes name the folder NAME@RELEASE
+        self.modules = _modules.Modules(folder, name, script)
+        self.workdir = None  # a pytasks._workdir.WorkingDirectory, if tasks do not start in an empty folder
+        self.is_loaded = False
+        self.tasks = {}
+        self.warnings = []
+
+    def load(self, warn=False):
+        """Imports the pack and collects its tasks. With warn, it also imports files whose tasks a worker finds later,
+        and looks for likely mistakes."""
+        self.import_tasks()
+        self.is_loaded = True
+        if warn:
+            self.import_late_tasks()
+        warnings = [task.find_wrapper(warn) for task in self.tasks.values() if not task.is_celery]
+        self.warnings += filter(None, warnings)
+        if warn and not self.script:
+            from pytasks._discovery import warnings_for
+
+            self.warnings += warnings_for(self.folder, self.module, self.modules.members, self.modules.imported())
+
+    def import_tasks(self):
+        from pytasks._discovery import check_encoding, inner_files, top_files
+
+        init = getattr(_modules.load(self.module), "init", None)
+        failures = []
+        for path, is_certain in top_files(self.folder, with_main=init is None):
+            try:
+                check_encoding(self.folder, path)
+                module = _modules.load(self.modules.module_for(path))
+            except (Exception, SystemExit) as err:
+                if is_certain:
+                    raise
+                failures.append(err)
+                self.leave_out(path, err)
+                continue
+            if path == "main.py" and init is None:
+                init = getattr(module, "init", None)
+        if not self.tasks and not callable(init):
+            if failures:
+                raise failures[0]
+            for path in inner_files(self.folder):
+                _modules.load(self.modules.module_for(path))
+        if callable(init) and (not self.tasks or is_celery_init(init)):
+            from .celery import CeleryApp, authorized_task
+
+            init(CeleryApp(self), authorized_task=authorized_task)
+        elif not self.tasks:
+            raise PackError(
+                "the pack has no tasks: add a function with the decorator @task (from pytasks import task) to main.py."
+                " `pytasks pack init hello` creates an example"
+            )
+
+    def import_late_tasks(self):
+        """Imports the files with tasks that the code only imports inside its functions."""
+        from pytasks._discovery import late_files
+
+        package = "" if self.script else self.module
+        for path in late_files(self.folder, package, os.path.dirname(self.script), self.modules.imported()):
+            try:
+                _modules.load(self.modules.module_for(path))
+            except (Exception, SystemExit) as err:
+                self.leave_out(path, err)
+
+    def leave_out(self, path, err):
+        self.tasks = {name: task for name, task in self.tasks.items() if task.path != path}
+        self.warnings.append("%s is left out: %s: %s" % (path, type(err).__name__, message_of(err)))
+
+    @property
+    def shown_folder(self):
+        """What tracebacks show instead of the pack's folder on the node. Authors know their files as
+        NAME/main.py."""
+        return self.name + os.sep
+
+    def shorten_paths(self, text):
+        """Returns a traceback with short paths, as authors know them."""
+        return text.replace('File "%s%s' % (self.folder, os.sep), 'File "' + self.shown_folder)
+
+    def add(self, task):
+        if not task.path:
+            return
+        if task.name in self.tasks:
+            raise PackError(
+                "two tasks are named %s: rename one (decorators below @task must use functools.wraps)" % task.name
+            )
+        self.tasks[task.name] = task
+
+
+class Script(Pack):
+    """A file that a client has sent, with the modules that it imports. They have the same names as on the
+    client's machine, but the script is the module "main" in the names of tasks."""
+
+    shown_folder = ""
+
+    def import_tasks(self):
+        from pytasks._workdir import open_for
+
+        self.workdir = open_for(self.folder, self.script)
+        argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script
+        try:
+            _modules.load(self.modules.script_module())
+        finally:
+            sys.argv = argv
+        if self.workdir:
+            self.workdir.keep_changes()
+        with open(os.path.join(self.folder, self.script), "rb") as file:
+            _logs.configure_as_main(file.read())
+        if not self.tasks:
+            raise PackError(
+                "%s has no tasks: add the decorator @task (from pytasks import task) to a function at its top level"
+                % self.script
+            )
+
+    def add(self, task):
+        other = self.tasks.get(task.name)
+        if other is not None and task.path and (other.path == self.script) != (task.path == self.script):
+            # A file main.py beside the script has a task with the same name. The script keeps the name.
+            own, sibling = (task, other) if task.path == self.script else (other, task)
+            if sibling.name.startswith(self.name + ".main."):
+                sibling.rename(sibling.name.replace(".main.", ".main_py.", 1))
+                self.tasks[own.name], task = own, sibling
+        super().add(task)
+
+
+def is_celery_init(init):
+    """Reports whether the function init of a pack is the one that gets celery_app. A pack that uses
+    @task may have another function with this name."""
+    from pytasks._signature import signature
+
+    try:
+        signature(init).bind(None, authorized_task=None)
+    except TypeError:
+        return False
+    return True

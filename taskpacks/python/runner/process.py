@@ -1,0 +1,287 @@
+"""Keeps the state of the process the same for every call: streams, environment, settings and threads."""
+
+import _locale
+import _signal
+import fcntl
+import gc
+import io
+import os
+import resource
+import signal
+import sys
+import threading
+import time
+
+# If the pack imports resource, it is in sys.modules again. Only then must limits be restored.
+del sys.modules["resource"]
+
+
+class Output(io.FileIO):
+    """Standard output or standard error. It discards what code from earlier calls prints, so that
+    it does not end up in the log of the current task."""
+
+    def write(self, data):
+        worker, thread = self._worker, threading.get_ident()
+        worker.prints[thread] = object()
+        try:
+            return len(data) if worker.is_leftover() else super().write(data)
+        finally:
+            worker.prints.pop(thread, None)
+
+
+FIRST_LOCALE = _locale.setlocale(_locale.LC_ALL, None)
+
+
+def current_locale():
+    return _locale.setlocale(_locale.LC_ALL, None) if "locale" in sys.modules else FIRST_LOCALE
+
+
+def start_method():
+    module = sys.modules.get("multiprocessing")
+    return module and module.get_start_method(allow_none=True)
+
+
+def socket_timeout():
+    module = sys.modules.get("socket")
+    return module and module.getdefaulttimeout()
+
+
+# The settings that a task can change for its whole process: for each, a function that reads it and one that writes it.
+SIGNALS = [getattr(signal, "SIG" + name) for name in "HUP INT USR1 USR2 PIPE ALRM TERM CHLD".split()]
+SETTINGS = [
+    (lambda: list(sys.path), lambda was: sys.path.__setitem__(slice(None), was)),
+    (lambda: list(sys.argv), lambda was: setattr(sys, "argv", was)),
+    (lambda: [_signal.getsignal(number) for number in SIGNALS], lambda was: list(map(signal.signal, SIGNALS, was))),
+    (lambda: os.getpriority(os.PRIO_PROCESS, 0), lambda was: os.setpriority(os.PRIO_PROCESS, 0, was)),
+    (sys.getrecursionlimit, sys.setrecursionlimit),
+    (sys.gettrace, sys.settrace),
+    (sys.getprofile, sys.setprofile),
+    (gc.isenabled, lambda was: gc.enable() if was else gc.disable()),
+    (current_locale, lambda was: _locale.setlocale(_locale.LC_ALL, was)),
+    (start_method, lambda was: sys.modules["multiprocessing"].set_start_method(was, force=True)),
+    (socket_timeout, lambda was: sys.modules["socket"].setdefaulttimeout(was)),
+]
+
+
+class ProcessState:
+    """Restores what a call may have changed in the process, so that the next call finds it
+    unchanged. If writing a setting is as fast as reading it, the setting is written without a
+    comparison."""
+
+    def __init__(self, worker):
+        self.worker = worker
+        self.files = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 100) for fd in range(3)]  # copies of descriptors 0 to 2
+        for fd, name in (1, "stdout"), (2, "stderr"):
+            old = getattr(sys, name)
+            raw = Output(fd, "w", closefd=False)
+            new = io.TextIOWrapper(raw, old.encoding, old.errors, write_through=True)
+            raw._worker, raw.name, new.mode = worker, old.name, old.mode
+            setattr(sys, name, new)
+            setattr(sys, "__%s__" % name, new)
+
+    def save(self):
+        """Records the state of the process after the pack was imported."""
+        self.environ = os.environ
+        self.env = dict(os.environ._data)  # the raw bytes, which take only a microsecond to compare
+        self.initial = dict(os.environ)
+        self.call_variables = {}  # the environment variables of the last call
+        self.streams = sys.stdin, sys.stdout, sys.stderr
+        self.settings = [(read, write, read()) for read, write in SETTINGS]
+        self.threads = set(threading.enumerate())
+        self.busy = []  # threads of the last call that are still working
+        self.umask = os.umask(0o077)
+        numbers = {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}
+        self.limits = {number: resource.getrlimit(number) for number in numbers}
+        tempfile = sys.modules.get("tempfile")
+        # Each call has its own folder for temporary files, unless the pack has chosen another one.
+        self.moves_tempdir = tempfile is None or tempfile.tempdir in (None, os.environ.get("TMPDIR"))
+        self.restore()
+
+    def start_call(self, request, workdir):
+        if workdir:
+            workdir.reset()
+        else:
+            os.chdir(request["dir"])
+        variables = {
+            "PYTASKS_TASK_ID": request["id"],
+            "PYTASKS_ATTEMPT": str(request["attempt"]),
+            "PYTASKS_NODE": request["node"],
+            "TMPDIR": request["tmp"],
+            **request.get("env", {}),
+        }
+        for name in self.call_variables.keys() - variables.keys():
+            if name in self.initial:  # the last call has replaced a variable of the node or the pack
+                variables[name] = self.initial[name]
+            else:
+                os.environ.pop(name, None)
+                self.env.pop(os.fsencode(name), None)
+        for name, value in variables.items():
+            if self.call_variables.get(name) != value:
+                os.environ[name] = value
+                self.env[os.fsencode(name)] = os.fsencode(value)
+        self.call_variables = variables
+        if self.moves_tempdir and "tempfile" in sys.modules:
+            sys.modules["tempfile"].tempdir = request["tmp"]
+
+    def finish_call(self):
+        """Restores the standard streams. Returns "", or why this process cannot run another
+        call."""
+        # A wrapper closes our stream when Python deletes it. So no variable may keep it until the check below.
+        flush({sys.stdout, sys.stderr, *self.streams[1:]})
+        sys.stdin, sys.stdout, sys.stderr = self.streams
+        try:
+            if any(stream.closed for stream in self.streams):
+                return "a standard stream is closed"
+        except ValueError as err:  # "underlying buffer has been detached"
+            return str(err)
+        return self.check_threads() if threading.active_count() > 1 else ""
+
+    def restore(self):
+        """Restores the process to the state that save recorded."""
+        for fd, file in enumerate(self.files):
+            os.dup2(file, fd)
+        os.set_blocking(1, True)  # some programs make it non-blocking, and then printing a long text fails
+        os.umask(self.umask)
+        os.environ = self.environ
+        if os.environ._data != self.env:
+            for name in [name for name in os.environ._data if name not in self.env]:
+                del os.environb[name]
+            os.environb.update(self.env)
+            time.tzset()
+        for read, write, was in self.settings:
+            if read() != was:
+                write(was)
+        if "resource" in sys.modules:
+            for number, was in self.limits.items():
+                if resource.getrlimit(number) != was:
+                    resource.setrlimit(number, was)
+        if self.worker.loop is not None:
+            sys.modules["asyncio"].set_event_loop(self.worker.loop)  # asyncio.run in the task removes it
+
+    def check_threads(self):
+        """Looks for threads that the call has left running. Returns "", or why this process cannot
+        run another call.
+
+        Threads that wait for work, as in an executor, may stay. So may daemon threads that are
+        working, because many modules have them, but their output is discarded. Any other working
+        thread ends the process."""
+        executors = getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", {})
+        for _ in range(10):
+            frames = sys._current_frames()
+            left = [thread for thread in threading.enumerate() if thread not in self.threads]
+            at_work = [thread for thread in left if not is_waiting(frames.get(thread.ident), executors.get(thread))]
+            self.worker.muted_threads = set(at_work)
+            # In Python 3.8, the threads of executors are daemons.
+            self.busy = [thread for thread in at_work if not thread.daemon or thread in executors]
+            self.busy += [thread for thread in left if has_new_work(frames.get(thread.ident), at_work)]
+            if not self.busy:
+                return self.wait_for_prints(at_work)
+            time.sleep(0.001)  # maybe the thread is about to end
+        return "the thread %s is still working" % self.busy[0].name
+
+    def wait_for_prints(self, threads):
+        """Waits until threads have finished what they began to print before they were muted.
+        Otherwise it could end up in the log of the next call. Returns "", or why this process cannot
+        run another call."""
+        begun = dict(self.worker.prints)
+        for thread in threads:
+            tries = 0
+            while thread.ident in begun and self.worker.prints.get(thread.ident) is begun[thread.ident]:
+                if tries == 100:
+                    return "the thread %s is still printing" % thread.name
+                tries += 1
+                time.sleep(0.001)
+        return ""
+
+    def wait_for_threads(self):
+        """Waits for the threads that finish_call found working. The node allows one second for
+        this."""
+        for thread in self.busy:
+            thread.join()
+
+
+# The functions in which threads wait for work, by module. Other functions there do not wait, for
+# example threading.current_thread, which logging calls for each line.
+WAITING = {
+    "threading": ("wait", "join", "_wait_for_tstate_lock"),
+    "concurrent.futures.thread": ("_worker",),
+    "multiprocessing.pool": ("worker", "_handle_tasks", "_handle_results"),
+}
+
+
+def is_waiting(frame, work):
+    """Reports whether a thread waits, without a timeout, for another thread to wake it. frame is
+    the thread's innermost frame. work is the queue of its executor, or None."""
+    if frame is None:
+        return True  # the thread has ended
+    functions = WAITING.get(frame.f_globals.get("__name__"), ())
+    if frame.f_code.co_name not in functions or frame.f_locals.get("timeout") is not None:
+        return False
+    # A thread to which the call has just given work looks idle until it gets the CPU.
+    if work is not None and not work.empty():
+        return False
+    try:
+        executor = frame.f_locals.get("executor_reference", lambda: None)()
+        if executor is not None and executor._idle_semaphore._value < len(executor._threads):
+            return False  # since Python 3.13, the queue is empty as soon as a thread is chosen
+        waiter = frame.f_locals.get("waiter")  # of Condition.wait
+        return waiter is None or waiter in frame.f_locals["self"]._waiters
+    except AttributeError:
+        return True  # a new version of Python may have other names
+
+
+def has_new_work(frame, at_work):
+    """Reports whether a multiprocessing.pool.ThreadPool has work that none of its threads has begun yet.
+    frame is the innermost frame of the thread that distributes the work."""
+    if frame is None or frame.f_globals.get("__name__") != "multiprocessing.pool":
+        return False
+    if frame.f_code.co_name != "_handle_tasks":
+        return False
+    work, threads = frame.f_locals.get("cache"), frame.f_locals.get("pool", ())
+    return bool(work) and not any(thread in at_work for thread in threads)
+
+
+def flush(streams):
+    for stream in streams:
+        try:
+            stream.flush()
+        except Exception:
+            pass  # the stream is closed, or the task has replaced it with another object
+
+
+def exit_process(status, forked):
+    """Ends the process without waiting for threads that the pack's code has left running."""
+    import atexit
+
+    try:
+        if not forked:
+            atexit._run_exitfuncs()
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    flush([sys.stdout, sys.stderr])
+    os._exit(status)
+
+
+def keep_truncate_working():
+    """Before Linux 6.2, the sandbox has to refuse truncate(2). It allows the same for a file that is open."""
+    import errno
+
+    try:
+        os.truncate("", 0)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            return
+
+    def truncate(path, length):
+        """Truncates a file, given by its path or its descriptor, to a length."""
+        if isinstance(path, int):
+            return os.ftruncate(path, length)
+        fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+        try:
+            os.ftruncate(fd, length)
+        finally:
+            os.close(fd)
+
+    truncate.__module__, truncate.__qualname__ = "os", "truncate"  # for pickle
+    os.truncate = truncate
+    os.supports_fd.add(truncate)

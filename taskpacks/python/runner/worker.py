@@ -1,0 +1,363 @@
+"""Runs the calls that the node sends, and answers with their results."""
+
+import contextvars
+import os
+import signal
+import sys
+import threading
+import types
+
+from pytasks import Call, TaskStopped, _logs, _runtime
+from pytasks._json import JSONError
+from pytasks._values import SIMPLIFIERS, decode_request, encode, to_json
+
+from .channel import Channel, start_stack_thread
+from .errors import ArgumentError, PackError, ResultError, describe_error
+from .pack import Task
+from .params import convert_arguments
+from .process import ProcessState
+
+call_of_context = contextvars.ContextVar("pytasks_call")  # the call that started the running coroutine or asyncio task
+
+
+class Worker(_runtime.Runtime):
+    """Runs one call after the other in the main thread. It is also what the package pytasks knows of this process."""
+
+    importing = True  # until the pack has been loaded
+
+    def __init__(self, pack):
+        self.pack = pack
+        self.channel = None
+        self.lock = threading.Lock()  # held while a thread writes to the channel
+        self.main_thread = threading.get_ident()
+        self.forked = False  # True in a child process that the pack's code forked
+
+        self.call = None  # the running call
+        self.folder = None  # its working directory
+        self.running = False  # True while the pack's code runs and stop may interrupt it
+        self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
+        self.stop_pending = False  # stop was called while writing was True
+
+        self.loop = None  # the event loop for all async functions; None before the first one
+        self.asyncio_task = None  # the asyncio task of the running call
+        self.muted_threads = set()  # threads that an earlier call left running
+        self.prints = {}  # for each thread that is printing: an object that stands for this print, by thread id
+        self.wait_lock = threading.Lock()  # held while a thread tells the node that the task waits or continues
+        self.waits = 0  # the threads of the call that wait for other tasks; guarded by wait_lock
+
+    def install(self):
+        """Connects the package pytasks to this process, and makes it possible to import the pack."""
+        _runtime.runtime = self
+        SIMPLIFIERS["pathlib.PurePath"] = self.simplify_path, "str"
+        self.pack.modules.install()
+
+    def add_task(self, definition):
+        self.pack.add(Task(self.pack, definition))
+
+    def waiting(self):
+        return Waiting(self)
+
+    def read_stack(self):
+        from pytasks import _stack
+
+        return self.pack.shorten_paths(_stack.describe(self.main_thread, self.asyncio_task, self.pack.folder + os.sep))
+
+    def stop(self, signum, frame):
+        """Handles SIGINT: raises TaskStopped in the pack's code, at most once per call."""
+        if self.writing:
+            self.stop_pending = True
+        elif self.running:
+            self.running = False
+            if self.asyncio_task is not None:
+                interrupted = sys.modules["asyncio"].current_task(self.loop)
+                if interrupted is not self.asyncio_task:
+                    self.asyncio_task.cancel()
+                    self.loop.call_soon_threadsafe(lambda: None)  # wakes up the loop
+                if interrupted is None:  # the loop is idle, so there is no code that could get the exception
+                    return
+            raise TaskStopped("the task was stopped")
+
+    def current(self):
+        """Returns the call that the current code belongs to, or None between calls."""
+        if threading.get_ident() == self.main_thread:
+            return call_of_context.get(self.call)
+        return self.call
+
+    def is_leftover(self):
+        """Reports whether an earlier call started the current code and left it running."""
+        if self.forked:
+            return False
+        if self.current() is not self.call:
+            return True
+        return bool(self.muted_threads) and threading.current_thread() in self.muted_threads
+
+    def progress(self, fraction, text):
+        if not self.forked:
+            self.send(to_json({"progress": [fraction, text]}))
+
+    def send_item(self, item):
+        """Sends a value that the running generator has yielded. The node keeps the items, so that
+        this process needs no memory for them."""
+        if not self.forked:
+            self.send('{"item":%s}' % self.encode_result(item, continues=True))
+
+    def send_items(self, generator):
+        try:
+            for item in generator:
+                self.send_item(item)
+        except BaseException as err:
+            if generator.gi_frame is not None:
+                generator.throw(err)  # as if the yield had raised it, so that the generator can clean up
+            raise
+
+    async def send_async_items(self, generator):
+        try:
+            async for item in generator:
+                self.send_item(item)
+        except BaseException as err:
+            if generator.ag_frame is not None:
+                await generator.athrow(err)
+            raise
+
+    def send(self, frame):
+        """Sends a frame, unless the call that the current code belongs to has ended."""
+        in_main = threading.get_ident() == self.main_thread
+        if in_main:
+            self.writing = True
+        try:
+            with self.lock:
+                if self.call is not None and not self.is_leftover():
+                    self.channel.write(frame)
+        finally:
+            if in_main:
+                self.writing = False
+                if self.stop_pending:
+                    self.stop_pending = False
+                    self.stop(signal.SIGINT, None)
+
+    def after_fork(self):
+        """Runs in a child process that the pack's code forked. The child must not talk to the
+        node."""
+        self.channel.close()
+        self.lock = threading.Lock()  # a thread that does not exist in the child may hold the old lock
+        self.wait_lock = threading.Lock()
+        self.forked, self.running, self.loop = True, False, None
+
+    def serve(self):
+        """Runs calls until the node closes the connection. Returns the exit status of the
+        process."""
+        self.channel = Channel(3, 4)
+        start_stack_thread(Channel(5, 6).fds, self.read_stack)
+        os.register_at_fork(after_in_child=self.after_fork)
+        signal.signal(signal.SIGINT, self.stop)
+        process = ProcessState(self)
+        _logs.show_info()
+        try:
+            self.pack.load()
+        except BaseException as err:
+            self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
+            return 1
+        self.importing = False
+        signal.signal(signal.SIGINT, self.stop)  # again, because the pack may have changed it
+        process.save()
+        self.channel.write('{"ready":true}')
+        while True:
+            frame = self.next_request()
+            if frame is None:
+                process.wait_for_threads()
+                self.close_loop()
+                return 0
+            try:
+                request = decode_request(frame)
+            except RecursionError:
+                self.channel.write(self.error_frame(ArgumentError("the arguments have too many levels")))
+                continue
+            if "resumed" in request:
+                continue  # the last task was stopped in Waiting.__exit__, before it could read this
+            process.start_call(request, self.pack.workdir)
+            answer = contextvars.copy_context().run(self.run_request, request)
+            if self.forked:  # the task forked, and this is the child, which returned from the task as well
+                return 0
+            why_spent = process.finish_call()
+            with self.lock:
+                if why_spent:
+                    self.channel.write(to_json({"spent": why_spent}))
+                self.channel.write(answer)
+            try:
+                process.restore()  # after sending the result, so that it is not lost if this fails
+            except PermissionError:  # only root can undo a lower priority
+                return 0
+
+    def next_request(self):
+        """Waits for the next request. While it waits, it runs the event loop, which keeps the
+        pack's connections alive."""
+        if self.loop is not None and not self.loop.is_closed():
+            requests = self.channel.fds[0]
+            self.loop.add_reader(requests, self.loop.stop)
+            try:
+                self.loop.run_forever()
+            finally:
+                self.loop.remove_reader(requests)
+        return self.channel.read()
+
+    def run_request(self, request):
+        """Runs a task and returns the frame with its result or error."""
+        if request["task"] not in self.pack.tasks:
+            self.pack.import_late_tasks()
+        task = self.pack.tasks.get(request["task"])
+        if task is None:
+            return self.error_frame(PackError("the pack on this node has no task %s" % request["task"]))
+        self.stop_pending, self.waits = False, 0
+        self.folder = request["dir"]
+        self.call = Call(request["id"], request["attempt"], request["node"])
+        call_of_context.set(self.call)
+        try:
+            try:
+                self.running = True
+                try:
+                    result = task.run(convert_arguments(task, request["args"] or {}))
+                    if isinstance(result, types.GeneratorType):
+                        self.send_items(result)
+                        return '{"yielded":true}'
+                    if isinstance(result, types.AsyncGeneratorType):
+                        self.run_coroutine(self.send_async_items(result))
+                        return '{"yielded":true}'
+                    if isinstance(result, types.CoroutineType):
+                        result = self.run_coroutine(result)
+                finally:
+                    _runtime.end_call()
+            finally:
+                self.running = False
+                signal.setitimer(signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
+            return '{"result":%s}' % ("null" if task.ignore_result else self.encode_result(result))
+        except BaseException as err:
+            return self.error_frame(err, task.is_permanent(err))
+        finally:
+            # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
+            with self.wait_lock, self.lock:
+                self.call = None
+
+    def error_frame(self, err, permanent=True):
+        return to_json({"error": dict(describe_error(self.pack, err, "the task"), permanent=permanent)})
+
+    def encode_result(self, result, continues=False):
+        """Returns a result as JSON. continues is True if the task is still running, and this is one of the
+        items that it yields."""
+        paths = []  # of the files in the result
+
+        def send_file(file):
+            """The node runs on the same machine, so it only needs the path. If the task continues, it may change the
+            file, so the node gets a copy."""
+            path, folder = os.path.realpath(file._path), os.path.realpath(self.folder)
+            if continues or not path.startswith(os.path.dirname(folder) + os.sep):  # that has all folders of the task
+                import shutil
+                import tempfile
+
+                path = shutil.copyfile(path, os.path.join(tempfile.mkdtemp(dir=folder), "file"))
+            paths.append(path)
+            return {"$file": "", "path": path, "name": file.name, "type": file.type or ""}
+
+        try:
+            text = encode(result, "result", send_file)
+        except JSONError as err:
+            raise ResultError(str(err)) from None
+        if paths and not self.forked:
+            self.send(to_json({"files": paths}))
+        return text
+
+    def simplify_path(self, path):
+        """Converts a Path to a string. If only this task can see the file, its path is useless to the caller.
+        The author probably meant to return the file itself, so this raises an error that says how."""
+        if self.folder and os.path.isfile(path):
+            folders = os.path.dirname(os.path.realpath(self.folder)) + os.sep  # all folders of the task
+            if os.path.realpath(path).startswith(folders):
+                raise JSONError("is the path of a file that only this task can see: use pytasks.File(%r)" % str(path))
+        return str(path)
+
+    def run_coroutine(self, coroutine):
+        """Runs a coroutine and returns its result. All calls share one event loop, because a lock,
+        an HTTP client or a connection pool in a module variable only works in the loop where it was
+        first used."""
+        import asyncio
+
+        if self.loop is None or self.loop.is_closed():
+            self.loop = event_loop()
+        self.asyncio_task = self.loop.create_task(coroutine)
+        try:
+            return self.loop.run_until_complete(self.asyncio_task)
+        except asyncio.CancelledError as err:
+            if self.running:
+                raise  # the task cancelled itself
+            raise TaskStopped("the task was stopped").with_traceback(err.__traceback__) from None
+        finally:
+            self.asyncio_task = None
+            if not self.running:
+                self.close_loop()  # the call was stopped: let the asyncio tasks that it started clean up as well
+
+    def close_loop(self):
+        """Cancels everything in the event loop and waits until it has ended."""
+        loop, self.loop = self.loop, None
+        if loop is None or loop.is_closed():
+            return
+        import asyncio
+
+        async def end():
+            tasks = asyncio.all_tasks() - {asyncio.current_task()}
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await loop.shutdown_asyncgens()
+
+        loop.run_until_complete(end())
+
+
+class Waiting:
+    """A context manager for code that waits for other tasks. Meanwhile, they may use the CPUs of the
+    running task."""
+
+    def __init__(self, worker):
+        self.worker = worker
+
+    def __enter__(self):
+        """Tells the node that the running task waits, unless this code does not belong to that task."""
+        worker, self.call = self.worker, None
+        if worker.forked:
+            return
+        with worker.wait_lock:
+            if worker.call is None or worker.is_leftover():
+                return
+            worker.waits += 1
+            if worker.waits == 1:
+                worker.send('{"waiting":true}')
+            self.call = worker.call
+
+    def __exit__(self, *_):
+        """If no other thread of the task waits, this blocks until there are CPUs for it again."""
+        worker = self.worker
+        if self.call is None:
+            return
+        with worker.wait_lock:
+            if worker.call is not self.call:
+                return  # the call has ended
+            worker.waits -= 1
+            if worker.waits == 0:
+                worker.send('{"waiting":false}')
+                worker.channel.read()  # "resumed"
+
+
+def event_loop():
+    """Returns the event loop of this thread. If a module has already used the loop during the
+    import, it is the same one."""
+    import asyncio
+    import warnings
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # some versions of Python warn if there is no loop yet
+        try:
+            loop = asyncio.get_event_loop()
+        except RuntimeError:
+            loop = None
+    if loop is None or loop.is_closed():
+        loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(loop)
+    return loop
