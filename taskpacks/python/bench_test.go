@@ -34,6 +34,7 @@ func BenchmarkColdCall(b *testing.B) {
 
 func BenchmarkOpen(b *testing.B) {
 	o := options(b, "testdata/reference")
+	o.Interpreters = nil
 	for b.Loop() {
 		p, err := Open(b.Context(), o)
 		if err != nil {

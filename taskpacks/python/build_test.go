@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"pytasks/taskpacks/process"
@@ -73,8 +74,7 @@ func TestEnvironmentInUnusualFolder(t *testing.T) {
 				"    shutil.copy('lib-1.0-py3-none-any.whl', to)\n    return 'lib-1.0-py3-none-any.whl'\n"
 			files["lib/lib-1.0-py3-none-any.whl"] = emptyWheel(t, "lib")
 			data := filepath.Dir(folder(t, name+"/edge", files))
-			o := Options{Dir: data + "/edge", Envs: data + "/envs", Python: python3()}
-			o.Host = hostWith(t, data+"/work", sandbox.Config{})
+			o := withQuickPip(t, Options{Dir: data + "/edge", Envs: data + "/envs"}, data+"/work", sandbox.Config{})
 			p := openPack(t, o)
 			checkGreeting(t, p)
 			if !exists(filepath.Join(filepath.Dir(p.base.Runner), "pytasks", "__pycache__")) {
@@ -103,12 +103,12 @@ func TestKeyInUnusualFolder(t *testing.T) {
 // The programs of an environment contain its path.
 func TestEnvironmentIsMoved(t *testing.T) {
 	withoutSettings(t)
-	o := options(t, folder(t, "edge", greetingPack(t)))
+	o := pipOptions(t, folder(t, "edge", greetingPack(t)), sandbox.Config{})
 	must(t, openPack(t, o).Close())
 	for _, name := range []string{"with space", "plain"} {
 		moved := filepath.Join(t.TempDir(), name)
 		must(t, os.Rename(o.Envs, moved))
-		o.Envs, o.Host = moved, newHost(t)
+		o.Envs = moved
 		checkGreeting(t, openPack(t, o))
 	}
 }
@@ -134,12 +134,57 @@ func copyPython(t *testing.T) (python, library, original string) {
 	return python, library, original
 }
 
+// lendPip does nothing without -short. Otherwise, it gives a copy of Python a pip that is already
+// compiled instead of ensurepip. Environments borrow that pip, which saves most of their time. It
+// takes the results of copyPython, and returns what a sandbox must be able to read.
+func lendPip(t *testing.T, python, library, original string) (read []string) {
+	t.Helper()
+	if !isQuick() {
+		return []string{filepath.Dir(original)}
+	}
+	must(t, os.RemoveAll(library+"/ensurepip"))
+	linkPip(t, python)
+	return []string{filepath.Dir(original), ownPip()}
+}
+
+func isQuick() bool { return testing.Short() && ownPip() != "" }
+
+// withQuickPip completes options with a Host in dir, and with a Python from lendPip.
+func withQuickPip(t *testing.T, o Options, dir string, c sandbox.Config) Options {
+	t.Helper()
+	if o.Python = python3(); isQuick() {
+		python, library, original := copyPython(t)
+		o.Python, c.Read = python, lendPip(t, python, library, original)
+	}
+	o.Host = hostWith(t, dir, c)
+	return o
+}
+
+// pipOptions is like options, for a pack whose requirements pip installs.
+func pipOptions(t *testing.T, dir string, c sandbox.Config) Options {
+	t.Helper()
+	return withQuickPip(t, Options{Dir: dir, Envs: newEnvs(t)}, t.TempDir(), c)
+}
+
+// ownPip returns the folder of the package pip, or "" if python3 has none.
+var ownPip = sync.OnceValue(func() string {
+	out, _ := exec.Command(python3(), "-I", "-c", "import pip; print(pip.__path__[0], end='')").Output()
+	return string(out)
+})
+
+// linkPip adds ownPip to the packages of a Python.
+func linkPip(t *testing.T, python string) {
+	t.Helper()
+	site, err := exec.Command(python, "-I", "-c", "import site; print(site.getsitepackages()[0], end='')").Output()
+	must(t, err, os.MkdirAll(string(site), 0o755), os.Symlink(ownPip(), filepath.Join(string(site), "pip")))
+}
+
 // uv and others put a link to the interpreter into a folder on the PATH.
 func TestPythonBehindLink(t *testing.T) {
 	python, library, _ := copyPython(t)
 	link := filepath.Join(t.TempDir(), "python3")
 	must(t, os.Symlink(python, link))
-	p := openPack(t, Options{Host: newHostIn(t, nil), Envs: t.TempDir(), Python: link, Dir: folder(t, "edge", map[string]string{
+	p := openPack(t, Options{Host: newHostIn(t, nil), Envs: newEnvs(t), Python: link, Dir: folder(t, "edge", map[string]string{
 		"main.py": "import os\nfrom pytasks import task\n@task\ndef f(): return os.__file__\n", requirementsFile: "pytasks\n",
 	})})
 	if got := run(t.Context(), t, p, "f", `{}`, nil).text(t); filepath.Dir(got) != library {
@@ -153,11 +198,18 @@ func TestPythonWithoutEnsurepip(t *testing.T) {
 	t.Setenv("PIP_NO_INDEX", "1")
 	python, library, _ := copyPython(t)
 	withPip := t.TempDir()
-	if out, err := exec.Command(python, "-m", "venv", withPip).CombinedOutput(); err != nil {
+	args := []string{"-m", "venv", withPip}
+	if isQuick() {
+		args = append(args, "--without-pip")
+	}
+	if out, err := exec.Command(python, args...).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+	if isQuick() {
+		linkPip(t, pythonOf(withPip))
+	}
 	must(t, os.Remove(library+"/ensurepip"))
-	o := Options{Dir: folder(t, "edge", greetingPack(t)), Host: newHostIn(t, nil), Envs: t.TempDir(), Python: python}
+	o := Options{Dir: folder(t, "edge", greetingPack(t)), Host: newHostIn(t, nil), Envs: newEnvs(t), Python: python}
 	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "apt install python3-venv") {
 		t.Errorf("without pip: got %v, want the package to install", err)
 	}
@@ -169,7 +221,8 @@ func TestPythonWithoutEnsurepip(t *testing.T) {
 func TestPythonNeedsLibraryPath(t *testing.T) {
 	withoutSettings(t)
 	t.Setenv("PIP_NO_INDEX", "1")
-	python, _, original := copyPython(t)
+	python, library, original := copyPython(t)
+	read := lendPip(t, python, library, original)
 	program, err := os.ReadFile(python)
 	must(t, err)
 	file, err := elf.NewFile(bytes.NewReader(program))
@@ -190,7 +243,7 @@ func TestPythonNeedsLibraryPath(t *testing.T) {
 		t.Errorf("without the variable: got %v, want the option", err)
 	}
 	o.Host = hostWith(t, t.TempDir(), sandbox.Config{
-		Env: []string{"LD_LIBRARY_PATH=" + libraries}, Read: []string{filepath.Dir(original)},
+		Env: []string{"LD_LIBRARY_PATH=" + libraries}, Read: read,
 	})
 	checkGreeting(t, openPack(t, o))
 }
@@ -206,7 +259,7 @@ func TestPathsInPipConf(t *testing.T) {
 		}
 	}))
 	defer index.Close()
-	o := options(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}))
+	o := pipOptions(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}), sandbox.Config{})
 	fakeUV(t, "exit 1\n")
 	withoutSettings(t)
 	os.Unsetenv("PIP_CONFIG_FILE")
@@ -231,8 +284,8 @@ func TestIndexBehindProxyWantsLogin(t *testing.T) {
 	closed := httptest.NewServer(nil)
 	closed.Close()
 	withoutSettings(t)
-	o := options(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}))
-	o.Host = hostWith(t, t.TempDir(), sandbox.Config{Env: []string{"http_proxy=" + proxy.URL, "PIP_INDEX_URL=" + closed.URL}})
+	o := pipOptions(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}),
+		sandbox.Config{Env: []string{"http_proxy=" + proxy.URL, "PIP_INDEX_URL=" + closed.URL}})
 	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "wants a login") {
 		t.Errorf("got %v, want a hint about the login", err)
 	}
@@ -242,7 +295,6 @@ func TestIndexBehindProxyWantsLogin(t *testing.T) {
 func TestPipIsUsedWithoutRenames(t *testing.T) {
 	fakeUV(t, "exit 1\n")
 	withoutSettings(t)
-	o := options(t, folder(t, "edge", greetingPack(t)))
-	o.Host = hostWith(t, t.TempDir(), sandbox.Config{MaxLandlock: 1, SameUser: true})
+	o := pipOptions(t, folder(t, "edge", greetingPack(t)), sandbox.Config{MaxLandlock: 1, SameUser: true})
 	checkGreeting(t, openPack(t, o))
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -21,7 +22,17 @@ import (
 	"pytasks/taskpacks/sandbox"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// shared is a folder for what all tests use.
+var shared = sync.OnceValues(func() (string, error) { return os.MkdirTemp("", "pytasks-python-test-") })
+
+func TestMain(m *testing.M) {
+	goleak.VerifyTestMain(m, goleak.Cleanup(func(status int) {
+		if dir, err := shared(); err == nil {
+			os.RemoveAll(dir)
+		}
+		os.Exit(status)
+	}))
+}
 
 // needPython skips the test if there is no interpreter.
 func needPython(t testing.TB) {
@@ -81,9 +92,42 @@ var python3 = sync.OnceValue(func() string {
 	return strings.TrimSpace(string(out))
 })
 
+var compiledRunner = sync.OnceValues(func() (interpreter, error) {
+	dir, err := shared()
+	if err != nil {
+		return interpreter{}, err
+	}
+	return new(Interpreters).find(context.Background(), python3(), dir)
+})
+
+// newEnvs returns a new folder for environments. It has links to the modules of a compiled runner,
+// because compiling them takes longer than most tests.
+func newEnvs(t testing.TB) string {
+	t.Helper()
+	needPython(t)
+	base, err := compiledRunner()
+	if err != nil {
+		t.Fatal(err)
+	}
+	envs, from := t.TempDir(), filepath.Dir(base.Runner)
+	err = filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
+		to := filepath.Join(envs, strings.TrimPrefix(path, filepath.Dir(from)))
+		switch {
+		case err != nil || path == base.Runner: // that file contains its path
+			return err
+		case d.IsDir():
+			return os.Mkdir(to, 0o755)
+		}
+		return os.Link(path, to)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return envs
+}
+
 func options(t testing.TB, dir string) Options {
-	host := newHost(t)
-	return Options{Dir: dir, Host: host, Envs: t.TempDir(), Python: python3()}
+	return Options{Dir: dir, Host: newHost(t), Envs: newEnvs(t), Python: python3(), Interpreters: &Interpreters{}}
 }
 
 func mustOpen(t testing.TB, dir string) *Pack {

@@ -11,11 +11,7 @@ import (
 // opener opens many packs with one host and one compiled runner, which saves most of the time.
 type opener struct{ options Options }
 
-func newOpener(t *testing.T) opener {
-	o := options(t, "")
-	o.Interpreters = &Interpreters{}
-	return opener{o}
-}
+func newOpener(t *testing.T) opener { return opener{options(t, "")} }
 
 func (o opener) open(t *testing.T, dir string) *Pack {
 	t.Helper()

@@ -17,6 +17,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/python/client"
+	"pytasks/taskpacks/sandbox"
 )
 
 // emptyWheel returns a wheel of version 1.0 that has only requirements.
@@ -158,7 +159,7 @@ func TestIndexIsNeverAskedForClient(t *testing.T) {
 	}
 	url := recordingIndex(t, files)
 	files["app-1.0-py3-none-any.whl"] = emptyWheel(t, "app", "greeting", "PyTasks>=99", "pytasks_cluster @ "+url+"/pytasks.zip")
-	o := options(t, folder(t, "edge", map[string]string{
+	o := pipOptions(t, folder(t, "edge", map[string]string{
 		"main.py": usesWheel + `
 @task
 def child():
@@ -174,7 +175,7 @@ def child():
 		"lib/backend.py": "import shutil\nfrom pytasks import task\ndef build_wheel(to, *a, **k):\n" +
 			"    shutil.copy('lib-1.0-py3-none-any.whl', to)\n    return 'lib-1.0-py3-none-any.whl'\n",
 		"lib/lib-1.0-py3-none-any.whl": emptyWheel(t, "lib", "pytasks-cluster>0"),
-	}))
+	}), sandbox.Config{})
 	p := openPack(t, o)
 	if want := []string{"app==1.0", "greeting==1.0"}; !slices.Equal(p.Packages, want) {
 		t.Errorf("got the packages %q, want %q", p.Packages, want)
@@ -193,11 +194,11 @@ def child():
 func TestClientInLockFile(t *testing.T) {
 	app := emptyWheel(t, "app", "pytasks")
 	recordingIndex(t, map[string]string{"app-1.0-py3-none-any.whl": app})
-	o := options(t, folder(t, "edge", map[string]string{
+	o := pipOptions(t, folder(t, "edge", map[string]string{
 		"main.py": noTasks,
 		"requirements.txt": fmt.Sprintf("app==1.0 \\\n    --hash=sha256:%x\npytasks==0 \\\n    --hash=sha256:%064d\n",
 			sha256.Sum256([]byte(app)), 0),
-	}))
+	}), sandbox.Config{})
 	o.Packages = []string{"app==1.0", "pytasks==0"}
 	checkWarnings(t, openPack(t, o).Warnings, "requirements.txt asks for pytasks==0")
 }

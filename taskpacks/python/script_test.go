@@ -11,13 +11,18 @@ import (
 	"testing"
 
 	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/sandbox"
 )
 
 // readScript makes the script of a file, as the command line does, and unpacks it where a node would.
 func readScript(t testing.TB, python, file string) (dir string, err error) {
 	t.Helper()
+	compiled, err := compiledRunner()
+	if err != nil {
+		t.Fatal(err)
+	}
 	cmd := exec.Command(python, "-m", "pytasks._script", file)
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(cwd(t), "client"), "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Dir(compiled.Runner), "PYTHONDONTWRITEBYTECODE=1")
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {
@@ -36,14 +41,6 @@ func readScript(t testing.TB, python, file string) (dir string, err error) {
 		t.Fatal(err)
 	}
 	return dir, nil
-}
-
-func cwd(t testing.TB) string {
-	dir, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return dir
 }
 
 const scriptTask = `
@@ -149,6 +146,7 @@ func TestScriptRefused(t *testing.T) {
 
 // TestScriptErrors checks what the author of a script sees if a node cannot open it.
 func TestScriptErrors(t *testing.T) {
+	o := pipOptions(t, "", sandbox.Config{})
 	for source, want := range map[string]string{
 		"x = 1\n":                           "sim.py has no tasks: add the decorator @task",
 		"import missing\n" + returning("1"): "sim.py cannot be imported: ModuleNotFoundError: No module named 'missing'; if it is a package",
@@ -157,12 +155,12 @@ func TestScriptErrors(t *testing.T) {
 		"# /// script\n# requires-python = \">=4\"\n# ///\n" + returning("1"):      "sim.py requires Python >=4, and this node has",
 		"# /// script\n# dependencies = [\"./missing\"]\n# ///\n" + returning("1"): "install the dependencies of sim.py",
 	} {
-		needPython(t)
 		dir, err := readScript(t, python3(), filepath.Join(folder(t, "work", map[string]string{"sim.py": source}), "sim.py"))
 		if err != nil {
 			t.Fatal(err, dir)
 		}
-		if _, err := Open(t.Context(), options(t, dir)); err == nil || !strings.Contains(err.Error(), want) {
+		o.Dir = dir
+		if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
 	}
@@ -178,8 +176,7 @@ func TestScriptDependencies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err, dir)
 	}
-	p := mustOpen(t, dir)
-	defer p.Close()
+	p := openPack(t, pipOptions(t, dir, sandbox.Config{}))
 	if got := run(t.Context(), t, p, "f", `{}`, nil).text(t); got != "hello" || !slices.Equal(p.Packages, []string{"greeting==1.0"}) {
 		t.Errorf("the task returned %q with the packages %q", got, p.Packages)
 	}

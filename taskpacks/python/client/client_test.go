@@ -23,6 +23,9 @@ func pythons(t *testing.T) (found []string) {
 	if found == nil {
 		t.Skip("no python3 on PATH")
 	}
+	if testing.Short() { // .ci/pythons.py covers the oldest one
+		return found[:1]
+	}
 	return found
 }
 
@@ -32,7 +35,15 @@ func TestClient(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found the tests %q, %v", files, err)
 	}
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, embedded); err != nil {
+		t.Fatal(err)
+	}
 	for _, python := range pythons(t) {
+		// The tests start many programs, and each would compile the package again.
+		if out, err := exec.Command(python, "-m", "compileall", "-q", dir).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
 		for _, path := range files {
 			file := filepath.Base(path)
 			t.Run(python+" "+file, func(t *testing.T) {
@@ -40,7 +51,10 @@ func TestClient(t *testing.T) {
 				defer cancel()
 				cmd := exec.CommandContext(ctx, python, "-B", file)
 				cmd.Dir = "tests"
-				cmd.Env = append(os.Environ(), "PYTHONPATH=..")
+				cmd.Env = append(os.Environ(), "PYTHONPATH="+dir)
+				if testing.Short() {
+					cmd.Env = append(cmd.Env, "EDIT_PROGRAMS=20")
+				}
 				if out, err := cmd.CombinedOutput(); err != nil {
 					t.Errorf("%v\n%s", err, out)
 				}
