@@ -179,7 +179,7 @@ class Stream:
                     return True
                 self.response = response
             for lines in response.lines():
-                for line in filter(None, lines):
+                for line in filter(bool, lines):
                     if not self.deliver(line):  # the last line says why the node stops
                         nodes.avoid(response.address)
                         return left < len(ids)
