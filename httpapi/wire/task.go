@@ -25,7 +25,7 @@ type Object map[string]any
 func (Object) JSONSchema() string { return `{"type":"object"}` }
 
 // Task is a task. Lists leave out args and results. The answer to a submission without ?wait=
-// has only id, type and status.
+// has only id, type and status. Times are RFC 3339 text.
 type Task struct {
 	Raw json.RawMessage `json:"-"` // the complete JSON; only the Go client sets it
 
