@@ -4,7 +4,7 @@ import datetime
 import os
 import threading
 import time
-from typing import Any, Dict, Iterator, Optional, Sequence, Union
+from typing import TYPE_CHECKING, Any, Dict, Iterator, Optional, Sequence, Union
 
 from . import _runtime
 from ._failures import ClusterError
@@ -21,7 +21,6 @@ KEEP_PACK = 60  # how long to use the description of a pack, in seconds
 
 Time = Union[float, str, datetime.timedelta]
 
-TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
     from ._schedules import Schedules
     from ._tasks import Tasks  # the installed packs

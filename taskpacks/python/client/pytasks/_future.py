@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
 import copy
 import os
 import re
@@ -275,7 +276,7 @@ class TaskFuture(concurrent.futures.Future):
         if forked:  # a thread of the parent may have held the lock
             self._condition = threading.Condition()
         if self.done():
-            return _runtime.Nothing()
+            return contextlib.nullcontext()
         if forked:  # the threads that wait for results are in the parent
             self._check_process()
             self._process = os.getpid()

@@ -43,7 +43,9 @@ class Runtime:
 
     def waiting(self):
         """Returns a context manager. While it is entered, this thread waits for other tasks."""
-        return Nothing()
+        import contextlib
+
+        return contextlib.nullcontext()
 
 
 def original(fn):
@@ -51,14 +53,6 @@ def original(fn):
     while hasattr(fn, "__wrapped__"):
         fn = fn.__wrapped__
     return fn
-
-
-class Nothing:
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        pass
 
 
 started = time.time()

@@ -4,7 +4,7 @@ A script is the file of a task, with the modules that it imports from its own fo
 comes from the file: a task in sim.py is sim.main.NAME. Each version of the script is a release, whose name
 is a hash of the files. A task names its release, so the code is sent only if the cluster does not have it.
 
-The command line runs this file as a program, so that it sends the same files.
+The command line calls main in this file, so that it sends the same files.
 """
 
 import json
@@ -259,7 +259,3 @@ def main(file, version=None):
         sys.exit(str(err))
     header = json.dumps({"name": script.name, "release": script.release})
     sys.stdout.buffer.write(header.encode() + b"\n" + script.archive)
-
-
-if __name__ == "__main__":
-    main(sys.argv[1])
