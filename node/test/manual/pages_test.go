@@ -81,9 +81,11 @@ func TestNamedTests(t *testing.T) {
 func TestWrongPages(t *testing.T) {
 	const missing = "    curl -s http://127.0.0.1:8080/task/missing\n"
 	for _, c := range []struct{ name, page, want string }{
-		{"correct", "~a.txt~:\n\n~~~text\nid 17\nb\nc\n~~~\n\n    ! false\n    cat a.txt\n\n~~~output\nid …\n…\nc\n~~~\n" +
+		{"correct", "~a.txt~:\n\n~~~text\nid 17\nb\nc\n~~~\n\n    ! false\n    cat a.txt\n" +
+			"\n~~~output\nid …\n…\nc\n~~~\n" +
 			"\n" + missing + "\n~~~output\n{…\"code\":\"not_found\"…}\n~~~\n" +
 			"## Elsewhere\n<!-- not run: it fails -->\n\n    false\n\nAnd:\n\n    false\n", ""},
+		{"free port", "    echo '\"127.0.0.1\", 9000' | grep -vw 9000\n", ""},
 		{"indented command", "    true\n\nThen:\n\n    false\n    true\n", "line 5: exit status 1"},
 		{"fenced command", "~~~sh\nfalse\n~~~\n", "line 1: exit status 1"},
 		{"no failure", "    ! true\n", "should fail"},

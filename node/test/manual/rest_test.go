@@ -19,8 +19,8 @@ import (
 const errorsIntro = `# Errors
 
 Every error of the [REST API](../guide/rest.md) is a JSON object with a ~message~ for people, a ~code~ for programs, and
-a ~request_id~, which is also in the header ~X-Request-Id~. Codes do not change. If trying again may help, the answer has the
-header ~Retry-After~.
+a ~request_id~, which is also in the header ~X-Request-Id~. Codes do not change. If trying again may help, the answer
+has the header ~Retry-After~.
 
 A task that fails is not an error of the API: see [how tasks run](../guide/running.md#failures). The command line has
 [exit codes](commands.md), and Python has [exceptions](python.md#exceptions).
@@ -85,8 +85,9 @@ const routesIntro = `# REST routes
 Every node serves all routes. [Using the REST API](../guide/rest.md) explains how they fit together, and ~/docs~ on any
 node shows the same as this page, with a route for each task type.
 
-*Access* names the [scope](../operate/access.md) that a token needs. A route for *any user* checks the object instead: for
-example, users see their own tasks. Each route lists its [errors](errors.md), apart from those that most routes have: %s.
+*Access* names the [scope](../operate/access.md) that a token needs. A route for *any user* checks the object instead:
+for example, users see their own tasks. Each route lists its [errors](errors.md), apart from the common ones:
+%s.
 `
 
 // commonErrors are not repeated for each route.

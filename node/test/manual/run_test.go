@@ -26,6 +26,7 @@ import (
 const prelude = `set -eE
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
+( (while kill -0 $PPID; do sleep 1; done; kill -KILL 0) >/dev/null 2>&1 & ) # if the test is killed
 wait_for_node() {
 	for _ in $(seq 600); do "$CURL" -fso /dev/null "http://$1/readyz" && return; sleep 0.05; done
 	cat "$RECORDS/nodes.log"
@@ -45,7 +46,7 @@ var (
 	comment      = regexp.MustCompile(` +# .*$`)
 	makeTarget   = regexp.MustCompile(`^make( [a-z-]+)( [A-Z]+=.*)?$`)
 	urlHost      = regexp.MustCompile(`\bhttps?://(?:[^/\s@]*@)?([^/\s'",;)]+)`)
-	pagePort     = regexp.MustCompile(`\b(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000)\b`)
+	pagePort     = regexp.MustCompile(`(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000)\b`)
 	statusLine   = regexp.MustCompile(`(?m)^HTTP/\S+ (\d{3})`)
 )
 
@@ -162,7 +163,11 @@ func (r *reader) run(script string) error {
 		must(t, os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS(filepath.Join(harness.Repository(t), "deploy"))))
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	limit := 2 * time.Minute // for a page that waits for something in vain
+	if strings.Contains(script, "go work") || strings.Contains(script, "wasm") {
+		limit = 10 * time.Minute // Go's build cache may be empty
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", filepath.Join(bin, "page.sh"))
 	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
@@ -176,7 +181,7 @@ func (r *reader) run(script string) error {
 	cmd.Stdout, cmd.Stderr = messages, messages
 	must(t, cmd.Start())
 	err = cmd.Wait()
-	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // the group is usually empty
+	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // what is left of its process group
 	if err != nil {
 		text, _ := os.ReadFile(messages.Name())
 		return fmt.Errorf("%w %s", err, text)

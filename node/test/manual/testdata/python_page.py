@@ -37,15 +37,18 @@ These are all public names of the package `pytasks`, which needs Python 3.8 or l
 NOTES = {
     "task": "[Task options](task-options.md) lists what `task` and `options` take.",
     "cluster": "The `Cluster` that runs your tasks. `connect` and `local` change it.",
-    "TaskFailed": """A timeout is a `TimeoutError`. Besides built-in classes such as `ExceptionGroup`, most classes of the
-standard library work, such as `json.JSONDecodeError`. Your own classes, those of other libraries and `StopIteration` do
-not. Until an upgrade from an earlier release is complete, only the exception's own class counts.
+    "TaskFailed": """\
+A timeout is a `TimeoutError`. Besides built-in classes such as `ExceptionGroup`, most classes of the standard library
+work, such as `json.JSONDecodeError`. Your own classes, those of other libraries and `StopIteration` do not. Until an
+upgrade from an earlier release is complete, only the exception's own class counts.
 
-Attributes such as `errno` are there if they are plain data and fit in 16 KiB. `id`, `url`, `type` and `reason` stay those
-of the task, except for the `reason` of a `UnicodeError`. From Python 3.11 on, an uncaught error ends with the `url`.""",
-    "ClusterError": """If a connection breaks or the cluster has no leader, the client first repeats the request, at
-another node if necessary, for as long as `wait` of [connect](#connect) allows. No task is queued twice. A future whose
-task is queued fails after ten minutes without a working node; its task continues. [Errors](errors.md) lists the codes.""",
+Attributes such as `errno` are there if they are plain data and fit in 16 KiB. `id`, `url`, `type` and `reason` stay
+those of the task, except for the `reason` of a `UnicodeError`. From Python 3.11 on, an uncaught error ends with the
+`url`.""",
+    "ClusterError": """\
+If a connection breaks or the cluster has no leader, the client first repeats the request, at another node if
+necessary, for as long as `wait` of [connect](#connect) allows. No task is queued twice. A future whose task is queued
+fails after ten minutes without a working node; its task continues. [Errors](errors.md) lists the codes.""",
 }
 
 VARIABLES = {
