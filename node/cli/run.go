@@ -9,112 +9,20 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"pytasks/fsm"
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
-	"pytasks/node/config"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/forms"
-	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/typo"
 )
-
-// taskOptions are the flags of commands that submit a task.
-type taskOptions struct {
-	timeout     time.Duration
-	priority    int
-	expires     string
-	deadline    string
-	cache       string
-	noCache     bool
-	tags        []string
-	maxAttempts int
-	retryOn     []string
-	where       []string
-	cpu         float64
-	memory      string
-	gpu         int
-	limit       string
-	release     string
-}
-
-func (o *taskOptions) flags(cmd *cobra.Command) {
-	flags := cmd.Flags()
-	config.DurationVar(flags, &o.timeout, "timeout", "stop an attempt that runs longer than this")
-	flags.IntVar(&o.priority, "priority", 5, "0 to 9; higher priorities run first")
-	momentVar(flags, &o.expires, "expires", "revoke the task if it has not started by then: 10m, or a time")
-	momentVar(flags, &o.deadline, "deadline",
-		"time limit for the whole task, with all attempts and waits: 1h, or a time")
-	formVar(flags, &o.cache, "cache",
-		"use the result of an equal call if it is at most this old: 7d, or true for any age", forms.PortableAge)
-	flags.BoolVar(&o.noCache, "no-cache", false, "run the task even if there is a result of an equal call")
-	flags.StringArrayVar(&o.tags, "tag", nil, "add a tag; can be repeated")
-	flags.IntVar(&o.maxAttempts, "max-attempts", 0, "how many times to try the task")
-	flags.StringSliceVar(&o.retryOn, "retry-on", nil,
-		"try again only after these failures, such as ConnectionError,timeout")
-	flags.StringSliceVar(&o.where, "where", nil, "run only on nodes with these labels: KEY=VALUE[,...]")
-	flags.Float64Var(&o.cpu, "cpu", 1, "how many CPUs the task needs, such as 2 or 0.5")
-	rewriteFlag(flags.Lookup("cpu"), portableCPU)
-	formVar(flags, &o.memory, "memory", "how much memory the task needs, such as 4GB", forms.PortableSize)
-	flags.IntVar(&o.gpu, "gpu", 0, "how many GPUs the task needs")
-	flags.StringVar(&o.limit, "limit", "",
-		"limit tasks with the same key: KEY=3 runs three at once, KEY=10/m starts ten a minute")
-	flags.StringVar(&o.release, "release", "", "run on this release of the pack (default: the current one)")
-}
-
-// submission returns a task with the options that the user has set. It has no args yet.
-func (o *taskOptions) submission(cmd *cobra.Command, taskType string) (*client.Submission, error) {
-	where, err := readWhere(o.where)
-	if err != nil {
-		return nil, err
-	}
-	task := &client.Submission{
-		Type: taskType, Where: where, Tags: o.tags, Memory: o.memory, Release: o.release,
-		Expires: o.expires, Deadline: o.deadline, Cache: o.cache,
-	}
-	if o.limit != "" {
-		task.Limit = rawjson.Replace(httpapi.LimitObject(o.limit), func(key string, value []byte) []byte {
-			if rate, _ := rawjson.Text(value); key == "rate" {
-				return rawjson.Quote(httpapi.PortableRate(string(rate)))
-			}
-			return value
-		})
-	}
-	if o.noCache {
-		task.Cache = "false"
-	}
-	flags := cmd.Flags()
-	if flags.Changed("cpu") {
-		task.CPU = &o.cpu
-	}
-	if flags.Changed("gpu") {
-		task.GPU = &o.gpu
-	}
-	if flags.Changed("priority") {
-		task.Priority = &o.priority
-	}
-	if flags.Changed("timeout") {
-		task.Timeout = o.timeout.String()
-	}
-	if flags.Changed("max-attempts") || flags.Changed("retry-on") {
-		task.Retry = &client.Retry{MaxAttempts: o.maxAttempts, On: o.retryOn}
-	}
-	return task, nil
-}
 
 // runOptions are the flags of `run`.
 type runOptions struct {
 	taskOptions
 	wait, logs bool
-	delay      time.Duration
-	eta        string
-	id         string
 }
 
 func (c *cli) runCommand() *cobra.Command {
@@ -151,21 +59,14 @@ and null. You can also write:
 	flags := cmd.Flags()
 	flags.BoolVar(&o.wait, "wait", false, "wait for the result and print it")
 	flags.BoolVar(&o.logs, "logs", false, "with --wait, show what the task prints, on stderr")
-	config.DurationVar(flags, &o.delay, "delay", "wait at least this long before the task starts")
-	formVar(flags, &o.eta, "eta", "do not start before this time, such as 2030-01-31T12:00:00Z",
-		func(text string) (string, error) { return forms.PortableTime(text, time.Local) })
-	flags.StringVar(&o.id, "id", "", "id for the task (default: a random one)")
-	o.flags(cmd)
+	o.flags(cmd, wire.InBody)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if o.logs && !o.wait {
 			return usagef("--logs needs --wait; to see the log of a task later, run `pytasks task logs -f ID`")
 		}
-		task, err := o.submission(cmd, args[0])
+		task, err := o.submission(args[0])
 		if err != nil {
 			return err
-		}
-		if task.ID, task.ETA = o.id, o.eta; flags.Changed("delay") {
-			task.Delay = o.delay.String()
 		}
 		api, err := c.client()
 		if err != nil {
@@ -173,7 +74,7 @@ and null. You can also write:
 		}
 		var schema json.RawMessage
 		if file, function, ok := scriptFile(args[0]); ok {
-			if o.release != "" {
+			if task.Release != "" {
 				return usagef("--release needs a task type of an installed pack, and %s is a file", file)
 			}
 			schema, err = c.runScript(cmd.Context(), api, task, file, function)
@@ -303,20 +204,4 @@ func (c *cli) printResult(t *client.Task) error {
 		return c.printJSON(t.Result)
 	}
 	return nil
-}
-
-// readWhere parses the labels of --where.
-func readWhere(texts []string) (map[string]string, error) {
-	var where map[string]string
-	for _, text := range texts {
-		key, value, ok := strings.Cut(text, "=")
-		if !ok || !fsm.ValidLabel(key) || !fsm.ValidLabel(value) {
-			return nil, usagef("--where %s is not a label; write KEY=VALUE, such as zone=eu", text)
-		}
-		if where == nil {
-			where = map[string]string{}
-		}
-		where[key] = value
-	}
-	return where, nil
 }

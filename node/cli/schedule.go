@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
@@ -66,7 +67,7 @@ daylight saving.`,
 	cmd.Flags().StringVar(&workflow, "workflow", "", "run the workflow of this YAML or JSON file instead of a task")
 	completeFlag(cmd, "missed", "one", "skip", "all")
 	completeFlag(cmd, "overlap", "allow", "forbid", "replace")
-	o.flags(cmd)
+	o.flags(cmd, wire.InSchedule)
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		s.Name = args[0]
 		err := setWhen(s, args[1])
@@ -76,7 +77,7 @@ daylight saving.`,
 		if workflow != "" {
 			s.Workflow, err = c.readWorkflow(workflow)
 		} else {
-			s.Task, err = c.taskOfSchedule(ctx, api, cmd, &o, args[2:])
+			s.Task, err = c.taskOfSchedule(ctx, api, &o, args[2:])
 		}
 		if err != nil {
 			return err
@@ -108,14 +109,14 @@ func setWhen(s *client.Schedule, when string) error {
 // taskOfSchedule returns the task for a new schedule. args are the task type, followed by the arguments of the
 // task.
 func (c *cli) taskOfSchedule(
-	ctx context.Context, api *client.Client, cmd *cobra.Command, o *taskOptions, args []string,
+	ctx context.Context, api *client.Client, o *taskOptions, args []string,
 ) (*client.Submission, error) {
 	taskType := args[0]
 	if file, _, ok := scriptFile(taskType); ok {
 		return nil, usagef("a schedule needs an installed task: run `pytasks pack install %s`, "+
 			"and then use the task type that it prints", file)
 	}
-	task, err := o.submission(cmd, taskType)
+	task, err := o.submission(taskType)
 	if err != nil {
 		return nil, err
 	}
