@@ -15,11 +15,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
-	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -84,47 +82,12 @@ func (m *Manifest) CheckInstall(hasLevel3 bool) error {
 		return fmt.Errorf("%s: older nodes cannot read this file; finish the upgrade of the cluster, or save it as "+
 			`UTF-8 without a byte order mark, with options such as "24h", "512MiB", 0.5 and true`, ManifestFile)
 	}
+	for _, task := range m.Tasks {
+		if task.Cache != "" && !hasLevel3 {
+			return fmt.Errorf("%s: older nodes do not know the option cache; finish the upgrade of the cluster", ManifestFile)
+		}
+	}
 	return nil
-}
-
-// TaskManifest describes one task in a Manifest.
-type TaskManifest struct {
-	// Argv is the program of a command pack and its arguments. A program with a slash is a file in
-	// the pack's folder, and {os} and {arch} in it stand for the node's platform in Go's names
-	// ("linux", "amd64"). A program without a slash is searched for on the PATH. If Input is
-	// "argv", {name} in an argument stands for the value of the param with that name.
-	Argv []string `json:"argv,omitempty"`
-	// Module is the file of a WASM pack's module, a WASI command.
-	Module string `json:"module,omitempty"`
-	// Input is how the code gets its arguments: "json" (default), as one object on standard input;
-	// or "argv", on the command line.
-	Input string `json:"input,omitempty"`
-	// Output is where the code writes its result: "json" (default) or "text", on standard output;
-	// or "fd4", as JSON on file descriptor 4, in which case standard output goes to the log.
-	Output string `json:"output,omitempty"`
-
-	Params []ParamManifest `json:"params,omitempty"`
-	// Returns is the type of the result, in the format of ParseType. The default is "str" if Output is
-	// "text", and otherwise "Any".
-	Returns     string `json:"returns,omitempty"`
-	Protected   bool   `json:"protected,omitempty"`
-	Timeout     string `json:"timeout,omitempty"`  // see forms.Duration; default: the node's
-	Expires     string `json:"expires,omitempty"`  // see Spec; a duration
-	Deadline    string `json:"deadline,omitempty"` // the same
-	MaxAttempts int    `json:"max_attempts,omitempty"`
-	// RetryOn lists the only failures after which the task is tried again, by their reasons: see RetryReasons.
-	RetryOn []string `json:"retry_on,omitzero"`
-	Doc     string   `json:"doc,omitempty"`
-
-	// Secrets are the environment variables that the task needs. People set them with `pytasks env
-	// set`.
-	Secrets []string `json:"secrets,omitempty"`
-
-	Schedule *Schedule `json:"schedule,omitempty"`
-
-	// Resources are what a node must have to run the task. Memory also limits a WASM module, whose
-	// default is the node's limit.
-	Resources
 }
 
 // ParamManifest is one parameter of a TaskManifest.
@@ -256,10 +219,7 @@ func (m *Manifest) Specs() ([]Spec, error) {
 }
 
 func (t *TaskManifest) spec(name string) (Spec, error) {
-	spec := Spec{
-		Name: name, Params: []Param{}, Protected: t.Protected, MaxAttempts: t.MaxAttempts, RetryOn: t.RetryOn, Doc: t.Doc, Secrets: t.Secrets,
-		Resources: t.Resources, Schedule: t.Schedule,
-	}
+	spec := Spec{Name: name, Params: []Param{}, Doc: t.Doc}
 	if err := checkSecrets(t.Secrets); err != nil {
 		return spec, err
 	}
@@ -274,21 +234,8 @@ func (t *TaskManifest) spec(name string) (Spec, error) {
 	if err := t.Resources.Validate(); err != nil {
 		return spec, err
 	}
-	for _, option := range []struct {
-		name, text string
-		d          *time.Duration
-	}{{"timeout", t.Timeout, &spec.Timeout}, {"expires", t.Expires, &spec.Expires}, {"deadline", t.Deadline, &spec.Deadline}} {
-		if option.text == "" {
-			continue
-		}
-		d, err := forms.Duration(option.text)
-		if err != nil && !errors.Is(err, forms.ErrNotDuration) {
-			return spec, fmt.Errorf("%s %q %w", option.name, option.text, err)
-		}
-		if err != nil || d <= 0 {
-			return spec, fmt.Errorf("%s %q: use a duration such as \"30s\" or \"5m\", or leave it out", option.name, option.text)
-		}
-		*option.d = d
+	if err := t.setOptions(&spec); err != nil {
+		return spec, err
 	}
 	returns := t.Returns
 	if returns == "" && t.Output == "text" {

@@ -1,6 +1,8 @@
 package taskpacks
 
 import (
+	"errors"
+	"fmt"
 	"strconv"
 	"time"
 
@@ -26,15 +28,19 @@ func normalOption(key string, value []byte) []byte {
 	if !isText {
 		text = string(value)
 	}
-	switch key {
-	case "timeout", "expires", "deadline":
+	switch optionKinds[key] {
+	case "duration", "moment":
 		if _, notGo := time.ParseDuration(text); notGo == nil && isText {
 			break
 		}
 		if d, err := forms.Duration(text); err == nil {
 			return rawjson.Quote(forms.FormatDuration(d))
 		}
-	case "memory":
+	case "age":
+		if age, err := forms.PortableAge(text); err == nil {
+			return rawjson.Quote(age)
+		}
+	case "size":
 		if size, err := forms.PortableSize(text); err == nil && size != text {
 			return []byte(size)
 		}
@@ -42,10 +48,36 @@ func normalOption(key string, value []byte) []byte {
 		if n, err := forms.CPU(text); err == nil && isText {
 			return strconv.AppendFloat(nil, n, 'f', -1, 64)
 		}
-	case "protected":
+	case "bool":
 		if on, err := forms.Bool(text); err == nil {
 			return strconv.AppendBool(nil, on)
 		}
 	}
 	return value
+}
+
+// setDuration parses an option that is a duration, unless it is empty.
+func setDuration(d *time.Duration, option, text string) (err error) {
+	if text == "" {
+		return nil
+	}
+	if *d, err = forms.Duration(text); err != nil && !errors.Is(err, forms.ErrNotDuration) {
+		return fmt.Errorf("%s %q %w", option, text, err)
+	}
+	if err != nil || *d <= 0 {
+		return fmt.Errorf(`%s %q: use a duration such as "30s" or "5m", or leave it out`, option, text)
+	}
+	return nil
+}
+
+// setAge is setDuration for an option that can also be true, which means AnyAge, or false.
+func setAge(d *time.Duration, option, text string) error {
+	switch text {
+	case "true":
+		*d = AnyAge
+	case "false":
+	default:
+		return setDuration(d, option, text)
+	}
+	return nil
 }

@@ -28,12 +28,29 @@ func TestManifestSpellings(t *testing.T) {
 	}
 }
 
+func TestManifestCache(t *testing.T) {
+	const refused = -2
+	for value, want := range map[string]time.Duration{
+		`true`: AnyAge, `"yes"`: AnyAge, `false`: 0, `0`: 0, `null`: 0, `90`: 90 * time.Second, `"7d"`: 168 * time.Hour,
+		`"soon"`: refused, `-5`: refused,
+	} {
+		m := &Manifest{}
+		if err := m.read([]byte(manifestWith(`"cache": ` + value))); err != nil {
+			t.Fatalf("%s: %v", value, err)
+		}
+		if specs, err := m.Specs(); (err != nil) != (want == refused) || err == nil && specs[0].Cache != want {
+			t.Errorf("%s: got %+v, %v, want %v", value, specs, err, want)
+		}
+	}
+}
+
 func TestCheckInstall(t *testing.T) {
 	for _, tt := range []struct{ text, level2, level3 string }{ // a part of the error
 		{text: manifestWith(`"timeout": "1h0m", "memory": " 1.5 gb", "cpu": 2, "protected": false`)},
 		{text: "\ufeff{}", level2: "older nodes"},
 		{text: "\ufeff", level2: "older nodes"},
 		{text: manifestWith(`"timeout": "1d"`), level2: "older nodes"},
+		{text: manifestWith(`"cache": "24h"`), level2: "do not know the option cache"},
 		{text: manifestWith(`"memory": 1e9`), level2: "older nodes"},
 		{text: manifestWith("\"doc\": \"K\xf6ln\""), level2: "line 2: the text is not valid UTF-8", level3: "UTF-8"},
 	} {

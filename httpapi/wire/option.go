@@ -16,9 +16,10 @@ type Option struct {
 	In       Place
 
 	Example string // a value, as JSON; a test sends it through every place
-	Default string // as JSON, for the documentation; "" if there is none, or if Doc explains it
+	Default string // as JSON, for OpenAPI and the flag; may be empty
 	Rules   string // members of a JSON Schema, in addition to those of the kind
 	Doc     string // for OpenAPI, Python and the reference page
+	Without string // what applies if nobody sets it, for the reference page
 
 	Usage       string // of the flag
 	Label, Hint string // of the field in the dashboard
@@ -35,7 +36,7 @@ const (
 	InSchedule                    // the task of a schedule
 	InRetry                       // the retry of a task keeps the option
 	InGo                          // Submission
-	InFlag                        // pytasks run; with InSchedule, also pytasks schedule create
+	InFlag                        // pytasks run; with InSchedule, also pytasks schedule set
 	InPython                      // f.options(...)
 	InForm                        // the dashboard
 	InManifest                    // package.json, as the default of a task type
@@ -112,11 +113,12 @@ var kinds = map[OptionKind]struct{ schema, format, textFormat string }{
 	KindVersion: {schema: `"type":["integer","string"]`, format: "A number or a text."},
 }
 
-// firstListed has the order in which error messages and generated clients list the options of a place,
+// firstListed has the order in which error messages, forms and generated clients list the options of a place,
 // where it is not that of TaskOptions. Other options come after these, so new ones need no entry.
 var firstListed = map[Place]string{
 	InBody:  "priority delay eta timeout retry id tags where release cpu memory gpu limit",
 	InQuery: "priority delay eta timeout expires deadline id tags where cpu memory gpu limit release retry_on max_attempts",
+	InForm:  "priority delay expires deadline timeout max_attempts retry_on cache limit tags where cpu memory gpu",
 	InDecorator: "timeout max_attempts protected name secrets cpu memory gpu where retry_on expires deadline " +
 		"schedule cache version",
 }
@@ -183,10 +185,17 @@ func (o *Option) QuerySchema() string {
 		return `{"type":"number","minimum":0.001}`
 	case o.Kind != KindInt && o.Kind != KindText:
 		return `{"type":"string"}`
-	case o.In&anyType != 0: // a client that sent the default would override that of the task type
-		return schemaOf(kinds[o.Kind].schema, o.Rules, "", "")
 	}
-	return schemaOf(kinds[o.Kind].schema, o.Rules, o.Default, "")
+	return schemaOf(kinds[o.Kind].schema, o.Rules, o.FixedDefault(), "")
+}
+
+// FixedDefault returns Default, or "" if a task type can have its own. A client that sent the default would
+// replace that one.
+func (o *Option) FixedDefault() string {
+	if o.In&anyType != 0 {
+		return ""
+	}
+	return o.Default
 }
 
 func schemaOf(kind, rules, defaultValue, description string) string {

@@ -7,7 +7,8 @@ import { h } from "../lib/dom.js";
 import { firstLine } from "../lib/format.js";
 import { Form } from "./run/form.js";
 import { parse, print } from "../lib/json.js";
-import { chosenOptions, options, optionsOf, requestOf } from "./run/options.js";
+import { chosenOptions, nameAt, optionsOf, requestOf } from "./run/options.js";
+import { options } from "./run/optiontable.js";
 import { Outcome } from "./run/outcome.js";
 import { card, code, copy, errorNotice, field, focusWithKeyboard, notice } from "../lib/ui.js";
 
@@ -230,9 +231,8 @@ class RunForm {
   #refuse(err) {
     this.#problem = err;
     if (!Array.isArray(err.errors)) return;
-    const optionNames = { "retry.max_attempts": "max_attempts", "retry.on": "retry_on", tags: "tag" };
     for (const e of err.errors.filter((e) => e.code === "option")) {
-      this.#optionProblems[optionNames[e.param] || e.param.split(".")[0]] = `This must be ${e.want}.`;
+      this.#optionProblems[nameAt(e.param)] = `This must be ${e.want}.`;
       this.#optionsOpen = true;
     }
     const rest = this.form.refuse(err.errors.filter((e) => e.code !== "option"));

@@ -3,7 +3,7 @@
 
 import { address, isDefaultAddress } from "../../lib/api.js";
 import { print } from "../../lib/json.js";
-import { limitOf, requestOf } from "./options.js";
+import { optionNamed, requestOf, valueOf } from "./options.js";
 import { isObject, kindOf } from "./schema.js";
 
 // quoted writes a text so that a shell passes it on unchanged.
@@ -13,7 +13,7 @@ const quoted = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replac
 const optionList = (options) => Object.entries(options).flatMap(([name, value]) => [value].flat().map((one) => [name, one]));
 
 export function curl({ type, args, options, needsToken }) {
-  const fitsQuery = !options.cache && options.retry_on?.length !== 0;
+  const fitsQuery = options.retry_on?.length !== 0;
   const query = new URLSearchParams([["wait", "10s"], ...(fitsQuery ? optionList(options) : [])]);
   return [
     `curl -s ${quoted(`${address}/${fitsQuery ? "run/" + type : "task"}?${query}`)}`,
@@ -49,7 +49,7 @@ export function python({ type, args, options }) {
   const files = [];
   const isAttribute = (part) => isName(part) && !part.startsWith("_") && !methods.includes(part);
   const task = type.split(".").every(isAttribute) ? `cluster.${type}` : `cluster[${print(type)}]`;
-  const chosen = Object.entries(options).map(([name, value]) => `${name === "tag" ? "tags" : name}=${pythonOption(name, value)}`);
+  const chosen = Object.entries(options).map(([name, value]) => pythonOption(optionNamed(name), value));
   const call = `${task}${chosen.length ? `.options(${chosen.join(", ")})` : ""}.remote(${pythonArguments(args, files)})`;
   return [
     `from pytasks import ${[files.length && "File", "cluster", !isDefaultAddress && "connect"].filter(Boolean).join(", ")}`, "",
@@ -85,9 +85,7 @@ function pythonValue(value, files = []) {
   return { true: "True", false: "False", null: "None" }[text] || text;
 }
 
-function pythonOption(name, value) {
-  if (name === "where") return pythonValue(Object.fromEntries(value.map((label) => label.split(/=(.*)/s))));
-  if (name === "limit") return pythonValue(limitOf(value));
-  if (name === "cache" && ["true", "false"].includes(value)) return pythonValue(value === "true");
-  return ["priority", "max_attempts", "cpu", "gpu"].includes(name) ? value : pythonValue(value);
+function pythonOption({ key, kind }, chosen) {
+  if (kind === "age" && ["true", "false"].includes(chosen)) return `${key}=${pythonValue(chosen === "true")}`;
+  return `${key}=${pythonValue(["int", "cpu", "labels", "limit"].includes(kind) ? valueOf(kind, chosen) : chosen)}`;
 }

@@ -1,21 +1,6 @@
-// The options in the form of a task: which there are, how an earlier task fills them in, and how they are sent.
+// The options in the form of a task: how an earlier task fills them in, and how they are sent.
 
-export const options = [
-  { name: "priority", label: "Priority", hint: "0 to 9. Higher ones start first; the default is 5" },
-  { name: "delay", label: "Start after", hint: "such as 90s or 2h" },
-  { name: "expires", label: "Give up unless it starts within", hint: "such as 10m, or a time" },
-  { name: "deadline", label: "Give up unless it ends within", hint: "such as 2h, or a time" },
-  { name: "timeout", label: "Time limit of an attempt", hint: "such as 30s or 5m" },
-  { name: "max_attempts", label: "Attempts", hint: "how often to try it if it fails" },
-  { name: "retry_on", label: "Try again only after", hint: "such as ConnectionError, timeout; or: nothing", list: true },
-  { name: "cache", label: "Use an earlier result", hint: "true, false, or how old it may be, such as 7d" },
-  { name: "limit", label: "Shared limit", hint: "such as db=3 or api=10/m" },
-  { name: "tag", label: "Tags", hint: "to find the task by, with commas between them", list: true },
-  { name: "where", label: "Only on nodes with the labels", hint: "such as zone=eu", list: true },
-  { name: "cpu", label: "CPUs", hint: "such as 2 or 0.5" },
-  { name: "memory", label: "Memory", hint: "such as 4GB" },
-  { name: "gpu", label: "GPUs", hint: "a whole number" },
-];
+import { options } from "./optiontable.js";
 
 // noFailures stands for an empty retry_on: the task never runs twice. An empty field means all failures.
 const noFailures = "nothing";
@@ -25,54 +10,72 @@ const seconds = (value) => (value ? value + "s" : "");
 // moment returns the option expires or deadline. Like a retry, it leaves out a time that has passed.
 const moment = (length, time) => seconds(length) || (new Date(time) > Date.now() ? time : "");
 
-// optionsOf returns the options of an earlier task, as the user would write them.
-export function optionsOf(task) {
-  const { priority, timeout, retry, cache = "", limit, tags, where, cpu, memory, gpu } = task;
-  const rules = [limit?.running, limit?.rate].filter(Boolean).join(",");
-  return {
-    priority: priority === 5 ? "" : String(priority), timeout: seconds(timeout),
-    expires: moment(task.expires, task.expires_at), deadline: moment(task.deadline, task.deadline_at),
-    max_attempts: String(retry?.max_attempts || ""), retry_on: retry?.on ? retry.on.join(", ") || noFailures : "",
-    cache: typeof cache === "boolean" ? String(cache) : seconds(cache),
-    limit: limit ? [limit.key, rules].filter(Boolean).join("=") : "",
-    tag: tags.join(", "), where: Object.entries(where || {}).map((label) => label.join("=")).join(", "),
-    cpu: String(cpu || ""), memory: String(memory || ""), gpu: String(gpu || ""),
-  };
+// textOf writes the value of an option in a task as the user would.
+function textOf({ name, path, kind, usual }, task) {
+  const value = path.split(".").reduce((object, key) => object?.[key], task);
+  if (kind === "moment") return moment(value, task[name + "_at"]);
+  if (value === undefined || value === usual || name === "id") return ""; // the earlier task keeps its id
+  switch (kind) {
+    case "duration": return seconds(value);
+    case "age": return typeof value === "boolean" ? String(value) : seconds(value);
+    case "list": return value.join(", ");
+    case "failures": return value.join(", ") || noFailures;
+    case "labels": return Object.entries(value).map((label) => label.join("=")).join(", ");
+    case "limit": return [value.key, [value.running, value.rate].filter(Boolean).join(",")].filter(Boolean).join("=");
+    default: return String(value);
+  }
 }
+
+// optionsOf returns the options of an earlier task, as texts by name.
+export const optionsOf = (task) => Object.fromEntries(options.map((option) => [option.name, textOf(option, task)]));
 
 // chosenOptions returns the options that the user has filled in, as texts or lists of texts.
 export function chosenOptions(texts) {
-  return Object.fromEntries(options.flatMap(({ name, list }) => {
+  return Object.fromEntries(options.flatMap(({ name, kind }) => {
     const text = (texts[name] || "").trim();
-    if (name === "retry_on" && text === noFailures) return [[name, []]];
-    const value = list ? text.split(/[\s,]+/).filter(Boolean) : text;
+    if (kind === "failures" && text === noFailures) return [[name, []]];
+    const value = ["list", "failures", "labels"].includes(kind) ? text.split(/[\s,]+/).filter(Boolean) : text;
     return value.length ? [[name, value]] : [];
   }));
 }
+
+// optionNamed returns an option of a call. The page sets release itself, so that one has no field.
+export const optionNamed = (name) => options.find((o) => o.name === name) || { name, key: name, path: name, kind: "text" };
+
+// nameAt returns the name of the field for a part of a body, such as retry.on or limit.rate.
+export const nameAt = (path) => options.find((o) => o.path === path)?.name || path.split(".")[0];
 
 // The node reads all other texts itself, such as 10s or 4GB.
 const numberOrText = (text) => (/^-?\d+(\.\d+)?$/.test(text) ? Number(text) : text);
 
 // limitOf turns KEY=3,10/m into an object.
-export function limitOf(text) {
+function limitOf(text) {
   const [, key = text, rules] = text.match(/^(.*)=(.*)$/s) || [];
   const parts = rules?.split(",").map((part) => (part.includes("/") ? ["rate", part] : ["running", numberOrText(part)]));
   return { key, ...Object.fromEntries(parts || []) };
 }
 
+// valueOf converts an option that the user has chosen to its value in a body.
+export function valueOf(kind, chosen) {
+  if (kind === "limit") return limitOf(chosen);
+  if (kind === "labels") { // the node refuses a label without a value, and says why
+    return chosen.find((label) => !label.includes("=")) || Object.fromEntries(chosen.map((label) => label.split(/=(.*)/s, 2)));
+  }
+  return kind === "text" || Array.isArray(chosen) ? chosen : numberOrText(chosen);
+}
+
 // requestOf returns the body of POST /task for a call. pauses is the retry policy of an earlier task: the form has
 // no fields for the pauses between attempts, but keeps them.
 export function requestOf({ type, args, options: chosen, pauses }) {
-  const { tag: tags, where, limit, release, max_attempts: attempts, retry_on: on, ...others } = chosen;
   const request = { type, args };
-  for (const [name, text] of Object.entries(others)) request[name] = numberOrText(text);
-  if (attempts || on) {
-    const { initial, factor, max, jitter } = pauses || {};
-    request.retry = defined({ max_attempts: attempts && numberOrText(attempts), on, initial, factor, max, jitter });
+  for (const [name, text] of Object.entries(chosen)) {
+    const { path, kind } = optionNamed(name);
+    const [field, part] = path.split(".");
+    request[field] = part ? { ...request[field], [part]: valueOf(kind, text) } : valueOf(kind, text);
   }
-  // The node refuses a label without a value, and says why.
-  const labels = where && (where.find((label) => !label.includes("=")) || Object.fromEntries(where.map((label) => label.split(/=(.*)/s))));
-  return defined({ ...request, tags, where: labels, limit: limit && limitOf(limit), release });
+  if (request.retry && pauses) {
+    const { initial, factor, max, jitter } = pauses;
+    Object.assign(request.retry, { initial, factor, max, jitter });
+  }
+  return request;
 }
-
-const defined = (object) => Object.fromEntries(Object.entries(object).filter(([, value]) => value !== undefined));

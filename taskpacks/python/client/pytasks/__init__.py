@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ._version import __version__ as __version__
     from ._workflow import Workflow as Workflow, workflow as workflow
 else:
-    from ._task import task
+    from ._decorator import task
 
 __all__ = [
     "Call", "Cluster", "ClusterError", "File", "Permanent", "Retry", "Step", "TaskCancelled", "TaskFailed", "TaskFuture",

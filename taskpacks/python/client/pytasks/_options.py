@@ -13,11 +13,8 @@ from typing import Any, Callable, Mapping, Sequence
 from ._errors import REASONS, failure_names
 from ._failures import InvalidCall
 from ._forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
+from ._option_table import KINDS, PATHS
 
-OPTIONS = (
-    "priority", "delay", "eta", "timeout", "expires", "deadline", "cache", "max_attempts", "retry_on", "retry", "id",
-    "tags", "where", "cpu", "memory", "gpu", "limit", "release",
-)
 STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows
 MAP_OPTIONS = ("ordered", "errors", "unpack", "window", "progress")  # only for map
 FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
@@ -60,14 +57,15 @@ def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any
 
 def read(given: Mapping[str, Any]) -> dict[str, Any]:
     """Checks options, and converts them to the fields of POST /task."""
-    known = OPTIONS + STEP_OPTIONS + MAP_OPTIONS
+    known = tuple(KINDS) + STEP_OPTIONS + MAP_OPTIONS
     for name in given:
         if name not in known:
             raise TypeError("there is no option %s: %s" % (name, replacement(name, known)))
     options = {name: convert(name, value) for name, value in given.items() if value is not None}
-    for short, field in ("max_attempts", "max_attempts"), ("retry_on", "on"):
-        if short in options:
-            options["retry"] = {**options.get("retry", {}), field: options.pop(short)}
+    for name, path in PATHS.items():
+        if name in options:
+            parent, field = path.split(".")
+            options[parent] = {**options.get(parent, {}), field: options.pop(name)}
     if "delay" in options and "eta" in options:
         raise InvalidOption("the options delay and eta both say when the task starts: use one of them", "invalid_task")
     start = options.pop("delay", None) or options.pop("eta", None)
@@ -92,15 +90,16 @@ def convert(name: str, value: Any) -> Any:
     try:
         if isinstance(value, float) and not math.isfinite(value):  # as JSON it would be null, which means the default
             raise ValueError("%r is not a finite number" % value)
-        if name in ("retry", "limit"):
+        if KINDS.get(name) in ("object", "limit"):
             if not isinstance(value, Mapping):
                 raise ValueError("%.80r is not a dict" % (value,))
             return {key: convert("%s.%s" % (name, key), inner) for key, inner in value.items() if inner is not None}
-        if name not in CONVERTERS:
+        converter = CONVERTERS.get(name) or KIND_CONVERTERS.get(KINDS.get(name, ""))
+        if converter is None:
             return value
         if type(value).__name__ in ("timedelta64", "datetime64"):  # in finer units, numpy would return an integer
             value = value.astype(type(value).__name__ + "[us]").item()
-        return CONVERTERS[name](value)
+        return converter(value)
     except InvalidOption:
         raise
     except ValueError as err:
@@ -155,20 +154,21 @@ def read_failures(failures: Any) -> Any:
     return [failure if isinstance(failure, str) else read_retry_on(failure)[0] for failure in failures]
 
 
-CONVERTERS: dict[str, Callable[[Any], Any]] = {
-    "cache": read_cache,
+KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {
+    "age": read_cache,
     "cpu": parse_cpu,
-    "deadline": read_moment,
+    "duration": parse_duration,
+    "failures": read_retry_on,
+    "list": lambda items: [items] if isinstance(items, str) else items,
+    "moment": read_moment,
+    "size": parse_size,
+}
+CONVERTERS: dict[str, Callable[[Any], Any]] = {  # for what differs from its kind, or has none
     "delay": read_delay,
     "eta": read_eta,
-    "expires": read_moment,
-    "memory": parse_size,
     "retry.initial": parse_duration,
     "retry.max": parse_duration,
     "retry.on": read_failures,
-    "retry_on": read_retry_on,
-    "tags": lambda tags: [tags] if isinstance(tags, str) else tags,
-    "timeout": parse_duration,
 }
 
 

@@ -1,4 +1,4 @@
-"""The decorator @task. Every process that runs tasks loads this file when it starts, so it imports
+"""What the decorator @task does. Every process that runs tasks loads this file when it starts, so it imports
 little."""
 
 import re
@@ -6,47 +6,13 @@ import re
 from . import _runtime
 from ._errors import REASONS, failure_names, not_celery
 
-OPTIONS = (
-    "timeout", "max_attempts", "protected", "name", "secrets", "cpu", "memory", "gpu", "where", "retry_on", "expires",
-    "deadline", "schedule", "cache", "version",
-)
 
-
-def task(
-    fn=None, *, timeout=None, max_attempts=None, protected=False, name=None, secrets=(),
-    cpu=None, memory=None, gpu=None, where=None, retry_on=None, expires=None, deadline=None,
-    schedule=None, cache=None, version=None, **unknown
-):
-    """Makes a function a task. Use it as @task or @task(...).
-
-    You can still call the function as before. f.remote(...) runs it on the cluster and returns the
-    result, f.submit(...) does not wait, and f.map(...) runs it for many items.
-
-    timeout limits each attempt: seconds, a timedelta, or text such as "30s" or "1m30s".
-    expires is how long a task may wait for its first attempt. After that, it is revoked.
-    deadline limits the whole task, with all attempts and the time that it waits.
-    max_attempts limits how often the task is tried.
-    retry_on lists the exceptions after which it is tried again, up to 3 attempts in total unless
-    max_attempts says otherwise. It can also have the reasons "error", "timeout", "memory", "crash" and
-    "worker_lost". With [], the task never runs twice. The default is all failures.
-    protected requires callers to have a token that allows this task.
-    name replaces the name of the function.
-    secrets lists the environment variables that the task needs. Set them with "pytasks env set".
-    cpu is the number of CPUs that it needs, such as 2 or 0.5. The default is 1.
-    memory is how much memory it needs: bytes, or text such as "4GB".
-    gpu is the number of GPUs that it needs.
-    where are the labels that a node must have to run it, such as {"zone": "eu"}.
-    schedule says when it runs by itself, while the pack is installed: "0 3 * * *", "@daily" or "@every 10m".
-    Times are in UTC. For others, use {"cron": "0 3 * * *", "timezone": "Europe/Berlin"}.
-    cache=True lets equal calls share one result: a call with the same arguments does not run again while the
-    code is the same. cache="7d" does that for results of the last seven days.
-    version is a number or a text, such as 2. With it, the cache ignores changes of the code: results stay valid
-    until you change the version.
-    """
+def decorate(fn, unknown, options):
+    """Does the work of @task. options has the kind and the value of each option, by its name."""
     if unknown:
         from ._options import replacement
 
-        hints = ["%s (%s)" % (key, replacement(key, OPTIONS)) for key in unknown]
+        hints = ["%s (%s)" % (key, replacement(key, list(options))) for key in unknown]
         raise TypeError("@task does not take " + ", or ".join(hints))
 
     def define(fn):
@@ -54,8 +20,7 @@ def task(
             raise TypeError("@task is for functions, not for %r" % (fn,))
         if "." in getattr(fn, "__qualname__", "").rpartition("<locals>.")[2]:
             raise TypeError("@task is for functions, not for the method %s" % fn.__qualname__)
-        task = Task(fn, timeout, max_attempts, protected, name, secrets, cpu, memory, gpu, where, retry_on, expires,
-                    deadline, schedule, cache, version)
+        task = Task(fn, options)
         _runtime.runtime.add_task(task)
         try:
             fn.__dict__ = Attributes({**vars(fn), **task.methods()})
@@ -82,69 +47,30 @@ class Attributes(dict):
 class Task:
     """A function with the decorator @task, and the options of the decorator."""
 
-    def __init__(
-        self, fn, timeout, max_attempts, protected, name, secrets, cpu, memory, gpu, where, retry_on, expires, deadline,
-        schedule, cache, version
-    ):
-        self.fn, self.protected = fn, is_true(protected)
+    def __init__(self, fn, options):
+        self.fn = fn
         self.type = ""  # the task's name in the cluster; only the node's runner knows it now
         self.release = ""  # of the pack, for calls from the same pack
         self.copy = None  # see of_wrapper
         self.is_copy = False
         self._client = None
-
-        def refuse(option, value, use):
-            raise ValueError("task %s: %s=%r: use %s" % (fn.__name__, option, value, use))
-
-        def read(option, value, convert, default=None):
+        self._spec = {}
+        for option, (kind, value) in options.items():
+            if value is None and kind != "list":  # the default of a list is ()
+                continue
             try:
-                return default if value is None else convert(value)
+                converted = (READERS.get(option) or READERS[kind])(value)
             except ValueError as err:
                 raise ValueError("task %s: %s=%r: %s" % (fn.__name__, option, value, err)) from None
-
-        if name is not None and not re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name):
-            refuse("name", name, "letters, digits and underscores")
-        self.name = name
-        for option, value in ("timeout", timeout), ("expires", expires), ("deadline", deadline):
-            setattr(self, option, read(option, value, nanoseconds, 0))  # 0 means the default
-        self.cache = read("cache", cache or None, cache_age, 0)
-        if version is not None and (type(version) not in (int, str) or version == ""):
-            refuse("version", version, "a number or a text, such as 2")
-        self.version = "" if version is None else str(version)
-        if max_attempts is not None and (type(max_attempts) is not int or max_attempts < 1):
-            refuse("max_attempts", max_attempts, "a whole number, 1 or more")
-        self.max_attempts = max_attempts or (3 if retry_on else 0)  # 0 means the node's default
-        if not isinstance(secrets, (list, tuple)) or not all(isinstance(item, str) for item in secrets):
-            refuse("secrets", secrets, 'a list of names, such as ["API_KEY"]')
-        self.secrets = list(secrets)
-
-        self.cpu = read("cpu", cpu, cpus)
-        self.memory = read("memory", memory, size_in_bytes)
-        if gpu is not None and (type(gpu) is not int or not 0 <= gpu <= 1000):
-            refuse("gpu", gpu, "a whole number")
-        self.gpu = gpu
-        if where is not None and not is_labels(where):
-            refuse("where", where, 'a dict of at most 8 labels, such as {"zone": "eu"}')
-        self.where = where
-        self.retry_on = None if retry_on is None else failure_names(retry_on)
-        if retry_on is not None and self.retry_on is None:
-            refuse("retry_on", retry_on, "a list of exceptions, such as [TimeoutError], or of " + ", ".join(REASONS))
-        if not isinstance(schedule, (str, type(None))) and not (
-            isinstance(schedule, dict) and "cron" in schedule and set(schedule) <= {"cron", "timezone", "missed", "overlap"}
-        ):
-            refuse("schedule", schedule, 'a text such as "0 3 * * *", or a dict with cron, timezone, missed and overlap')
-        self.schedule = schedule  # the node checks what is in it
+            if converted or kind == "failures":  # for the others, an empty value means the default
+                self._spec[option] = converted
+        self.name = self._spec.pop("name", None)
+        if self._spec.get("retry_on"):
+            self._spec.setdefault("max_attempts", 3)
 
     def spec(self):
         """Returns the options that the node needs to know, as JSON values."""
-        options = {name: getattr(self, name) for name in (
-            "protected", "timeout", "expires", "deadline", "max_attempts", "secrets", "cpu", "memory", "gpu", "where",
-            "schedule", "cache", "version",
-        )}
-        options = {name: value for name, value in options.items() if value}
-        if self.retry_on is not None:
-            options["retry_on"] = self.retry_on
-        return options
+        return dict(self._spec)
 
     def methods(self):
         """Returns the methods that the function gets, by name."""
@@ -206,8 +132,8 @@ def nanoseconds(duration):
 
 def cache_age(cache):
     """Converts the option cache to nanoseconds. -1 means results of any age, and 0 no cache."""
-    if cache is True:
-        return -1
+    if cache is True or not cache:
+        return -1 if cache else 0
     from ._forms import parse_bool, parse_nanoseconds
 
     try:
@@ -258,4 +184,48 @@ def is_labels(where):
     )
 
 
-task.__module__ = "pytasks"
+def is_schedule(schedule):
+    """Reports whether schedule is a text, or a dict with the right keys. The node checks what is in it."""
+    fields = {"cron", "timezone", "missed", "overlap"}
+    return isinstance(schedule, str) or isinstance(schedule, dict) and "cron" in schedule and set(schedule) <= fields
+
+
+def failures(retry_on):
+    names = failure_names(retry_on)
+    if names is None:
+        raise ValueError("use a list of exceptions, such as [TimeoutError], or of " + ", ".join(REASONS))
+    return names
+
+
+def checked(is_valid, use, convert=lambda value: value):
+    """Returns a reader that refuses a value unless is_valid accepts it."""
+    def read(value):
+        if not is_valid(value):
+            raise ValueError("use " + use)
+        return convert(value)
+
+    return read
+
+
+READERS = {  # by the name of an option, or else by its kind
+    "gpu": checked(lambda n: type(n) is int and 0 <= n <= 1000, "a whole number"),
+    "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
+    "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),
+
+    "age": cache_age,
+    "bool": is_true,
+    "cpu": cpus,
+    "duration": nanoseconds,
+    "failures": failures,
+    "int": checked(lambda n: type(n) is int, "a whole number"),
+    "labels": checked(is_labels, 'a dict of at most 8 labels, such as {"zone": "eu"}'),
+    "list": checked(
+        lambda names: isinstance(names, (list, tuple)) and all(isinstance(name, str) for name in names),
+        'a list of names, such as ["API_KEY"]', list,
+    ),
+    "moment": nanoseconds,
+    "schedule": checked(is_schedule, 'a text such as "0 3 * * *", or a dict with cron, timezone, missed and overlap'),
+    "size": size_in_bytes,
+    "text": checked(lambda text: isinstance(text, str), "a text"),
+    "version": checked(lambda v: type(v) in (int, str) and v != "", "a number or a text, such as 2", str),
+}
