@@ -8,6 +8,7 @@
 // These tests start real processes of the program, with package harness:
 //
 //	tasks      what a task can ask for, slots, priorities, overload, large arguments
+//	options    each option of a task in each place where users can set it
 //	packs      installing, updating and running packs of every kind
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery

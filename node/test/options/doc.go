@@ -1,0 +1,2 @@
+// Package options tests that each row of wire.TaskOptions works in every place that it names.
+package options
