@@ -1,9 +1,9 @@
 """The pipes between this process and the node."""
 
+import _signal
 import _thread
 import fcntl
 import os
-import signal
 import threading
 
 from pytasks._values import message_of
@@ -60,7 +60,7 @@ def start_stack_thread(fds, read_stack):
     this: it does not run while the main thread is in native code, and it would interrupt system calls."""
 
     def answer_requests():
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they are for the pack's threads
+        _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # they are for the pack's threads
         while os.read(fds[0], 1):
             try:
                 text = read_stack()

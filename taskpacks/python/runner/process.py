@@ -1,13 +1,12 @@
 """Keeps the state of the process the same for every call: streams, environment, settings and threads."""
 
 import _locale
-import _signal
+import _signal  # the module signal only adds enums, which are slow to create
 import fcntl
 import gc
 import io
 import os
 import resource
-import signal
 import sys
 import threading
 import time
@@ -47,11 +46,11 @@ def socket_timeout():
 
 
 # The settings that a task can change for its whole process: for each, a function that reads it and one that writes it.
-SIGNALS = [getattr(signal, "SIG" + name) for name in "HUP INT USR1 USR2 PIPE ALRM TERM CHLD".split()]
+SIGNALS = [getattr(_signal, "SIG" + name) for name in "HUP INT USR1 USR2 PIPE ALRM TERM CHLD".split()]
 SETTINGS = [
     (lambda: list(sys.path), lambda was: sys.path.__setitem__(slice(None), was)),
     (lambda: list(sys.argv), lambda was: setattr(sys, "argv", was)),
-    (lambda: [_signal.getsignal(number) for number in SIGNALS], lambda was: list(map(signal.signal, SIGNALS, was))),
+    (lambda: [_signal.getsignal(number) for number in SIGNALS], lambda was: list(map(_signal.signal, SIGNALS, was))),
     (lambda: os.getpriority(os.PRIO_PROCESS, 0), lambda was: os.setpriority(os.PRIO_PROCESS, 0, was)),
     (sys.getrecursionlimit, sys.setrecursionlimit),
     (sys.gettrace, sys.settrace),

@@ -1,8 +1,8 @@
 """Runs the calls that the node sends, and answers with their results."""
 
+import _signal
 import contextvars
 import os
-import signal
 import sys
 import threading
 import types
@@ -133,7 +133,7 @@ class Worker(_runtime.Runtime):
                 self.writing = False
                 if self.stop_pending:
                     self.stop_pending = False
-                    self.stop(signal.SIGINT, None)
+                    self.stop(_signal.SIGINT, None)
 
     def after_fork(self):
         """Runs in a child process that the pack's code forked. The child must not talk to the
@@ -149,7 +149,7 @@ class Worker(_runtime.Runtime):
         self.channel = Channel(3, 4)
         start_stack_thread(Channel(5, 6).fds, self.read_stack)
         os.register_at_fork(after_in_child=self.after_fork)
-        signal.signal(signal.SIGINT, self.stop)
+        _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
         _logs.show_info()
         try:
@@ -158,7 +158,7 @@ class Worker(_runtime.Runtime):
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
             return 1
         self.importing = False
-        signal.signal(signal.SIGINT, self.stop)  # again, because the pack may have changed it
+        _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
         self.channel.write('{"ready":true}')
         while True:
@@ -228,7 +228,7 @@ class Worker(_runtime.Runtime):
                     _runtime.end_call()
             finally:
                 self.running = False
-                signal.setitimer(signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
+                _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
             return '{"result":%s}' % ("null" if task.ignore_result else self.encode_result(result))
         except BaseException as err:
             return self.error_frame(err, task.is_permanent(err))
