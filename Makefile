@@ -45,15 +45,16 @@ dist: ## build the wheels, archives, .deb and .rpm packages of a release
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: test-deps check lint-scripts ## check the code and run the tests, in about ten minutes
+test: test-deps check lint-scripts ## check the code and run the tests, in about five minutes
 	@.ci/test -short -timeout 20m
-	@python3 -B .ci/pythons.py quick
+	@python3 -B .ci/pythons.py ends
 
 test-all: test test-rest ## run everything: make test, then make test-rest
 
 test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
 	@.ci/install all
 	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"
+	@python3 -B .ci/pythons.py quick
 	@$(call each_fuzz_target,2s)
 
 test-deps: ## install the Debian packages that make test needs; without root, list them

@@ -1,7 +1,8 @@
 """Runs the tests of the Python client and the runner on each Python from 3.8 on.
 
     list    prints the Pythons
-    quick   runs a selection of the tests on each
+    ends    runs a selection of the tests on the oldest and the newest release
+    quick   runs that selection on each, and calls between the oldest and the newest
     all     runs all tests of the client and the runner on each
 
 Versions such as 3.8 3.14 after the command select some of them. The Pythons are those on the PATH, those of pyenv and
@@ -107,7 +108,7 @@ def run(title: str, python: Python, commands: List[List[str]], caller: Optional[
 
 def main(arguments: List[str]) -> int:
     command, *versions = arguments or [""]
-    if command not in ("list", "quick", "all") or not all(re.fullmatch(r"3\.\d+", version) for version in versions):
+    if command not in ("list", "ends", "quick", "all") or not all(re.fullmatch(r"3\.\d+", v) for v in versions):
         sys.exit(__doc__)
     found: Dict[int, Python] = {}
     add(found, list(installed()))
@@ -115,15 +116,17 @@ def main(arguments: List[str]) -> int:
     add(found, programs)
     wanted = sorted({int(version[2:]) for version in versions}) or range(OLDEST, max(found, default=OLDEST) + 1)
     pythons = [found[minor] for minor in wanted if minor in found]
+    released = [python for python in pythons if python.is_released]
+    if command == "ends":
+        pythons = released[:1] + released[1:][-1:]
 
     results = []
     for python in pythons:
         if command == "list":
             print(python.version, python.path)
         else:
-            results.append(run("Python " + python.version, python, QUICK if command == "quick" else ALL))
-    released = [python for python in pythons if python.is_released]
-    if command != "list" and len(released) > 1:
+            results.append(run("Python " + python.version, python, ALL if command == "all" else QUICK))
+    if command in ("quick", "all") and len(released) > 1:
         for caller, node in (released[0], released[-1]), (released[-1], released[0]):
             title = "Python %s calls a node with %s" % (caller.version, node.version)
             results.append(run(title, node, [MIXED], caller))

@@ -66,8 +66,9 @@ func TestEnvSetHidesValue(t *testing.T) {
 	api, url := clienttest.New(t)
 	body := make(chan string, 1)
 	api.Override = func(w http.ResponseWriter, r *http.Request) bool {
-		text, _ := io.ReadAll(r.Body)
-		body <- string(text)
+		if text, _ := io.ReadAll(r.Body); r.Method != http.MethodGet { // the command also looks for the pack
+			body <- string(text)
+		}
 		fmt.Fprintln(w, "{}")
 		return true
 	}

@@ -126,6 +126,9 @@ func TestPython(t *testing.T) {
 	dir := scaffold(t, taskpacks.PackPython)
 	for version, python := range found {
 		t.Run(version, func(t *testing.T) {
+			if testing.Short() && version != "3.8" && found["3.8"] != "" {
+				t.Skip("runs in make test-all")
+			}
 			p, err := openWith(t, dir, python)
 			if err != nil {
 				t.Fatal(err)

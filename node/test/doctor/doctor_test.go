@@ -95,6 +95,7 @@ func TestHealthyMachine(t *testing.T) {
 }
 
 func TestSharedFolderOfRoot(t *testing.T) {
+	harness.SkipIfShort(t)
 	needRoot(t)
 	harness.NeedPython(t)
 	shared := t.TempDir()
@@ -142,6 +143,7 @@ func TestDataDirectory(t *testing.T) {
 
 // TestBrokenMounts runs the checks in a mount namespace, after a shell script has changed it.
 func TestBrokenMounts(t *testing.T) {
+	harness.SkipIfShort(t)
 	needRoot(t)
 	harness.NeedPython(t)
 	if out, err := exec.Command("unshare", "--mount", "true").CombinedOutput(); err != nil {
@@ -180,6 +182,7 @@ int cuDeviceGetName(char *name, int size, int device) { strcpy(name, "Mock 100")
 `
 
 func TestGPUsAndRequirements(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	lib := t.TempDir()
 	write(t, filepath.Join(lib, "cuda.c"), driver)
@@ -231,6 +234,7 @@ func TestJoin(t *testing.T) {
 
 // TestRunningNode checks a node of a cluster while it runs a task, with the node's own options.
 func TestRunningNode(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	nodes := harness.StartCluster(t, 3)
 	node := nodes[0]

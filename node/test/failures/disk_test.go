@@ -185,6 +185,7 @@ func TestLowDiskSpace(t *testing.T) {
 // and does not start again until there is space. The other nodes keep working. When the disks of
 // all nodes are full, nothing that was acknowledged is lost.
 func TestDiskFull(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := startOnSmallDisks(t, 3)
 	admin := harness.Bearer(ps[0].Login("admin", ps.AdminPassword()))
 	var mu sync.Mutex

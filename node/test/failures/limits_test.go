@@ -56,6 +56,7 @@ func workBatch(tasks int, ms int, options string) string {
 // journal of the tasks must show that no more than three ever ran at once. In the end, all three slots
 // must be free.
 func TestLimitHolds(t *testing.T) {
+	harness.SkipIfShort(t)
 	tasks := 10_000
 	if testing.Short() {
 		tasks = 400

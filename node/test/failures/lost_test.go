@@ -83,6 +83,7 @@ func TestNodeLost(t *testing.T) {
 // TestStop stops a node with SIGTERM. It finishes the tasks that end in time and requeues the rest
 // without using up an attempt. It exits with status 0, and has the same id after a restart.
 func TestStop(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2", "--drain-timeout", "5s")
 	ps.WaitAllRunTasks()
 	for _, role := range roles() {

@@ -16,6 +16,7 @@ import (
 // cluster has everything that was acknowledged and runs the lost nodes' tasks again. New nodes can
 // join it, but a node of the old cluster cannot.
 func TestRecover(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	survivor, lost := ps[0], ps[1:]

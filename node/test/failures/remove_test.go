@@ -13,6 +13,7 @@ import (
 // the tasks in it. Then one of the two nodes that have them is lost and removed, and the other is lost,
 // too. The arguments must be on the disk that remains, like the tasks.
 func TestLargeArgumentsAfterRemove(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	late := ps.Without(ps.Leader())[0]
 	others := ps.Without(late)

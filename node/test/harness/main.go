@@ -19,3 +19,12 @@ func Main(m *testing.M) {
 	}
 	os.Exit(code)
 }
+
+// SkipIfShort leaves a test to make test-all. It is for tests that cannot be made cheap, if
+// make test has another one for the same subject.
+func SkipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
+}

@@ -155,6 +155,7 @@ func TestDevSignals(t *testing.T) {
 
 // TestNothingIsLeft ends programs with a running task in several ways. Several nodes run at once.
 func TestNothingIsLeft(t *testing.T) {
+	harness.SkipIfShort(t)
 	t.Parallel()
 	dev := []string{harness.Program(t), "dev", "waits.py"}
 	for name, tt := range map[string]struct {
@@ -197,6 +198,7 @@ func TestNothingIsLeft(t *testing.T) {
 
 // TestDevPackages: the program and its tasks use the user's Python, and import the same packages.
 func TestDevPackages(t *testing.T) {
+	harness.SkipIfShort(t)
 	t.Parallel()
 	u := newUser(t)
 	u.write("which.py", `import importlib, sys

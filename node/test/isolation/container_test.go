@@ -23,9 +23,6 @@ tar -c . | docker import - "$1"`
 // starts at once.
 func inContainer(options ...string) func(*testing.T, *node) {
 	return func(t *testing.T, n *node) {
-		if testing.Short() && options == nil { // the other container says enough about Docker
-			t.Skip("runs in make test-all")
-		}
 		if out, err := exec.Command("docker", "version").CombinedOutput(); err != nil {
 			t.Skipf("no Docker engine answers: %v %s", err, out)
 		}

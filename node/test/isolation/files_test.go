@@ -53,6 +53,7 @@ func (n *node) newWorker() {
 
 // TestErrorNamesTaskUser checks the error of a task that cannot change the file of an earlier one.
 func TestErrorNamesTaskUser(t *testing.T) {
+	harness.SkipIfShort(t)
 	n := rootNode.newNode(t, "default")
 	n.startWith("sharer", "appender")
 	for task, args := range n.writers() {
@@ -111,6 +112,7 @@ func TestTaskUser(t *testing.T) {
 // TestOddDataDirectory runs tasks with a data directory that is behind a link and has an odd name.
 // It also passes a variable on.
 func TestOddDataDirectory(t *testing.T) {
+	harness.SkipIfShort(t)
 	for _, platform := range []platform{rootNode, userNode, accountNode} {
 		t.Run(platform.name, func(t *testing.T) {
 			n := platform.newNode(t, "default")
@@ -144,6 +146,7 @@ func TestOddDataDirectory(t *testing.T) {
 
 // TestFirstLandlock checks Python's file functions with the Landlock of Linux 5.13 to 5.18.
 func TestFirstLandlock(t *testing.T) {
+	harness.SkipIfShort(t)
 	for _, platform := range []platform{rootNode, userNode} {
 		t.Run(platform.name, func(t *testing.T) {
 			platform.landlock = 1

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -21,8 +22,15 @@ type pair struct {
 }
 
 func TestIsolation(t *testing.T) {
+	usual := userNode
+	if os.Geteuid() == 0 {
+		usual = rootNode
+	}
 	for _, platform := range platforms {
 		t.Run(platform.name, func(t *testing.T) {
+			if platform.name != usual.name {
+				harness.SkipIfShort(t)
+			}
 			p := pair{platform, platform.newNode(t, "off"), platform.newNode(t, "default")}
 			nodes := []*node{p.open, p.isolated}
 			t.Cleanup(func() { // so that the neighbors tidy up

@@ -25,6 +25,7 @@ func countByNode(ps harness.Cluster, n int) map[string]int {
 // restart and after other nodes have led, until it is resumed. No request fails. The last node that
 // accepts tasks cannot be drained without --force.
 func TestDrainUntilResumed(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "4", "--drain-timeout", "3s")
 	ps.WaitAllRunTasks()
 	drained := ps.Leader()

@@ -16,6 +16,7 @@ import (
 // TestPipInstall installs the Python client from a node into an empty virtual environment, calls a
 // task, and installs the client again after the packs have changed.
 func TestPipInstall(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	env := filepath.Join(t.TempDir(), "env")
 	if out, err := exec.Command("python3", "-m", "venv", env).CombinedOutput(); err != nil {

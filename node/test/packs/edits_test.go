@@ -42,6 +42,7 @@ func (v programVersion) save(t *testing.T) string {
 // TestCacheAfterEdits installs generated programs, and again after each random edit. The answers of their
 // cached tasks must be those of a local run. The client's test_edits.py tries thousands of edits without a node.
 func TestCacheAfterEdits(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	const seed, programs, edits = "1", "6", "3"
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "tests/programs.py", seed, programs, edits)

@@ -34,6 +34,7 @@ func setKey(p *harness.Process, value string, packs ...string) {
 // cluster secret was rotated, the leader was lost, and a snapshot was restored. No other pack gets
 // it, and it is nowhere in plain text.
 func TestEnv(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	dir := t.TempDir()

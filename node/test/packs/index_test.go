@@ -54,6 +54,7 @@ func zipOf(t *testing.T, pack, parent string) []byte {
 // different SHA-256 is rejected, and so are addresses of this machine unless --allow-private is
 // given.
 func TestIndex(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	archive := zipOf(t, "classic", "pytasks-classic-master")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -16,6 +16,7 @@ import (
 // TestItemsOfKilledNode: clients of the other nodes follow a generator while its node is killed. They
 // get the items of the first attempt, learn that the task starts again, and get all items.
 func TestItemsOfKilledNode(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()

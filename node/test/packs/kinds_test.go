@@ -58,6 +58,7 @@ func copyToTemp(t *testing.T, source string) string {
 // all, including one that joins later. It also covers code that fails, and a pack that most nodes
 // cannot run.
 func TestPackKinds(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	kinds := []struct {

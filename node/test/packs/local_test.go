@@ -60,6 +60,7 @@ if __name__ == "__main__":
 
 // TestScriptPrintsTheSame runs a tasks.py from Windows, with a module queue.py beside it, locally and on a node.
 func TestScriptPrintsTheSame(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 1)
 	client, err := filepath.Abs("../../../taskpacks/python/client")

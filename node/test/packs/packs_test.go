@@ -141,6 +141,7 @@ func TestPacks(t *testing.T) {
 // TestPackFails runs code that fails in many ways. Each failure must end with its own message, and
 // harm neither the node nor other tasks.
 func TestPackFails(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 1, "--cpus", "2", "--task-max-memory", "256MiB", "--max-result", "1MiB")
 	p := ps[0]

@@ -133,6 +133,7 @@ if __name__ == "__main__":
 
 // TestPythonFollowsLogAcrossNodes kills the node from which a program reads the log of a task on another node.
 func TestPythonFollowsLogAcrossNodes(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	shared := t.TempDir()
 	ps := harness.StartClusterWith(t, []string{"--task-read", shared, "--label", "runs=yes"}, nil, nil)

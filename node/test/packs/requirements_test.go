@@ -12,6 +12,7 @@ import (
 // TestScriptPinsAnotherClient checks that the script runs, and that its author and the operator both
 // learn that the pin has no effect.
 func TestScriptPinsAnotherClient(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	p := harness.StartCluster(t, 1)[0]
 	client, err := filepath.Abs("../../../taskpacks/python/client")

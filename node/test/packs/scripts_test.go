@@ -117,6 +117,7 @@ func TestScripts(t *testing.T) {
 // TestScriptProgram starts a script with Python, as people do. Its tasks call each other on the cluster, and
 // the program works again after the cluster has removed the script.
 func TestScriptProgram(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 1, "--slots", "4")
 	client, err := filepath.Abs("../../../taskpacks/python/client")
@@ -158,6 +159,7 @@ if __name__ == "__main__":
 
 // TestScriptErrors checks what people see if a node cannot use their script.
 func TestScriptErrors(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 1)
 	for source, want := range map[string]string{

@@ -29,6 +29,7 @@ func writePack(t *testing.T, name string, files map[string]string) string {
 
 // TestStack: every node can return the stack trace of a task, whichever node runs it.
 func TestStack(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()

@@ -323,13 +323,13 @@ func (m *machine) submit(t *testing.T, options string) (id string) {
 		http.StatusOK), "id")
 }
 
-// TestManyNodes starts a cluster of a hundred nodes, or thirty with -short, and kills a third of them,
+// TestManyNodes starts a cluster of a hundred nodes, or fifteen with -short, and kills a third of them,
 // including two of the five voters. The rest keeps working, and the cluster is complete again when
 // the others are back.
 func TestManyNodes(t *testing.T) {
 	size := 100
 	if testing.Short() {
-		size = 30
+		size = 15
 	}
 	simulate(t, size, func(t *testing.T, w *world) {
 		voters := w.leader().node().Parts().Cluster.Status().Voters

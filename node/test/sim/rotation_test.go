@@ -26,7 +26,7 @@ import (
 func TestKillDuringRotation(t *testing.T) {
 	seeds := 20
 	if testing.Short() {
-		seeds = 4
+		seeds = 2
 	}
 	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -18,8 +19,8 @@ import (
 
 // Flags of TestSim, see doc.go.
 var (
-	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 10 with -short, or 5 with the race detector")
-	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1")
+	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 3 with -short, or 5 with the race detector")
+	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1, or 4 with -short")
 	allUsers  = flag.Bool("sim.users", false, "run the stories of several users with all seeds, not every fifth")
 )
 
@@ -40,17 +41,17 @@ const (
 // the faults but not the order of goroutines, so it may take several runs to see a failure again.
 func TestSim(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // saves a third of the time
-	seeds := *seedCount
+	first, seeds := max(*firstSeed, 1), *seedCount
 	switch {
 	case seeds == 0 && raceEnabled():
 		seeds = 5
 	case seeds == 0 && testing.Short():
-		seeds = 10
+		first, seeds = cmp.Or(*firstSeed, 4), 3 // between them, the seeds 4 to 6 have all settings of varySettings
 	case seeds == 0:
 		seeds = 60
 	}
 	for i := range seeds {
-		seed := max(*firstSeed, 1) + uint64(i)
+		seed := first + uint64(i)
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			var w *world

@@ -15,6 +15,7 @@ import (
 // TestRetryMany retries thousands of failed tasks while the leader is killed. Each must be retried
 // exactly once, although the retries fail, too, while the test still sends requests.
 func TestRetryMany(t *testing.T) {
+	harness.SkipIfShort(t)
 	const tasks, page = 3000, 250
 	ps := harness.StartCluster(t, 3, "--cpus", "8")
 	ps.WaitAllRunTasks()

@@ -139,6 +139,7 @@ func TestLargeValues(t *testing.T) {
 // answered, and later all nodes. The tasks still run with the arguments that were sent, and their
 // results stay.
 func TestLargeValuesSurviveKills(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	rounds := 3
 	if testing.Short() {
@@ -177,6 +178,7 @@ func TestLargeValuesSurviveKills(t *testing.T) {
 // TestLargeValuesReachNewNodes checks that new voters get every blob that a task refers to,
 // including those of tasks that are in a snapshot and no longer in the log.
 func TestLargeValuesReachNewNodes(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3)
 	var all, ids []string
 	for i := range 6 {

@@ -16,6 +16,7 @@ import (
 // TestSlots checks that nodes with 1 and 8 slots get tasks in proportion and never more than they
 // have slots for, and that a long task does not wait for a busy slot while another one is free.
 func TestSlots(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartClusterWith(t, []string{"--cpus", "1"}, []string{"--cpus", "8"})
 	slots := map[string]int{"n1": 1, "n2": 8}
 	ps.WaitAllRunTasks()

@@ -25,6 +25,9 @@ func forEachPairing(t *testing.T, r release, test func(*testing.T, pairing)) {
 		{"new client, old node", after, before},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.tools == after {
+				harness.SkipIfShort(t)
+			}
 			t.Parallel()
 			p := pairing{node: harness.StartDev(t, c.node)}
 			if p.tools = p.node; c.tools != c.node {

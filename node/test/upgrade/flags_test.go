@@ -87,6 +87,7 @@ func flagsOf(help string) map[string][]string {
 // TestSettings checks that the configuration file, the flags and the environment variables of each
 // release's nodes mean the same to this program.
 func TestSettings(t *testing.T) {
+	harness.SkipIfShort(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		before, after := r.program(t), harness.Program(t)
 		print := []string{"start", "--print-config"}

@@ -36,6 +36,7 @@ var goProgram = regexp.MustCompile("(?s)```go\n(package main\n.*?)```")
 // TestGoPrograms builds the Go programs in the documents of each release with today's packages, in a
 // module of their own.
 func TestGoPrograms(t *testing.T) {
+	harness.SkipIfShort(t)
 	forEach(t, releases, func(t *testing.T, r release) {
 		found := 0
 		for page, text := range r.documents(t) {
