@@ -104,10 +104,13 @@ func someTasks(round int) (bodies []string) {
 func (u user) look(name, text string) {
 	u.sees(text)
 	u.Until(`[...document.images].every((image) => image.naturalWidth > 0)`)
-	u.inAllLooks(name, u.Screenshot)
-	if *busyFor > 0 {
-		return // the checks would walk through hundreds of tasks with the Tab key
+	if *busyFor > 0 { // the README needs one look, and the checks would walk through hundreds of tasks with the Tab key
+		u.Viewport(1280, 400, false)
+		u.ColorScheme("light")
+		u.Screenshot(name)
+		return
 	}
+	u.inAllLooks(name, u.Screenshot)
 	u.inAllLooks(name, func(picture string) {
 		for _, problem := range u.AccessibilityProblems() {
 			u.t.Errorf("%s: %s", picture, problem)
