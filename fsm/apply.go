@@ -53,7 +53,7 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 	}
 	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, len(e.Commands))}}
 	s.now, a.byHolder = max(s.now, e.NowMs), s.Level() >= Level3
-	a.openRates()
+	s.index.ready.Advance(s.now)
 	outs := make([]*Outcome, len(e.Commands))
 	for i, c := range e.Commands {
 		var err error
@@ -193,14 +193,15 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 	// A scheduled task with a Cache must wait for the Tick, which looks for a cached result.
 	canSkipTick := old.Status == Status_RETRY || old.Status == Status_SCHEDULED && old.Cache == nil
 	isReady := old.Status == Status_PENDING || canSkipTick && old.dueAt() <= a.now
+	l := a.index.tasks[Key(old.Key)]
 	if !isReady || old.IsOver(a.now) || a.index.isAbandoned(old) || c.Attempt != old.Attempt+1 ||
-		!a.canAssign(c.NodeBoot) || !a.index.mayStart(old) {
+		!a.canAssign(c.NodeBoot) || !a.index.ready.MayStart(&l.Task) {
 		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
 	}
 	t := old.clone()
 	t.assign(a.clock(), c.NodeBoot)
 	a.putTask(old, t)
-	a.countStart(t)
+	a.index.ready.CountStart(&l.Task)
 	return &Outcome{Status: t.Status}, nil
 }
 
@@ -349,7 +350,7 @@ func (a *applier) tick(c *Tick) (*Outcome, error) {
 		if t.dueMs > a.now || len(due) >= int(c.Limit-ended) {
 			return false
 		}
-		due = append(due, t.key)
+		due = append(due, t.Key)
 		return true
 	})
 	for _, k := range due {

@@ -70,6 +70,45 @@ func benchApply(b *testing.B, actor *Actor) {
 	b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(100*b.N), "us/task")
 }
 
+// BenchmarkQueued takes tasks through the ready queue, as if the nodes were busy: each entry queues 100,
+// assigns those of the entry before, and has the results of the entry before that.
+func BenchmarkQueued(b *testing.B) {
+	for _, keys := range []int{0, 100} {
+		b.Run(fmt.Sprint("keys=", keys), func(b *testing.B) {
+			m := benchCluster(b)
+			m.cfg.Observe = func(Changes) {} // do not keep the changes
+			log := make([]*raft.Log, b.N)
+			for i := range log {
+				var cmds []*Command
+				for j := 100 * i; j < 100*(i+1); j++ {
+					n := task(j)
+					if keys > 0 {
+						n.Limit = &Limit{Key: fmt.Sprint(j % keys), Running: 2, Rate: &Rate{Tasks: 100, PerMs: 1000}}
+					}
+					if cmds = append(cmds, submit(n)); i > 1 {
+						cmds = append(cmds, finish(k(j-200), 1, `1`))
+					}
+					if i > 0 {
+						cmds = append(cmds, assign(k(j-100), 1, place(1, 1)))
+					}
+				}
+				log[i] = encoded(b, m.index+1+uint64(i), m.clock+20*int64(i), cmds...)
+			}
+			b.ReportAllocs()
+			b.ResetTimer()
+			for _, l := range log {
+				m.FSM().Apply(l)
+				for _, line := range m.PendingLines(plain("p")) {
+					m.VisitPending(line, 0, func(PendingTask) bool { return true })
+				}
+			}
+			if got, want := m.Counts().Finished, 100*max(0, b.N-2); got != want {
+				b.Fatalf("%d tasks have finished, want %d", got, want)
+			}
+		})
+	}
+}
+
 // BenchmarkFlush writes memtables with flushSize finished tasks.
 func BenchmarkFlush(b *testing.B) {
 	for _, bench := range actors {

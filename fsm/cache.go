@@ -61,7 +61,7 @@ func (s *State) EqualTask(t *Task) (*Task, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if c := s.index.calls[t.waitKey()]; c != nil && c.runner != nil {
-		return s.task(c.runner.key)
+		return s.task(c.runner.Key)
 	}
 	return nil, nil
 }
@@ -169,7 +169,7 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 			break
 		}
 		first, _ := c.waiting.Min()
-		old, err := a.task(first.key)
+		old, err := a.task(first.Key)
 		if err != nil {
 			return answered, err
 		}
@@ -200,7 +200,7 @@ func (a *applier) cacheOutcome(t *Task) error {
 		return nil
 	}
 	c := a.index.calls[t.waitKey()]
-	if c == nil || c.runner == nil || c.runner.key != Key(t.Key) || c.waiting.Len() == 0 {
+	if c == nil || c.runner == nil || c.runner.Key != Key(t.Key) || c.waiting.Len() == 0 {
 		return nil // no task waits for t
 	}
 	if t.Reason == ReasonError || t.Reason == ReasonPanic {

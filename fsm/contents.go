@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	"pytasks/fsm/internal/ready"
 	"pytasks/fsm/store"
 )
 
@@ -26,6 +27,7 @@ type contents struct {
 	workflows     map[Key]*Workflow          // those that have not finished
 	workflowBytes int64                      // see Workflow.listBytes; of those that have not finished
 	workflowsOf   map[string]*ownerWorkflows // the same by owner
+	limits        map[string]*TypeLimit      // by task type, "pack.*" or "*"
 	auth          authState
 	auditBytes    [auditClasses]int64 // size of each class
 	events        eventState
@@ -45,7 +47,8 @@ type contents struct {
 // the state to db and these parts. Open calls that function at once, and a restore calls it with mu
 // held.
 func (s *State) load(db *store.DB) (use func(), err error) {
-	c := &contents{db: db, mem: newMemtable(), index: newIndex(), uploads: newUploads()}
+	mem := newMemtable()
+	c := &contents{db: db, mem: mem, index: newIndex(ready.New(mem.rates.put)), uploads: newUploads()}
 	var level uint32
 	err = db.View(func(tx store.Tx) error {
 		level = storedLevel(tx)

@@ -71,7 +71,7 @@ func (a *applier) endOverdue(limit uint32) (ended uint32, err error) {
 		if !ok || l.endsMs > a.now {
 			break
 		}
-		old, err := a.task(l.key)
+		old, err := a.task(l.Key)
 		if err != nil {
 			return ended, err
 		}
@@ -112,5 +112,5 @@ func endsBefore(a, b *unfinishedTask) bool {
 	if a.endsMs != b.endsMs {
 		return a.endsMs < b.endsMs
 	}
-	return bytes.Compare(a.key[:], b.key[:]) < 0
+	return bytes.Compare(a.Key[:], b.Key[:]) < 0
 }

@@ -3,9 +3,10 @@ package fsm
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/google/btree"
+
+	"pytasks/fsm/internal/ready"
 )
 
 // Priorities range from 0 to MaxPriority. Tasks with a higher priority run first.
@@ -17,22 +18,17 @@ const (
 // unfinishedTask is the index's entry for one unfinished task. It has what the scheduler needs to
 // choose a task without reading the store.
 type unfinishedTask struct {
-	key       Key
-	line      *Line // in which it waits while it is pending
-	status    Status
-	order     uint64     // Task.Order
-	place     uint64     // in line, see turnsPerTask
-	keyed     *keyedTask // nil if it has no limit key
-	call      *call      // nil if it neither waits for equal tasks nor lets them wait, see joinCall
-	dueMs     int64      // Task.dueAt
-	endsMs    int64      // Task.EndsAt
-	nodeBoot  *NodeBoot  // of the current or last attempt
-	attempt   uint32
-	bytes     int   // of args and log
-	blobBytes int64 // of the blobs that it refers to
-	isStep    bool  // it belongs to a step of a workflow, and is not one of its parts
-	inStore   bool  // the store has a record of it
-	record    *Task // nil if it is not cached, see cacheRecord
+	ready.Task
+	status   Status
+	attempt  uint32
+	call     *call     // nil if it neither waits for equal tasks nor lets them wait, see joinCall
+	dueMs    int64     // Task.dueAt
+	endsMs   int64     // Task.EndsAt
+	nodeBoot *NodeBoot // of the current or last attempt
+	bytes    int       // of args and log
+	isStep   bool      // it belongs to a step of a workflow, and is not one of its parts
+	inStore  bool      // the store has a record of it
+	record   *Task     // nil if it is not cached, see cacheRecord
 
 	prev, next *unfinishedTask // in the list of its node's tasks
 }
@@ -41,13 +37,7 @@ type unfinishedTask struct {
 type nodeTasks struct {
 	first *unfinishedTask
 	count int
-	load  map[workKey]int // number of tasks; no entry is 0
-}
-
-// workKey is a kind of task in the index, like Work. The queue stands for what the tasks need.
-type workKey struct {
-	taskType string
-	queue    *taskQueue
+	load  Load // no entry is 0
 }
 
 func (g *nodeTasks) add(l *unfinishedTask) {
@@ -56,7 +46,7 @@ func (g *nodeTasks) add(l *unfinishedTask) {
 	}
 	g.first = l
 	g.count++
-	g.load[workKey{l.line.Type, l.line.queue}]++
+	g.load[Work{l.Line.Type, l.Line.Queue.Needs}]++
 }
 
 func (g *nodeTasks) remove(l *unfinishedTask) {
@@ -70,70 +60,20 @@ func (g *nodeTasks) remove(l *unfinishedTask) {
 	}
 	l.prev, l.next = nil, nil
 	g.count--
-	work := workKey{l.line.Type, l.line.queue}
+	work := Work{l.Line.Type, l.Line.Queue.Needs}
 	if g.load[work]--; g.load[work] == 0 {
 		delete(g.load, work)
 	}
 }
 
-// packTasks counts the unfinished tasks that need one release of one pack.
-type packTasks struct {
-	key   string // PackKey
-	count int
-}
-
-// QueueKey is what a task needs of its node. Tasks with the same needs wait in the same queue.
-type QueueKey struct {
-	Pack  string  // PackKey
-	Where string  // labels, see FormatWhere
-	Needs Amounts // resources
-}
-
-// isPlain reports whether tasks in the queue need no more than their pack and one CPU.
-func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == oneCPU }
-
-// taskQueue is the queue of tasks with the same needs. It consists of lines.
-type taskQueue struct {
-	key   QueueKey
-	pack  *packTasks
-	count int     // of its lines, including those without a pending task
-	lines []*Line // those with a task that no limit key holds back
-}
-
-// internedType is a task type in one release of its pack. The index stores each only once.
-type internedType struct {
-	name, release string
-	pack          *packTasks
-	limits        []*typeLimit // that apply to the type
-}
-
-type typeKey struct{ name, release string }
-
 // index finds unfinished tasks, for example by status, node and pack. It is derived from the records.
-// Each task is in exactly one of these: the pending tasks of its line, due, and byNode.
+// Each task is in exactly one of these: the pending tasks of ready, due, and byNode.
 type index struct {
 	tasks       map[Key]*unfinishedTask
 	counts      [Status_REVOKED + 1]int // tasks by status
-	bytes       int64                   // of the tasks' args, logs and blobs
 	cachedBytes int                     // size of the cached records, see cacheRecord
-	packs       map[string]*packTasks   // by PackKey
-	types       map[typeKey]*internedType
-	owners      map[string]*ownerTasks // by user
 
-	// Pending tasks.
-	queues     map[QueueKey]*taskQueue
-	special    int // number of queues that are not plain
-	lines      map[lineKey]*Line
-	newestLine *Line  // of the last new task; nil before the first
-	newest     uint64 // highest order of a task
-	turns      uint64 // places given behind the newest task, see turnsPerTask
-
-	// Limits.
-	keys     map[string]*limitKey  // by name
-	limits   map[string]*typeLimit // by task type, "pack.*" or "*"
-	rates    rates
-	byOwner  bool                              // the level is at least Level3, see sharedkeys.go
-	keyNodes *btree.FreeListG[*unfinishedTask] // shared by the trees of all limit keys, to save memory
+	ready *ready.Queue // knows all tasks, and which of the pending ones may start
 
 	// due has the tasks that are SCHEDULED or in RETRY, by due time. It also has the STARTED steps with
 	// parts, which no node runs.
@@ -154,39 +94,32 @@ type index struct {
 	packChanges *packChanges // see WatchPacks
 }
 
-func newIndex() *index {
+func newIndex(queue *ready.Queue) *index {
 	return &index{
+		tasks:       map[Key]*unfinishedTask{},
+		ready:       queue,
+		due:         btree.NewG(32, dueBefore),
+		ending:      btree.NewG(32, endsBefore),
+		byNode:      map[uint32]*nodeTasks{},
+		runs:        map[string]map[*unfinishedTask]bool{},
+		steps:       map[Key]int{},
+		parts:       map[Key]*partGroup{},
+		abandoned:   map[Key]*partGroup{},
+		calls:       map[string]*call{},
+		unanswered:  btree.NewG(8, callBefore),
 		packChanges: newPackChanges(),
-
-		tasks:      map[Key]*unfinishedTask{},
-		packs:      map[string]*packTasks{},
-		types:      map[typeKey]*internedType{},
-		owners:     map[string]*ownerTasks{},
-		queues:     map[QueueKey]*taskQueue{},
-		lines:      map[lineKey]*Line{},
-		keys:       map[string]*limitKey{},
-		limits:     map[string]*typeLimit{},
-		rates:      newRates(),
-		keyNodes:   btree.NewFreeListG[*unfinishedTask](btree.DefaultFreeListSize),
-		due:        btree.NewG(32, dueBefore),
-		ending:     btree.NewG(32, endsBefore),
-		byNode:     map[uint32]*nodeTasks{},
-		runs:       map[string]map[*unfinishedTask]bool{},
-		steps:      map[Key]int{},
-		parts:      map[Key]*partGroup{},
-		abandoned:  map[Key]*partGroup{},
-		calls:      map[string]*call{},
-		unanswered: btree.NewG(8, callBefore),
 	}
 }
 
-func orderBefore(a, b *unfinishedTask) bool { return a.order < b.order }
+func orderBefore(a, b *unfinishedTask) bool { return a.Order < b.Order }
+
+func compareOrder(a, b *unfinishedTask) int { return cmp.Compare(a.Order, b.Order) }
 
 func dueBefore(a, b *unfinishedTask) bool {
 	if a.dueMs != b.dueMs {
 		return a.dueMs < b.dueMs
 	}
-	return a.order < b.order
+	return a.Order < b.Order
 }
 
 // set updates the index after a change of task t. It reports whether the store has a record of t as
@@ -199,7 +132,7 @@ func (x *index) set(t *Task) (inStore bool) {
 		if l.call != nil {
 			x.leaveCall(l)
 		}
-		x.unlink(l, t.Status == Status_STARTED)
+		x.unlink(l)
 		x.cacheRecord(l, nil)
 		inStore = l.inStore
 	}
@@ -212,42 +145,31 @@ func (x *index) set(t *Task) (inStore bool) {
 			x.setRun(t, l)
 		}
 		if l != nil {
-			x.forget(l)
+			x.ready.Remove(&l.Task)
 		}
 		return inStore
 	}
 	if l == nil {
-		l = &unfinishedTask{key: key, line: x.lineFor(t)}
-		l.line.count++
-		if t.Limit != nil {
-			l.keyed = &keyedTask{key: x.keyFor(t.Limit.Key), limit: t.Limit}
-			l.keyed.key.tasks++
-			l.keyed.key.limit = t.Limit
-		}
+		l = &unfinishedTask{Task: ready.Task{Key: key}}
+		x.ready.Add(&l.Task, &ready.Kind{
+			Type: t.Type, Release: t.Release, Where: t.Where, Needs: t.Resources.Needs(),
+			Priority: uint8(min(t.Priority, MaxPriority)), Owner: t.Owner, LimitKey: t.Limit.GetKey(),
+			Limit:    ready.Limit{Running: t.Limit.GetRunning(), Rate: t.Limit.GetRate().plain()},
+		})
 		x.tasks[key] = l
 	}
-	l.bytes, l.blobBytes = len(t.Args)+len(t.Log), t.blobBytes()
-	l.status, l.order, l.dueMs, l.attempt = t.Status, t.Order, t.dueAt(), t.Attempt
+	l.status, l.dueMs, l.attempt, l.bytes = t.Status, t.dueAt(), t.Attempt, len(t.Args)+len(t.Log)
 	l.nodeBoot, l.endsMs, l.isStep = t.NodeBoot, t.EndsAt(), t.Step != nil && t.Step.Part == 0
 	if t.Schedule != nil {
 		x.setRun(t, l)
 	}
+	x.ready.Set(&l.Task, l.state(), t.Order, int64(l.bytes)+t.blobBytes())
 	x.link(l)
 	if t.Cache != nil {
 		x.joinCall(t, l)
 	}
 	x.cacheRecord(l, t)
 	return inStore
-}
-
-// forget removes a finished task from its line and its limit key.
-func (x *index) forget(l *unfinishedTask) {
-	if l.keyed != nil {
-		l.keyed.key.tasks--
-		x.update(l.keyed.key, l)
-	}
-	l.line.count--
-	x.forgetIfUnused(l.line)
 }
 
 const (
@@ -273,101 +195,47 @@ func (x *index) cacheRecord(l *unfinishedTask, t *Task) {
 	}
 }
 
-// internType returns the index's only copy of a task type and release, and adds it if necessary.
-func (x *index) internType(taskType, release string) *internedType {
-	if t := x.types[typeKey{taskType, release}]; t != nil {
-		return t
+func (l *unfinishedTask) state() ready.State {
+	switch {
+	case l.status == Status_PENDING:
+		return ready.Pending
+	case l.status == Status_STARTED && l.nodeBoot != nil:
+		return ready.Running
 	}
-	taskType, release = strings.Clone(taskType), strings.Clone(release) // do not keep the log entry in memory
-	key := PackKey(taskType, release)
-	p := x.packs[key]
-	if p == nil {
-		p = &packTasks{key: key}
-		x.packs[key] = p
-	}
-	t := &internedType{taskType, release, p, x.limitsOf(taskType)}
-	x.types[typeKey{taskType, release}] = t
-	return t
-}
-
-// forgetRelease removes the entries of a release that no unfinished task needs.
-func (x *index) forgetRelease(pack, release string) {
-	key := PackKey(pack, release)
-	delete(x.packs, key)
-	delete(x.queues, QueueKey{Pack: key, Needs: oneCPU})
-	for k := range x.types {
-		if k.release == release && PackOf(k.name) == pack {
-			delete(x.types, k)
-		}
-	}
+	return ready.Waiting
 }
 
 // link adds a task to the parts of the index that depend on its status.
 func (x *index) link(l *unfinishedTask) {
 	x.counts[l.status]++
-	l.line.queue.pack.count++
-	x.countSize(l, 1)
 	if l.endsMs != 0 {
 		x.ending.ReplaceOrInsert(l)
 	}
-	switch {
-	case l.status == Status_PENDING:
-		x.enqueue(l)
-	case l.nodeBoot != nil && l.status == Status_STARTED:
+	switch l.state() {
+	case ready.Running:
 		g := x.byNode[l.nodeBoot.GetNode()]
 		if g == nil {
-			g = &nodeTasks{load: map[workKey]int{}}
+			g = &nodeTasks{load: Load{}}
 			x.byNode[l.nodeBoot.GetNode()] = g
 		}
 		g.add(l)
-		x.countRunning(l, 1)
-	default:
+	case ready.Waiting:
 		x.due.ReplaceOrInsert(l)
-	}
-	if l.keyed != nil {
-		x.update(l.keyed.key, l)
 	}
 }
 
-// unlink undoes link, before the task changes. started reports whether the change starts the task. If the
-// task has a limit key, the caller must call link or forget next.
-func (x *index) unlink(l *unfinishedTask, started bool) {
+// unlink undoes link, before the task changes.
+func (x *index) unlink(l *unfinishedTask) {
 	x.counts[l.status]--
-	l.line.queue.pack.count--
-	x.countSize(l, -1)
 	if l.endsMs != 0 {
 		x.ending.Delete(l)
 	}
-	switch {
-	case l.status == Status_PENDING:
-		x.dequeue(l, started)
-	case l.nodeBoot != nil && l.status == Status_STARTED:
+	switch l.state() {
+	case ready.Running:
 		x.byNode[l.nodeBoot.GetNode()].remove(l)
-		x.countRunning(l, -1)
-	default:
+	case ready.Waiting:
 		x.due.Delete(l)
 	}
-}
-
-// countSize adds a task to the totals of the index and of its owner if by is 1, and removes it if by is -1.
-func (x *index) countSize(l *unfinishedTask, by int64) {
-	size := by * (int64(l.bytes) + l.blobBytes)
-	x.bytes += size
-	l.line.owner.bytes += size
-	l.line.owner.count += by
-}
-
-// queueFor returns the queue for certain needs, and adds it if necessary.
-func (x *index) queueFor(key QueueKey, pack *packTasks) *taskQueue {
-	q := x.queues[key]
-	if q == nil {
-		q = &taskQueue{key: key, pack: pack}
-		x.queues[key] = q
-		if !key.isPlain() {
-			x.special++
-		}
-	}
-	return q
 }
 
 // assignedTo returns the tasks of a node, in the order of the queue.
@@ -380,21 +248,13 @@ func (x *index) assignedTo(node uint32) []*unfinishedTask {
 	for l := g.first; l != nil; l = l.next {
 		out = append(out, l)
 	}
-	slices.SortFunc(out, func(a, b *unfinishedTask) int { return cmp.Compare(a.order, b.order) })
+	slices.SortFunc(out, compareOrder)
 	return out
 }
 
 // PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
 // nodes, or "pack@release" for an installed one.
-func PackKey(taskType, release string) string {
-	if release == "" {
-		return PackOf(taskType)
-	}
-	return PackOf(taskType) + "@" + release
-}
+func PackKey(taskType, release string) string { return ready.PackKey(taskType, release) }
 
 // PackOf returns the pack of a task type: the text before the first dot.
-func PackOf(taskType string) string {
-	pack, _, _ := strings.Cut(taskType, ".")
-	return pack
-}
+func PackOf(taskType string) string { return ready.PackOf(taskType) }

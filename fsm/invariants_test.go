@@ -14,8 +14,9 @@ import (
 
 // comparison compares a state with the model after every entry.
 type comparison struct {
-	t    failer
-	same map[Key][2]*Task // records of state and model that were equal; records never change
+	t        failer
+	same     map[Key][2]*Task // records of state and model that were equal; records never change
+	packKeys map[string]int   // has every release that was ever installed
 }
 
 // check compares everything that a state shows with the model.
@@ -160,16 +161,20 @@ func (c *comparison) packs(s *State, want *model) {
 			c.t.Fatalf("%d tasks need %s, want %d", got, key, n)
 		}
 	}
-	for key := range s.index.packs {
-		if _, ok := counts[key]; !ok {
+	for key := range c.packKeys {
+		if _, installed := counts[key]; !installed && hasQueue(s, plain(key)) {
 			c.t.Fatalf("the index has %s, which is not installed", key)
 		}
 	}
-	for key, ty := range s.index.types {
-		if s.index.packs[ty.pack.key] != ty.pack || ty.pack.key != PackKey(key.name, key.release) {
-			c.t.Fatalf("the index has %+v for %+v", ty, key)
-		}
+	if c.packKeys == nil {
+		c.packKeys = map[string]int{}
 	}
+	maps.Copy(c.packKeys, counts)
+}
+
+func hasQueue(s *State, key QueueKey) bool {
+	ok, _ := s.HasQueue(key)
+	return ok
 }
 
 // blobs compares the references to blobs. It reads both the store and the memtables and does not flush,
@@ -313,53 +318,45 @@ func (c *comparison) walk(x *index) map[Key]placed {
 	c.t.Helper()
 	places := map[Key]placed{}
 	add := func(p placed, l *unfinishedTask) {
-		if old, twice := places[l.key]; twice || x.tasks[l.key] != l {
-			c.t.Fatalf("task %s is at %+v and at %+v, or the index has another task for its key", l.key, old, p)
+		if old, twice := places[l.Key]; twice || x.tasks[l.Key] != l {
+			c.t.Fatalf("task %s is at %+v and at %+v, or the index has another task for its key", Key(l.Key), old, p)
 		}
-		p.pack, p.wants, p.needs = l.line.Queue.Pack, l.line.Queue.Where, l.line.Queue.Needs
-		p.kind, p.status, p.priority, p.order, p.due = l.line.Type, l.status, l.line.Priority, l.order, l.dueMs
+		p.pack, p.wants, p.needs = l.Line.Queue.Pack, l.Line.Queue.Where, l.Line.Queue.Needs
+		p.kind, p.status, p.priority, p.order, p.due = l.Line.Type, l.status, l.Line.Priority, l.Order, l.dueMs
 		p.ends = l.endsMs
 		p.lastNode, p.lastBoot, p.attempt, p.size = l.nodeBoot.GetNode(), l.nodeBoot.GetBoot(), l.attempt, l.bytes
-		places[l.key] = p
+		places[l.Key] = p
 	}
 	tree := func(tr *btree.BTreeG[*unfinishedTask], p placed, compare func(a, b *unfinishedTask) int) {
 		var last *unfinishedTask
 		tr.Ascend(func(l *unfinishedTask) bool {
 			if last != nil && compare(last, l) >= 0 {
-				c.t.Fatalf("%+v: order %d due %d is before order %d due %d", p, last.order, last.dueMs, l.order, l.dueMs)
+				c.t.Fatalf("%+v: order %d due %d is before order %d due %d", p, last.Order, last.dueMs, l.Order, l.dueMs)
 			}
 			last = l
 			add(p, l)
 			return true
 		})
 	}
-	byOrder := func(a, b *unfinishedTask) int { return cmp.Compare(a.order, b.order) }
-	for key, line := range x.lines {
-		c.line(x, key, line)
-		if line.tasks != nil {
-			tree(line.tasks, placed{where: "ready"}, func(a, b *unfinishedTask) int { return cmp.Compare(a.place, b.place) })
-		}
-		for _, q := range line.keys {
-			q.tasks.Ascend(func(l *unfinishedTask) bool {
-				if l != q.first {
-					add(placed{where: "ready"}, l)
-				}
-				return true
-			})
+	var lines []*Line
+	x.ready.EachLine(func(line *Line, _, _ bool) { lines = append(lines, line) })
+	for _, line := range lines {
+		for _, l := range x.ready.FirstOfPack(line.Queue.Pack, line.Priority, len(x.tasks)) {
+			if x.tasks[l.Key] == nil || l != &x.tasks[l.Key].Task {
+				c.t.Fatalf("the line %+v has %+v, which the index does not know", l.Line, l)
+			}
+			if l.Line == line {
+				add(placed{where: "ready"}, x.tasks[l.Key])
+			}
 		}
 	}
-	for key, q := range x.queues {
-		if q.key != key || x.packs[key.Pack] != q.pack || q.count == 0 && !key.isPlain() {
-			c.t.Fatalf("the queue of %+v is %+v", key, q)
-		}
-	}
-	tree(x.due, placed{where: "due"}, func(a, b *unfinishedTask) int { return cmp.Or(cmp.Compare(a.dueMs, b.dueMs), byOrder(a, b)) })
+	tree(x.due, placed{where: "due"}, func(a, b *unfinishedTask) int { return cmp.Or(cmp.Compare(a.dueMs, b.dueMs), compareOrder(a, b)) })
 	ending := 0
 	for _, l := range x.tasks {
 		if l.endsMs != 0 {
 			ending++
 			if got, ok := x.ending.Get(l); !ok || got != l {
-				c.t.Fatalf("task %s ends at %d, but the index does not have it among those that end", l.key, l.endsMs)
+				c.t.Fatalf("task %s ends at %d, but the index does not have it among those that end", Key(l.Key), l.endsMs)
 			}
 		}
 	}
@@ -375,33 +372,6 @@ func (c *comparison) walk(x *index) map[Key]placed {
 		c.t.Fatalf("%d tasks stand somewhere, %d are known", len(places), len(x.tasks))
 	}
 	return places
-}
-
-// line checks the task counts of a line, and its place in its queue.
-func (c *comparison) line(x *index, key lineKey, line *Line) {
-	c.t.Helper()
-	count, running, pending, ready := 0, 0, 0, 0
-	for _, l := range x.tasks {
-		if l.line != line {
-			continue
-		}
-		count++
-		switch {
-		case l.status == Status_STARTED && l.nodeBoot != nil:
-			running++
-		case l.status == Status_PENDING:
-			pending++
-			if l.keyed == nil || l.keyed.queue.first != nil {
-				ready++
-			}
-		}
-	}
-	isListed := slices.Contains(line.queue.lines, line)
-	if line.key != key || x.queues[line.Queue] != line.queue || count == 0 || isListed != (ready > 0) ||
-		isListed && line.queue.lines[line.position] != line ||
-		line.count != count || line.running != running || line.pending != pending || line.ready != ready {
-		c.t.Fatalf("the line of %+v is %+v; want %d tasks, %d of them running, %d pending and %d ready", key, line, count, running, pending, ready)
-	}
 }
 
 // held checks the records that the index caches, and their total size.

@@ -134,8 +134,8 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 		return nil, err
 	}
 	a.level.Store(max(a.level.Load(), c.Level))
-	if a.Level() >= Level3 && !a.index.byOwner {
-		a.index.separateOwners()
+	if a.Level() >= Level3 {
+		a.index.ready.SeparateOwners()
 	}
 	return &Outcome{}, nil
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 
+	"pytasks/fsm/internal/ready"
+
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 )
@@ -131,7 +133,7 @@ func (m *machine) is(want Status, attempt uint32, keys ...Key) {
 }
 
 // plain returns the queue of tasks that need only a pack and one CPU.
-func plain(pack string) QueueKey { return QueueKey{Pack: pack, Needs: oneCPU} }
+func plain(pack string) QueueKey { return QueueKey{Pack: pack, Needs: ready.OneCPU} }
 
 // pending returns the keys of the pending tasks of pack "p", in the order of the queue.
 func (m *machine) pending() []Key {

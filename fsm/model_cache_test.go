@@ -166,7 +166,7 @@ func (c *comparison) calls(s *State, want *model) {
 			continue
 		}
 		calls[waitOf(t)] = true
-		if got == nil || (got.runner == nil) != (runner == nil) || runner != nil && got.runner.key != Key(runner.Key) || got.waiting.Len() != len(waiting) {
+		if got == nil || (got.runner == nil) != (runner == nil) || runner != nil && got.runner.Key != Key(runner.Key) || got.waiting.Len() != len(waiting) {
 			c.t.Fatalf("the index has the call %+v; want %v to run, and %v to wait for it", got, runner, waiting)
 		}
 	}

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"maps"
+	"math/bits"
 	"slices"
 	"strings"
 
@@ -245,6 +246,17 @@ func (c *comparison) limits(s *State, want *model) {
 func sameLine(a, b *Task) bool {
 	return speedOf(a.Limit.GetRate()) == speedOf(b.Limit.GetRate()) && a.Type == b.Type && a.Release == b.Release && a.Priority == b.Priority && a.Owner == b.Owner &&
 		a.Where == b.Where && a.Resources.Needs() == b.Resources.Needs()
+}
+
+// earlyUs is how much earlier than its turn a task may start, in µs.
+const earlyUs = 20_000
+
+// speedOf returns the binary magnitude of the time between two starts.
+func speedOf(r *Rate) int {
+	if r == nil {
+		return 0
+	}
+	return bits.Len64(uint64(interval(r)))
 }
 
 func sameUse(a, b LimitUse) bool {

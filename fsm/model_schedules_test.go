@@ -155,7 +155,7 @@ func (c *comparison) schedules(s *State, want *model) {
 		c.t.Fatalf("the index has unfinished tasks of the schedules %v, want %v", s.index.runs, names)
 	}
 	for name := range names {
-		same := func(l *unfinishedTask, t *Task) bool { return l.key == Key(t.Key) }
+		same := func(l *unfinishedTask, t *Task) bool { return l.Key == Key(t.Key) }
 		if got, want := s.index.runsOf(name), want.runsOf(name); !slices.EqualFunc(got, want, same) {
 			c.t.Fatalf("the index has %d unfinished tasks of %s, want %v", len(got), name, want)
 		}

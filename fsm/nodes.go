@@ -116,7 +116,7 @@ func (a *applier) requeueNode(node uint32, boot uint64, reason string) error {
 		if l.nodeBoot.Boot > boot {
 			continue
 		}
-		old, err := a.task(l.key)
+		old, err := a.task(l.Key)
 		if err != nil {
 			return err
 		}

@@ -101,7 +101,7 @@ func (a *applier) dropReleases(p *Pack, gone func(*PackRelease) bool) {
 		if !gone(r) {
 			return false
 		}
-		a.index.forgetRelease(p.Name, r.Release)
+		a.index.ready.ForgetRelease(p.Name, r.Release)
 		p.Runs = slices.DeleteFunc(p.Runs, func(run *ScriptRun) bool { return run.Release == r.Release })
 		return true
 	})
@@ -109,7 +109,7 @@ func (a *applier) dropReleases(p *Pack, gone func(*PackRelease) bool) {
 
 // packTasks returns how many unfinished tasks need a release.
 func (a *applier) packTasks(pack, release string) int {
-	return a.index.packTaskCount(PackKey(pack, release))
+	return a.index.ready.PackTasks(PackKey(pack, release))
 }
 
 // releaseInstalled reports whether the release that a new task needs is installed. If it is a
@@ -228,7 +228,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 				break
 			}
 			size -= l.bytes
-			if err := a.failRemoved(l.key); err != nil {
+			if err := a.failRemoved(l.Key); err != nil {
 				return nil, err
 			}
 			tasks, limit = tasks-1, limit-1
@@ -257,42 +257,22 @@ func (a *applier) failRemoved(k Key) error {
 	return nil
 }
 
-// packTaskCount returns the number of unfinished tasks that need a PackKey.
-func (x *index) packTaskCount(key string) int {
-	if p := x.packs[key]; p != nil {
-		return p.count
-	}
-	return 0
-}
-
 // packTasks returns at most limit unfinished tasks that need a PackKey. Their order depends only on
 // their records: first pending tasks, then running ones, then those that wait for their due time.
 func (x *index) packTasks(key string, limit int) []*unfinishedTask {
-	p := x.packs[key]
-	if p == nil {
-		return nil
-	}
-	out := make([]*unfinishedTask, 0, min(limit, p.count))
+	out := make([]*unfinishedTask, 0, min(limit, x.ready.PackTasks(key)))
 	take := func(l *unfinishedTask) bool {
 		if len(out) == cap(out) {
 			return false
 		}
-		if l.line.queue.pack == p {
+		if l.Line.Queue.Pack == key {
 			out = append(out, l)
 		}
 		return true
 	}
-	byOrder := func(a, b *unfinishedTask) int { return cmp.Compare(a.order, b.order) }
 	for priority := MaxPriority; priority >= 0 && len(out) < cap(out); priority-- {
-		var ready []*unfinishedTask
-		for _, line := range x.lines {
-			if line.queue.pack == p && int(line.Priority) == priority && line.pending > 0 {
-				ready = append(ready, line.first(cap(out))...)
-			}
-		}
-		slices.SortFunc(ready, byOrder) // the order of a map is random
-		for _, l := range ready {
-			take(l)
+		for _, l := range x.ready.FirstOfPack(key, uint8(priority), cap(out)) {
+			take(x.tasks[l.Key])
 		}
 	}
 	var running []*unfinishedTask
@@ -301,7 +281,7 @@ func (x *index) packTasks(key string, limit int) []*unfinishedTask {
 			running = append(running, l)
 		}
 	}
-	slices.SortFunc(running, byOrder)
+	slices.SortFunc(running, compareOrder)
 	for _, l := range running {
 		take(l)
 	}
@@ -327,5 +307,5 @@ func (s *State) Pack(name string) *Pack {
 func (s *State) PackTasks(key string) int {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.index.packTaskCount(key)
+	return s.index.ready.PackTasks(key)
 }

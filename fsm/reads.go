@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"maps"
+
+	"pytasks/fsm/internal/ready"
 	"pytasks/fsm/store"
 )
 
@@ -28,7 +31,8 @@ type Counts struct {
 func (s *State) Counts() Counts {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	c := Counts{Tasks: s.finished.counts, LiveBytes: s.index.bytes + s.workflowBytes, FinishedBytes: s.finished.bytes}
+	_, bytes := s.index.ready.Totals()
+	c := Counts{Tasks: s.finished.counts, LiveBytes: bytes + s.workflowBytes, FinishedBytes: s.finished.bytes}
 	for _, n := range s.finished.counts {
 		c.Finished += n
 	}
@@ -39,6 +43,13 @@ func (s *State) Counts() Counts {
 	return c
 }
 
+// QueueKey is what a task needs of its node: the PackKey in Pack, labels in Where, and resources in Needs.
+// Tasks with the same needs wait in the same queue.
+type QueueKey = ready.QueueKey
+
+// Line has the pending tasks of one Owner with the same Queue, Type and Priority.
+type Line = ready.Line
+
 // PendingTask is a pending task, as the scheduler sees it.
 type PendingTask struct {
 	*Line
@@ -48,17 +59,12 @@ type PendingTask struct {
 	LimitKey string // "" if it has none
 	Limited  bool   // a limit applies to it: LimitsOf says whether it may start
 
-	speed int // see keyQueueID
+	speed int // for NextOfKey
 }
 
-func (l *unfinishedTask) asPending() PendingTask {
-	p := PendingTask{
-		Line: l.line, Key: l.key, Order: l.order, Place: l.place, Limited: len(l.line.key.taskType.limits) > 0,
-	}
-	if l.keyed != nil {
-		p.LimitKey, p.Limited, p.speed = l.keyed.key.name, true, speedOf(l.keyed.limit.Rate)
-	}
-	return p
+func asPending(l *ready.Task) PendingTask {
+	key, speed := l.LimitKey()
+	return PendingTask{l.Line, l.Key, l.Order, l.Place, key, l.Limited(), speed}
 }
 
 // PendingCounts returns the number of pending tasks in each queue, without those that limits hold
@@ -66,15 +72,7 @@ func (l *unfinishedTask) asPending() PendingTask {
 func (s *State) PendingCounts() map[QueueKey]int {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	counts := map[QueueKey]int{}
-	for key, q := range s.index.queues {
-		for _, line := range q.lines {
-			if s.index.isOpen(line) {
-				counts[key] += line.ready
-			}
-		}
-	}
-	return counts
+	return s.index.ready.Counts()
 }
 
 // HasQueue reports whether any unfinished task needs exactly what key says. special is the number
@@ -82,29 +80,14 @@ func (s *State) PendingCounts() map[QueueKey]int {
 func (s *State) HasQueue(key QueueKey) (ok bool, special int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.index.queues[key] != nil, s.index.special
-}
-
-// isOpen reports whether the limits on its task type let another task of a line start.
-func (x *index) isOpen(line *Line) bool {
-	return len(line.key.taskType.limits) == 0 || x.freeOfType(line.key.taskType) > 0
+	return s.index.ready.Has(key)
 }
 
 // PendingLines returns the lines of a queue with tasks that may start now.
 func (s *State) PendingLines(queue QueueKey) []*Line {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	q := s.index.queues[queue]
-	if q == nil {
-		return nil
-	}
-	lines := make([]*Line, 0, len(q.lines))
-	for _, line := range q.lines {
-		if s.index.isOpen(line) {
-			lines = append(lines, line)
-		}
-	}
-	return lines
+	return s.index.ready.OpenLines(queue)
 }
 
 // VisitPending calls visit for the tasks in line that may start now, in order, until visit returns
@@ -113,12 +96,7 @@ func (s *State) PendingLines(queue QueueKey) []*Line {
 func (s *State) VisitPending(line *Line, after uint64, visit func(PendingTask) bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if line.tasks == nil {
-		return
-	}
-	line.tasks.AscendGreaterOrEqual(&unfinishedTask{place: after + 1}, func(l *unfinishedTask) bool {
-		return visit(l.asPending())
-	})
+	s.index.ready.Visit(line, after, func(l *ready.Task) bool { return visit(asPending(l)) })
 }
 
 // NextOfKey returns the pending task that follows p in its line and has the same limit key and about
@@ -126,15 +104,10 @@ func (s *State) VisitPending(line *Line, after uint64, visit func(PendingTask) b
 func (s *State) NextOfKey(p PendingTask) (next PendingTask, ok bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	q := p.Line.keys[keyQueueID{s.index.keys[p.LimitKey], p.speed}]
-	if q == nil {
-		return PendingTask{}, false
+	if l := s.index.ready.NextOfKey(p.Line, p.LimitKey, p.speed, p.Order); l != nil {
+		return asPending(l), true
 	}
-	q.tasks.AscendGreaterOrEqual(&unfinishedTask{order: p.Order + 1}, func(l *unfinishedTask) bool {
-		next, ok = l.asPending(), true
-		return false
-	})
-	return next, ok
+	return PendingTask{}, false
 }
 
 // FirstPending returns the first task of a queue that may start now: the oldest one of the highest
@@ -157,7 +130,7 @@ func (s *State) Load() map[uint32]Load {
 	defer s.mu.RUnlock()
 	out := make(map[uint32]Load, len(s.index.byNode))
 	for node, g := range s.index.byNode {
-		out[node] = g.loadByWork()
+		out[node] = maps.Clone(g.load)
 	}
 	return out
 }
@@ -167,17 +140,9 @@ func (s *State) NodeLoad(number uint32) Load {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if g := s.index.byNode[number]; g != nil {
-		return g.loadByWork()
+		return maps.Clone(g.load)
 	}
 	return nil
-}
-
-func (g *nodeTasks) loadByWork() Load {
-	out := make(Load, len(g.load))
-	for w, n := range g.load {
-		out[Work{w.taskType, w.queue.key.Needs}] += n
-	}
-	return out
 }
 
 // CurrentAttempt returns the current attempt of an unfinished task, and the task's status. ok is
@@ -217,10 +182,8 @@ func (s *State) NextDue() (ms int64, ok bool) {
 	if len(s.index.abandoned) > 0 || s.index.unanswered.Len() > 0 {
 		ms, ok = s.now, true
 	}
-	if l, found := s.index.rates.awaited.Min(); found {
-		if opens := (l.opensUs() + 999) / 1000; !ok || opens < ms {
-			ms, ok = opens, true
-		}
+	if opens, found := s.index.ready.NextStart(); found && (!ok || opens < ms) {
+		ms, ok = opens, true
 	}
 	return ms, ok
 }
@@ -238,18 +201,11 @@ func (s *State) HasDelayed() bool {
 func (s *State) WaitingSince() (ms int64, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	var oldest *unfinishedTask
-	for _, q := range s.index.queues {
-		for _, line := range q.lines {
-			if l, ok := line.tasks.Min(); ok && (oldest == nil || l.order < oldest.order) && s.index.isOpen(line) {
-				oldest = l
-			}
-		}
-	}
+	oldest := s.index.ready.Oldest()
 	if oldest == nil {
 		return 0, nil
 	}
-	t, err := s.task(oldest.key)
+	t, err := s.task(oldest.Key)
 	if err != nil || t == nil {
 		return 0, err
 	}
@@ -266,7 +222,7 @@ type Assignment struct {
 }
 
 func (l *unfinishedTask) asAssignment() Assignment {
-	return Assignment{Key: l.key, Type: l.line.Type, NodeBoot: l.nodeBoot, Attempt: l.attempt, IsStep: l.isStep}
+	return Assignment{Key: l.Key, Type: l.Line.Type, NodeBoot: l.nodeBoot, Attempt: l.attempt, IsStep: l.isStep}
 }
 
 // Assigned returns the unfinished tasks that are assigned to a node, in the order of the queue.

@@ -61,7 +61,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 	}
 	for _, number := range slices.Sorted(maps.Keys(a.nodes)) {
 		for _, l := range a.index.assignedTo(number) {
-			old, err := a.task(l.key)
+			old, err := a.task(l.Key)
 			if err != nil {
 				return err
 			}

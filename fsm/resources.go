@@ -1,14 +1,14 @@
 package fsm
 
-import "strconv"
+import (
+	"strconv"
 
-// Amounts says how much of each resource a task needs or a node has. Unlike Resources, it can be
-// compared, added, and used as the key of a map.
-type Amounts struct {
-	CPU    int64 // in thousandths of a CPU
-	Memory int64 // in bytes
-	GPUs   int64
-}
+	"pytasks/fsm/internal/ready"
+)
+
+// Amounts says how much of each resource a task needs or a node has: CPU in thousandths, Memory in bytes,
+// and GPUs. Unlike Resources, it can be compared, added, and used as the key of a map.
+type Amounts = ready.Amounts
 
 // Limits of what a task can ask for. They keep sums within 64 bits.
 const (
@@ -21,18 +21,15 @@ const (
 // can ask for.
 const UnknownMemory = 2 * MaxMemory
 
-// oneCPU is what a task gets if it does not ask for any resources.
-var oneCPU = Amounts{CPU: 1000}
-
 // Needs returns what an attempt of a task needs. A task that does not say how many CPUs it needs
 // gets one.
 func (r *Resources) Needs() Amounts {
 	if r == nil {
-		return oneCPU
+		return ready.OneCPU
 	}
 	a := Amounts{CPU: int64(r.CpuMilli), Memory: r.Memory, GPUs: int64(r.Gpus)}
 	if a.CPU == 0 {
-		a.CPU = oneCPU.CPU
+		a.CPU = ready.OneCPU.CPU
 	}
 	return a
 }
@@ -54,28 +51,6 @@ func (n *Node) Capacity() Amounts {
 		a.Memory = UnknownMemory
 	}
 	return a
-}
-
-// Plus returns a + b.
-func (a Amounts) Plus(b Amounts) Amounts {
-	return Amounts{a.CPU + b.CPU, a.Memory + b.Memory, a.GPUs + b.GPUs}
-}
-
-// Minus returns a - b. The amounts can be negative.
-func (a Amounts) Minus(b Amounts) Amounts {
-	return Amounts{a.CPU - b.CPU, a.Memory - b.Memory, a.GPUs - b.GPUs}
-}
-
-// Times returns n times a.
-func (a Amounts) Times(n int) Amounts {
-	return Amounts{a.CPU * int64(n), a.Memory * int64(n), a.GPUs * int64(n)}
-}
-
-// FitsIn reports whether room has enough of everything that a needs. What a does not need may be
-// negative in room.
-func (a Amounts) FitsIn(room Amounts) bool {
-	return (a.CPU == 0 || a.CPU <= room.CPU) && (a.Memory == 0 || a.Memory <= room.Memory) &&
-		(a.GPUs == 0 || a.GPUs <= room.GPUs)
 }
 
 // Work is a kind of task: tasks of one type that need the same resources.

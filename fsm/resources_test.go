@@ -68,7 +68,7 @@ func TestQueueOfNeeds(t *testing.T) {
 		t.Errorf("the node uses %+v, want %+v", got, want)
 	}
 	m.ok(finish(k(2), 1, `1`), finish(k(3), 1, `1`))
-	if _, kept := m.State.index.queues[largeQueue]; kept || len(m.NodeLoad(1)) != 1 {
+	if kept := hasQueue(m.State, largeQueue); kept || len(m.NodeLoad(1)) != 1 {
 		t.Errorf("the node has %v; the queue is kept: %v, want only task 1 and no queue", m.NodeLoad(1), kept)
 	}
 }

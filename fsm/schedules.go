@@ -176,12 +176,12 @@ func (a *applier) scheduleFire(c *ScheduleFire) (*Outcome, error) {
 		var running []*unfinishedTask // started by earlier ticks
 		if s.Plan.Overlap != OverlapAllow {
 			running = slices.DeleteFunc(a.index.runsOf(s.Name), func(l *unfinishedTask) bool {
-				return s.Plan.Pack == "" && l.line.Owner != s.Owner // another user had a schedule with this name
+				return s.Plan.Pack == "" && l.Line.Owner != s.Owner // another user had a schedule with this name
 			})
 		}
 		if len(running) > 0 && s.Plan.Overlap == OverlapForbid {
 			if byUser {
-				return &Outcome{Code: Code_CONFLICT, Ids: []string{running[0].key.String()}}, nil
+				return &Outcome{Code: Code_CONFLICT, Ids: []string{Key(running[0].Key).String()}}, nil
 			}
 			run.Reason = ReasonOverlap
 		} else if err := a.startRun(s, run, c, running, out); err != nil || out.Code != Code_OK {
@@ -252,7 +252,7 @@ func (a *applier) startRun(
 		return nil
 	}
 	for _, l := range running {
-		old, err := a.task(l.key)
+		old, err := a.task(l.Key)
 		switch {
 		case err != nil:
 			return err
@@ -329,8 +329,7 @@ func (a *applier) putSchedule(name string, s *Schedule) {
 
 // runsOf returns the unfinished tasks of a schedule, in the order of the queue.
 func (x *index) runsOf(schedule string) []*unfinishedTask {
-	byOrder := func(a, b *unfinishedTask) int { return cmp.Compare(a.order, b.order) }
-	return slices.SortedFunc(maps.Keys(x.runs[schedule]), byOrder)
+	return slices.SortedFunc(maps.Keys(x.runs[schedule]), compareOrder)
 }
 
 // setRun updates the unfinished tasks of a schedule after a change of task t. The parts of a step

@@ -88,12 +88,6 @@ type Portion struct {
 	Users      int // who have some of it, and this user in any case
 }
 
-// ownerTasks are the unfinished tasks of one user.
-type ownerTasks struct {
-	lines        int
-	count, bytes int64
-}
-
 // ownerWorkflows are the unfinished workflows of one user.
 type ownerWorkflows struct {
 	keys  *btree.BTreeG[Key]
@@ -124,10 +118,10 @@ func (c *contents) countWorkflow(w *Workflow, by int64) {
 func (s *State) Queued(owner string) Portion {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	p := Portion{Users: len(s.index.owners) + 1}
-	p.Total = Usage{Count: int64(len(s.index.tasks)), Bytes: s.index.bytes + s.workflowBytes}
-	if o := s.index.owners[owner]; o != nil {
-		p.Own, p.Users = Usage{Count: o.count, Bytes: o.bytes}, p.Users-1
+	owners, bytes := s.index.ready.Totals()
+	p := Portion{Total: Usage{Count: int64(len(s.index.tasks)), Bytes: bytes + s.workflowBytes}, Users: owners}
+	if p.Own.Count, p.Own.Bytes = s.index.ready.Owned(owner); p.Own.Count == 0 {
+		p.Users++
 	}
 	if o := s.workflowsOf[owner]; o != nil {
 		p.Own.Bytes += o.bytes
@@ -157,21 +151,21 @@ func (s *State) Pinned(owner string) (p Portion, newest Key) {
 func (s *State) Queues(owner string) (ready, all Portion) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	readyShared, allShared := map[*taskQueue]bool{}, map[*taskQueue]bool{} // true if others have tasks in it
-	mark := func(shared map[*taskQueue]bool, line *Line) {
-		shared[line.queue] = shared[line.queue] || line.Owner != owner
+	readyShared, allShared := map[QueueKey]bool{}, map[QueueKey]bool{} // true if others have tasks in it
+	mark := func(shared map[QueueKey]bool, line *Line) {
+		shared[line.Queue] = shared[line.Queue] || line.Owner != owner
 	}
 	users := map[string]bool{owner: true}
-	for _, line := range s.index.lines {
-		if line.ready > 0 && s.index.isOpen(line) {
+	s.index.ready.EachLine(func(line *Line, isReady, isPlain bool) {
+		if isReady {
 			mark(readyShared, line)
 		}
-		if !line.Queue.isPlain() {
+		if !isPlain {
 			mark(allShared, line)
 			users[line.Owner] = true
 		}
-	}
-	portion := func(shared map[*taskQueue]bool) Portion {
+	})
+	portion := func(shared map[QueueKey]bool) Portion {
 		p := Portion{Total: Usage{Count: int64(len(shared))}, Users: len(users)}
 		for _, isShared := range shared {
 			if !isShared {

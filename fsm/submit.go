@@ -3,6 +3,8 @@ package fsm
 import (
 	"bytes"
 	"strings"
+
+	"pytasks/fsm/internal/ready"
 )
 
 // maxNameLen limits custom ids and Idempotency-Keys, in bytes. The API allows less. bbolt refuses
@@ -203,10 +205,10 @@ func (a *applier) existing(ids []string) (*Outcome, error) {
 // newTask returns the record of a new task. The record shares no memory with the log entry:
 // otherwise the whole entry would stay in memory as long as the task.
 func (a *applier) newTask(n *NewTask, owner string) *Task {
-	ty := a.index.internType(n.Type, n.Release)
+	ty := a.index.ready.Intern(n.Type, n.Release)
 	t := &Task{
 		Key: bytes.Clone(n.Key), CustomId: strings.Clone(n.CustomId),
-		Type: ty.name, Release: ty.release, Args: bytes.Clone(n.Args),
+		Type: ty.Name, Release: ty.Release, Args: bytes.Clone(n.Args),
 		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,
 		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: n.ArgsBlob.clone(),
 		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
@@ -234,8 +236,8 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 // assignAtOnce assigns a task that has just become ready to b, the node that the leader has chosen,
 // if any. Tasks with a limit first wait for their turn, and tasks with a cache may get a result
 // without running.
-func (a *applier) assignAtOnce(t *Task, ty *internedType, b *NodeBoot) {
-	if a.canAssign(b) && !t.IsOver(a.now) && t.Limit == nil && len(ty.limits) == 0 && t.Cache == nil {
+func (a *applier) assignAtOnce(t *Task, ty *ready.Type, b *NodeBoot) {
+	if a.canAssign(b) && !t.IsOver(a.now) && t.Limit == nil && !ty.Limited() && t.Cache == nil {
 		t.assign(a.clock(), b)
 	}
 }

@@ -143,7 +143,7 @@ func (s *State) readTask(k Key, l *unfinishedTask) (*Task, error) {
 		if t, err = decodeTask(val); err != nil {
 			return err
 		}
-		if l != nil && (t.Status != l.status || t.Attempt != l.attempt || t.Order != l.order) {
+		if l != nil && (t.Status != l.status || t.Attempt != l.attempt || t.Order != l.Order) {
 			return store.Damaged("the record of task %s is missing or outdated", k)
 		}
 		return nil

@@ -100,7 +100,7 @@ func (s *NewStep) valid(position int) bool {
 func (a *applier) makeReady(t *Task, b *NodeBoot) {
 	t.Status, t.DueMs = Status_PENDING, a.clock()
 	a.startTimers(t)
-	a.assignAtOnce(t, a.index.internType(t.Type, t.Release), b)
+	a.assignAtOnce(t, a.index.ready.Intern(t.Type, t.Release), b)
 }
 
 // stepRun makes the task of a step ready, or creates some of its parts.
@@ -319,8 +319,8 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 	if a.actor.GetUser() == t.Owner { // their password may have changed since
 		t.OwnerEpoch = a.users[t.Owner].GetEpoch()
 	}
-	ty := a.index.internType(old.Type, s.Release)
-	t.Key, t.Type, t.Release = bytes.Clone(s.Key), ty.name, ty.release
+	ty := a.index.ready.Intern(old.Type, s.Release)
+	t.Key, t.Type, t.Release = bytes.Clone(s.Key), ty.Name, ty.Release
 	t.Status, t.CreatedMs, t.Parts = Status_SCHEDULED, a.clock(), nil
 	t.Expires, t.Deadline = t.Expires.Again(a.clock()), t.Deadline.Again(a.clock())
 	if s.OnlyFailed && old.Parts != nil {

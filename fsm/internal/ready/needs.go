@@ -1,0 +1,64 @@
+package ready
+
+// Amounts says how much of each resource a task needs or a node has.
+type Amounts struct {
+	CPU    int64 // in thousandths of a CPU
+	Memory int64 // in bytes
+	GPUs   int64
+}
+
+// OneCPU is what a task gets if it does not ask for any resources.
+var OneCPU = Amounts{CPU: 1000}
+
+// Plus returns a + b.
+func (a Amounts) Plus(b Amounts) Amounts {
+	return Amounts{a.CPU + b.CPU, a.Memory + b.Memory, a.GPUs + b.GPUs}
+}
+
+// Minus returns a - b. The amounts can be negative.
+func (a Amounts) Minus(b Amounts) Amounts {
+	return Amounts{a.CPU - b.CPU, a.Memory - b.Memory, a.GPUs - b.GPUs}
+}
+
+// Times returns n times a.
+func (a Amounts) Times(n int) Amounts {
+	return Amounts{a.CPU * int64(n), a.Memory * int64(n), a.GPUs * int64(n)}
+}
+
+// FitsIn reports whether room has enough of everything that a needs. What a does not need may be
+// negative in room.
+func (a Amounts) FitsIn(room Amounts) bool {
+	return (a.CPU == 0 || a.CPU <= room.CPU) && (a.Memory == 0 || a.Memory <= room.Memory) &&
+		(a.GPUs == 0 || a.GPUs <= room.GPUs)
+}
+
+// QueueKey is what a task needs of its node. Tasks with the same needs wait in the same queue.
+type QueueKey struct {
+	Pack  string  // PackKey
+	Where string  // labels, see fsm.FormatWhere
+	Needs Amounts // resources
+}
+
+// isPlain reports whether tasks in the queue need no more than their pack and one CPU.
+func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == OneCPU }
+
+// taskQueue is the queue of tasks with the same needs. It consists of lines.
+type taskQueue struct {
+	key   QueueKey
+	pack  *packTasks
+	count int     // of its lines, including those without a pending task
+	lines []*Line // those with a task that no limit key holds back
+}
+
+// queueFor returns the queue for certain needs, and adds it if necessary.
+func (x *Queue) queueFor(key QueueKey, pack *packTasks) *taskQueue {
+	q := x.queues[key]
+	if q == nil {
+		q = &taskQueue{key: key, pack: pack}
+		x.queues[key] = q
+		if !key.isPlain() {
+			x.special++
+		}
+	}
+	return q
+}
