@@ -131,7 +131,7 @@ bench: build ## measure the speed of clusters on this machine
 
 generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there
 	@if command -v protoc >/dev/null; then $(MAKE) generate-proto; \
-	else echo "Without protoc, fsm/*.pb.go stay as they are. On Debian: apt-get install protobuf-compiler"; fi
+	else echo "Without protoc, fsm/*.pb.go stay as they are. On Debian: apt-get install protobuf-compiler libprotobuf-dev"; fi
 	go generate ./...
 	go test ./node/test/manual ./node/test/deploy -run 'TestGenerated|TestMetrics/page' -short -update
 

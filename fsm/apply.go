@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"slices"
 )
 
 const (
@@ -80,13 +81,8 @@ func (s *State) flushIfNeeded(e *Entry) error {
 	if broken := s.broken.Load(); broken != nil {
 		return broken
 	}
-	needed := s.mem.full(maxBehind)
-	for _, c := range e.Commands {
-		if _, ok := c.Kind.(*Command_Purge); ok {
-			needed = true
-		}
-	}
-	if !needed {
+	isPurge := func(c *Command) bool { _, ok := c.Kind.(*Command_Purge); return ok }
+	if !s.mem.full(maxBehind) && !slices.ContainsFunc(e.Commands, isPurge) {
 		return nil
 	}
 	return s.flushLocked()

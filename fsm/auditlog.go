@@ -36,7 +36,11 @@ func (s *State) eachAudit(after uint64, classes []auditClass, f func(AuditRecord
 		return err
 	}
 	for last := s.Applied(); after < last; {
-		page, err := s.auditPage(after, last, classes)
+		var page []AuditRecord
+		err := s.viewUnlocked(func(tx store.Tx) (err error) {
+			page, err = readAudits(tx, after, last, classes)
+			return err
+		})
 		if err != nil || len(page) == 0 {
 			return err
 		}
@@ -50,22 +54,8 @@ func (s *State) eachAudit(after uint64, classes []auditClass, f func(AuditRecord
 	return nil
 }
 
-// auditPage returns the next records, from log entries above after and up to last. It never splits the
-// records of one entry.
-func (s *State) auditPage(after, last uint64, classes []auditClass) (page []AuditRecord, err error) {
-	snap, err := s.begin()
-	if err != nil {
-		return nil, err
-	}
-	defer snap.Release()
-	err = snap.View(func(tx store.Tx) (err error) {
-		page, err = readAudits(tx, after, last, classes)
-		return err
-	})
-	return page, err
-}
-
-// readAudits merges the records of the classes in the order of the log.
+// readAudits returns the next records of the classes in the order of the log, from entries above after
+// and up to last. It never splits the records of one entry.
 func readAudits(tx store.Tx, after, last uint64, classes []auditClass) (page []AuditRecord, err error) {
 	cursors := make([]auditCursor, len(classes))
 	for i, class := range classes {

@@ -138,13 +138,12 @@ func (c *contents) loadRecords(tx store.Tx) error {
 	c.packs, errs[1] = c.mem.packs.load(tx, nameOf)
 	c.users, errs[2] = c.mem.users.load(tx, nameOf)
 	c.schedules, errs[3] = c.mem.schedules.load(tx, nameOf)
-	if err := errors.Join(errs[:]...); err != nil {
-		return err
-	}
-	c.scheduleList = slices.SortedFunc(maps.Values(c.schedules), func(a, b *Schedule) int {
-		return cmp.Compare(a.Name, b.Name)
-	})
-	return nil
+	c.scheduleList = sortedByName(c.schedules)
+	return errors.Join(errs[:]...)
+}
+
+func sortedByName[R interface{ GetName() string }](records map[string]R) []R {
+	return slices.SortedFunc(maps.Values(records), func(a, b R) int { return cmp.Compare(a.GetName(), b.GetName()) })
 }
 
 // loadKeys counts the Idempotency-Keys.

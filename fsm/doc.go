@@ -3,9 +3,9 @@
 // not know which node is the leader, or which node should run a task.
 //
 // Read fsm.proto first: it defines every command and record. commands.go lists what each command
-// does, apply.go has the life of a task, and state.go holds the records. memtable.go lists the
+// does, apply.go has the life of a task, and contents.go holds the records. memtable.go lists the
 // buckets in which they are stored; package store reads and writes the file, and detects damage to
-// it.
+// it. Package internal/ready knows which pending tasks may start.
 //
 //	Queue.Submit ──Command──▶ Log (the leader) ──Entry──▶ raft ──▶ FSM.Apply ──▶ State
 //
@@ -154,10 +154,9 @@
 //
 // To add a field to an existing message:
 //
-//  1. Add it to fsm.proto with the next number, and run `make generate`.
-//  2. Add it to fieldLevels in level.go, with the same level as a new command. TestLevels reports
-//     fields that are missing there.
-//  3. Set it in goldenCommands, and clear it in TestGoldenBefore, which checks that commands without
+//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 3]. Run
+//     `make generate`. TestLevels reports fields without a level.
+//  2. Set it in goldenCommands, and clear it in TestGoldenBefore, which checks that commands without
 //     it keep their bytes. If testdata/before has no file for the command, first copy the command's
 //     golden file there. Then write the new golden bytes, as above.
 //
@@ -168,14 +167,15 @@
 // The level is part of the state, so all nodes switch at the same log entry. This also applies to
 // new fields of records (Task, Node, ...) and to new values in them: below Level3, the state must be
 // the same, byte for byte, as the previous release produces from the same log. TestSavedLogs checks
-// that. A new bucket of the store needs a new snapshot format with its level, in formats (snapshot.go).
+// that. A new bucket is a field of memtable and a line in newMemtable. It also needs a new snapshot
+// format with its level, in formats (snapshot.go).
 //
 // # Adding a field to a task
 //
-// Add it to NewTask, with the steps above, and to Task, the record. Copy it in newTask (submit.go)
-// and in clone (task.go). If clone leaves it out, the task loses it at its next change, and
-// TestCloneCopiesEveryField fails. You need not check the level there: as long as it is too low,
-// the log contains no NewTask with the field.
+// Add it to NewTask, with the steps above, and to Task under the same name. Copy it in newTask and in
+// clone, both in task.go: tests fail if one of them leaves it out. You need not check the level there:
+// as long as it is too low, the log contains no NewTask with the field. If the node that runs the task
+// needs the field, also copy it in forNode, in package scheduler.
 //
 // Then set it in drawNew (draw_test.go) and in the model's queue (model_test.go). Otherwise
 // TestModel does not notice when the field gets lost.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"io"
 
@@ -76,15 +77,11 @@ func Summarize(r io.Reader) (*Summary, error) {
 	sum := &Summary{Level: Level1}
 	err := readBuckets(r, func(in *checksumReader, name []byte) error {
 		for {
-			key, err := in.bytes()
+			key, val, err := in.record()
 			if err != nil || len(key) == 0 {
 				return err
 			}
-			val, err := in.bytes()
-			if err == nil {
-				err = sum.add(string(name), key, val)
-			}
-			if err != nil {
+			if err := sum.add(string(name), key, val); err != nil {
 				return err
 			}
 		}
@@ -138,4 +135,39 @@ func (s *Summary) add(bucket string, key, val []byte) error {
 		s.Users = append(s.Users, string(key))
 	}
 	return nil
+}
+
+// Digest returns the SHA-256 of the state's records, and the index of the last log entry that they
+// include. If two nodes have different digests for the same index, one of them is wrong. Digest
+// writes the memtable and reads the whole store, which takes about a second for a few million tasks.
+func (s *State) Digest() (index uint64, sum [sha256.Size]byte, err error) {
+	snap, err := s.snapshot()
+	if err != nil {
+		return 0, sum, err
+	}
+	defer snap.Release()
+	f, err := snap.format()
+	if err != nil {
+		return 0, sum, err
+	}
+	hash := sha256.New()
+	if err := snap.writeRecords(hash, f.buckets); err != nil {
+		return 0, sum, err
+	}
+	err = snap.View(func(tx store.Tx) error {
+		applied, _ := tx.Bucket(bucketMeta).Get(metaApplied) // missing in a new state
+		index = readU64(applied)
+		return nil
+	})
+	return index, [sha256.Size]byte(hash.Sum(nil)), err
+}
+
+// WriteSnapshot writes a snapshot of the state to w.
+func (s *State) WriteSnapshot(w io.Writer) error {
+	snap, err := s.snapshot()
+	if err != nil {
+		return err
+	}
+	defer snap.Release()
+	return snap.writeTo(w)
 }

@@ -3,9 +3,10 @@ package fsm
 import (
 	"encoding/binary"
 	"encoding/hex"
-	"path"
 	"slices"
 	"strings"
+
+	"pytasks/taskpacks/forms"
 )
 
 // Filter selects tasks. Fields that are zero match all tasks.
@@ -72,13 +73,7 @@ func (f *Failure) contains(part string) bool {
 }
 
 // MatchesType reports whether a pattern matches a task type. In the pattern, * stands for any text.
-func MatchesType(taskType, pattern string) bool {
-	if !strings.Contains(pattern, "*") {
-		return taskType == pattern
-	}
-	ok, err := path.Match(pattern, taskType)
-	return ok && err == nil // no type has the characters that make a pattern invalid
-}
+func MatchesType(taskType, pattern string) bool { return forms.MatchesType(taskType, pattern) }
 
 // onlyStatuses reports whether the filter depends only on the status.
 func (f *Filter) onlyStatuses() bool {

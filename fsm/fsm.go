@@ -23,15 +23,11 @@ func (f *FSM) Apply(l *raft.Log) any {
 	if f.state.broken.Load() != nil {
 		return []*Outcome(nil) // the node is about to stop
 	}
-	if l.Type != raft.LogCommand {
+	if l.Type != raft.LogCommand || len(l.Data) == 0 {
 		f.state.skip(l.Index)
 		return []*Outcome(nil)
 	}
 	if l.Index <= f.state.Applied() {
-		return []*Outcome(nil)
-	}
-	if len(l.Data) == 0 {
-		f.state.skip(l.Index)
 		return []*Outcome(nil)
 	}
 	var outs []*Outcome
@@ -73,7 +69,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return f.state.snapshot() }
 // Restore replaces the state with a snapshot.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
-	return f.state.restore(r)
+	return f.state.Restore(r)
 }
 
 // skip advances over a log entry that has no commands.

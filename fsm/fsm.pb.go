@@ -16,11 +16,13 @@
 package fsm
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 )
 
 const (
@@ -1381,10 +1383,11 @@ func (x *StepCache) GetForced() bool {
 // Moment is when a task expires, or its deadline. In a NewTask, it is either a duration or a point in
 // time.
 type Moment struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	AfterMs       int64                  `protobuf:"varint,1,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"` // counted from when the task was queued, or when it is the turn of a workflow's step
-	AtMs          int64                  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`          // by the members' clocks; a Task has it for durations, too
-	TimerMs       int64                  `protobuf:"varint,3,opt,name=timer_ms,json=timerMs,proto3" json:"timer_ms,omitempty"` // only in a Task: the same moment by the cluster's time
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Counted from when the task was queued, or when it is the turn of a workflow's step.
+	AfterMs       int64 `protobuf:"varint,1,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
+	AtMs          int64 `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`          // by the members' clocks; a Task has it for durations, too
+	TimerMs       int64 `protobuf:"varint,3,opt,name=timer_ms,json=timerMs,proto3" json:"timer_ms,omitempty"` // only in a Task: the same moment by the cluster's time
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3239,14 +3242,15 @@ func (x *NodePacks) GetPacks() []byte {
 
 // UserPut creates or changes a user.
 type UserPut struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	PasswordHash  string                 `protobuf:"bytes,2,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"` // PHC string; "" keeps the password
-	AllowedTasks  []string               `protobuf:"bytes,3,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"` // patterns of protected task types: a.main.b, a.* or *
-	Scopes        []string               `protobuf:"bytes,4,rep,name=scopes,proto3" json:"scopes,omitempty"`
-	Create        bool                   `protobuf:"varint,5,opt,name=create,proto3" json:"create,omitempty"`                           // refuse if the user exists
-	KeepRights    bool                   `protobuf:"varint,6,opt,name=keep_rights,json=keepRights,proto3" json:"keep_rights,omitempty"` // keep allowed_tasks and scopes
-	Restore       bool                   `protobuf:"varint,7,opt,name=restore,proto3" json:"restore,omitempty"`                         // create the user even if a removed user had the name, and give them what that user owned
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	PasswordHash string                 `protobuf:"bytes,2,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"` // PHC string; "" keeps the password
+	AllowedTasks []string               `protobuf:"bytes,3,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"` // patterns of protected task types: a.main.b, a.* or *
+	Scopes       []string               `protobuf:"bytes,4,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	Create       bool                   `protobuf:"varint,5,opt,name=create,proto3" json:"create,omitempty"`                           // refuse if the user exists
+	KeepRights   bool                   `protobuf:"varint,6,opt,name=keep_rights,json=keepRights,proto3" json:"keep_rights,omitempty"` // keep allowed_tasks and scopes
+	// Create the user even if a removed user had the name, and give them what that user owned.
+	Restore       bool `protobuf:"varint,7,opt,name=restore,proto3" json:"restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8433,11 +8437,31 @@ func (x *TaskProgress) GetText() string {
 	return ""
 }
 
+var file_fsm_fsm_proto_extTypes = []protoimpl.ExtensionInfo{
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*uint32)(nil),
+		Field:         73912,
+		Name:          "pytasks.fsm.level",
+		Tag:           "varint,73912,opt,name=level",
+		Filename:      "fsm/fsm.proto",
+	},
+}
+
+// Extension fields to descriptorpb.FieldOptions.
+var (
+	// level is the lowest cluster level at which a command may contain the field. Fields that are added
+	// to an existing message need it. All others have the level of their command.
+	//
+	// optional uint32 level = 73912;
+	E_Level = &file_fsm_fsm_proto_extTypes[0]
+)
+
 var File_fsm_fsm_proto protoreflect.FileDescriptor
 
 const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
-	"\rfsm/fsm.proto\x12\vpytasks.fsm\"P\n" +
+	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
 	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xf3\x11\n" +
@@ -8502,7 +8526,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xb2\x05\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xd6\x05\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -8519,62 +8543,62 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tnode_boot\x18\v \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x18\n" +
 	"\arelease\x18\f \x01(\tR\arelease\x12.\n" +
 	"\targs_blob\x18\r \x01(\v2\x11.pytasks.fsm.BlobR\bargsBlob\x12\x14\n" +
-	"\x05where\x18\x0e \x01(\tR\x05where\x124\n" +
-	"\tresources\x18\x0f \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12'\n" +
-	"\x05files\x18\x10 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12(\n" +
-	"\x05limit\x18\x11 \x01(\v2\x12.pytasks.fsm.LimitR\x05limit\x12-\n" +
-	"\aexpires\x18\x12 \x01(\v2\x13.pytasks.fsm.MomentR\aexpires\x12/\n" +
-	"\bdeadline\x18\x13 \x01(\v2\x13.pytasks.fsm.MomentR\bdeadline\x12(\n" +
-	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\"p\n" +
-	"\x05Cache\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1c\n" +
+	"\x05where\x18\x0e \x01(\tR\x05where\x12:\n" +
+	"\tresources\x18\x0f \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\x12-\n" +
+	"\x05files\x18\x10 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\x12.\n" +
+	"\x05limit\x18\x11 \x01(\v2\x12.pytasks.fsm.LimitB\x04\xc0\x8b$\x02R\x05limit\x123\n" +
+	"\aexpires\x18\x12 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\aexpires\x125\n" +
+	"\bdeadline\x18\x13 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\bdeadline\x12.\n" +
+	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x02R\x05cache\"\x88\x01\n" +
+	"\x05Cache\x12\x16\n" +
+	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x02R\x03key\x12\"\n" +
 	"\n" +
-	"max_age_ms\x18\x02 \x01(\x03R\bmaxAgeMs\x12\x14\n" +
-	"\x05renew\x18\x03 \x01(\bR\x05renew\x12!\n" +
-	"\fsame_options\x18\x04 \x01(\bR\vsameOptions\"n\n" +
-	"\tStepCache\x12,\n" +
-	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x1b\n" +
-	"\tany_order\x18\x02 \x01(\bR\banyOrder\x12\x16\n" +
-	"\x06forced\x18\x03 \x01(\bR\x06forced\"S\n" +
-	"\x06Moment\x12\x19\n" +
-	"\bafter_ms\x18\x01 \x01(\x03R\aafterMs\x12\x13\n" +
-	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x19\n" +
-	"\btimer_ms\x18\x03 \x01(\x03R\atimerMs\"Z\n" +
-	"\x05Limit\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
-	"\arunning\x18\x02 \x01(\rR\arunning\x12%\n" +
-	"\x04rate\x18\x03 \x01(\v2\x11.pytasks.fsm.RateR\x04rate\"3\n" +
-	"\x04Rate\x12\x14\n" +
-	"\x05tasks\x18\x01 \x01(\rR\x05tasks\x12\x15\n" +
-	"\x06per_ms\x18\x02 \x01(\x03R\x05perMs\"T\n" +
-	"\tResources\x12\x1b\n" +
-	"\tcpu_milli\x18\x01 \x01(\rR\bcpuMilli\x12\x16\n" +
-	"\x06memory\x18\x02 \x01(\x03R\x06memory\x12\x12\n" +
-	"\x04gpus\x18\x03 \x01(\rR\x04gpus\"2\n" +
+	"max_age_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\bmaxAgeMs\x12\x1a\n" +
+	"\x05renew\x18\x03 \x01(\bB\x04\xc0\x8b$\x02R\x05renew\x12'\n" +
+	"\fsame_options\x18\x04 \x01(\bB\x04\xc0\x8b$\x03R\vsameOptions\"\x80\x01\n" +
+	"\tStepCache\x122\n" +
+	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x03R\aoptions\x12!\n" +
+	"\tany_order\x18\x02 \x01(\bB\x04\xc0\x8b$\x03R\banyOrder\x12\x1c\n" +
+	"\x06forced\x18\x03 \x01(\bB\x04\xc0\x8b$\x03R\x06forced\"e\n" +
+	"\x06Moment\x12\x1f\n" +
+	"\bafter_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x02R\aafterMs\x12\x19\n" +
+	"\x05at_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x04atMs\x12\x1f\n" +
+	"\btimer_ms\x18\x03 \x01(\x03B\x04\xc0\x8b$\x02R\atimerMs\"l\n" +
+	"\x05Limit\x12\x16\n" +
+	"\x03key\x18\x01 \x01(\tB\x04\xc0\x8b$\x02R\x03key\x12\x1e\n" +
+	"\arunning\x18\x02 \x01(\rB\x04\xc0\x8b$\x02R\arunning\x12+\n" +
+	"\x04rate\x18\x03 \x01(\v2\x11.pytasks.fsm.RateB\x04\xc0\x8b$\x02R\x04rate\"?\n" +
+	"\x04Rate\x12\x1a\n" +
+	"\x05tasks\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\x05tasks\x12\x1b\n" +
+	"\x06per_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x05perMs\"f\n" +
+	"\tResources\x12!\n" +
+	"\tcpu_milli\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\bcpuMilli\x12\x1c\n" +
+	"\x06memory\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x06memory\x12\x18\n" +
+	"\x04gpus\x18\x03 \x01(\rB\x04\xc0\x8b$\x02R\x04gpus\"2\n" +
 	"\x04Blob\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x03R\x04size\"U\n" +
-	"\x04File\x12%\n" +
-	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobR\x04blob\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04type\x18\x03 \x01(\tR\x04type\"\xb6\x01\n" +
+	"\x04size\x18\x02 \x01(\x03R\x04size\"g\n" +
+	"\x04File\x12+\n" +
+	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x02R\x04blob\x12\x18\n" +
+	"\x04name\x18\x02 \x01(\tB\x04\xc0\x8b$\x02R\x04name\x12\x18\n" +
+	"\x04type\x18\x03 \x01(\tB\x04\xc0\x8b$\x02R\x04type\"\xbc\x01\n" +
 	"\x05Retry\x12!\n" +
 	"\fmax_attempts\x18\x01 \x01(\rR\vmaxAttempts\x12\x1d\n" +
 	"\n" +
 	"initial_ms\x18\x02 \x01(\x03R\tinitialMs\x12\x16\n" +
 	"\x06factor\x18\x03 \x01(\x01R\x06factor\x12\x15\n" +
 	"\x06max_ms\x18\x04 \x01(\x03R\x05maxMs\x12\x16\n" +
-	"\x06jitter\x18\x05 \x01(\x01R\x06jitter\x12$\n" +
-	"\x02on\x18\x06 \x01(\v2\x14.pytasks.fsm.RetryOnR\x02on\"%\n" +
-	"\aRetryOn\x12\x1a\n" +
-	"\bfailures\x18\x01 \x03(\tR\bfailures\"2\n" +
+	"\x06jitter\x18\x05 \x01(\x01R\x06jitter\x12*\n" +
+	"\x02on\x18\x06 \x01(\v2\x14.pytasks.fsm.RetryOnB\x04\xc0\x8b$\x02R\x02on\"+\n" +
+	"\aRetryOn\x12 \n" +
+	"\bfailures\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\bfailures\"2\n" +
 	"\bNodeBoot\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +
 	"\x04boot\x18\x02 \x01(\x04R\x04boot\"h\n" +
 	"\x06Assign\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x122\n" +
-	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\"\x9b\x03\n" +
+	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\"\xad\x03\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -8587,16 +8611,16 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x03log\x18\t \x01(\fR\x03log\x122\n" +
 	"\vresult_blob\x18\n" +
 	" \x01(\v2\x11.pytasks.fsm.BlobR\n" +
-	"resultBlob\x12\x1f\n" +
-	"\vwants_retry\x18\v \x01(\bR\n" +
-	"wantsRetry\x12$\n" +
-	"\x0eretry_after_ms\x18\f \x01(\x03R\fretryAfterMs\x12'\n" +
-	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileR\x05files\"s\n" +
+	"resultBlob\x12%\n" +
+	"\vwants_retry\x18\v \x01(\bB\x04\xc0\x8b$\x02R\n" +
+	"wantsRetry\x12*\n" +
+	"\x0eretry_after_ms\x18\f \x01(\x03B\x04\xc0\x8b$\x02R\fretryAfterMs\x12-\n" +
+	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\"y\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
-	"\ttraceback\x18\x03 \x01(\tR\ttraceback\x12\x1c\n" +
-	"\texception\x18\x04 \x01(\tR\texception\"M\n" +
+	"\ttraceback\x18\x03 \x01(\tR\ttraceback\x12\"\n" +
+	"\texception\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\texception\"M\n" +
 	"\aRequeue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -8607,20 +8631,20 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"TaskDelete\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
 	"\x04Tick\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\x8a\x03\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xa8\x03\n" +
 	"\x05Purge\x12,\n" +
 	"\x12finished_before_ms\x18\x01 \x01(\x03R\x10finishedBeforeMs\x12\x1b\n" +
 	"\tmax_count\x18\x02 \x01(\x04R\bmaxCount\x12\x1b\n" +
 	"\tmax_bytes\x18\x03 \x01(\x04R\bmaxBytes\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12&\n" +
 	"\x0faudit_before_ms\x18\x05 \x01(\x03R\rauditBeforeMs\x12&\n" +
-	"\x0fmax_audit_bytes\x18\x06 \x01(\x04R\rmaxAuditBytes\x12\x19\n" +
-	"\bmax_keys\x18\a \x01(\x04R\amaxKeys\x12\"\n" +
-	"\rmax_key_bytes\x18\b \x01(\x04R\vmaxKeyBytes\x12$\n" +
-	"\x0emax_file_bytes\x18\t \x01(\x04R\fmaxFileBytes\x12&\n" +
+	"\x0fmax_audit_bytes\x18\x06 \x01(\x04R\rmaxAuditBytes\x12\x1f\n" +
+	"\bmax_keys\x18\a \x01(\x04B\x04\xc0\x8b$\x02R\amaxKeys\x12(\n" +
+	"\rmax_key_bytes\x18\b \x01(\x04B\x04\xc0\x8b$\x02R\vmaxKeyBytes\x12*\n" +
+	"\x0emax_file_bytes\x18\t \x01(\x04B\x04\xc0\x8b$\x02R\fmaxFileBytes\x12,\n" +
 	"\x0fmax_event_bytes\x18\n" +
-	" \x01(\x04R\rmaxEventBytes\x12&\n" +
-	"\x0fkeep_from_index\x18\v \x01(\x04R\rkeepFromIndex\"\xb2\x02\n" +
+	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
+	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\"\xbe\x02\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8629,13 +8653,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05packs\x18\x05 \x01(\fR\x05packs\x12\x12\n" +
 	"\x04http\x18\x06 \x01(\tR\x04http\x12\x18\n" +
 	"\aversion\x18\a \x01(\tR\aversion\x12*\n" +
-	"\x06labels\x18\b \x03(\v2\x12.pytasks.fsm.LabelR\x06labels\x124\n" +
-	"\tisolation\x18\t \x01(\v2\x16.pytasks.fsm.IsolationR\tisolation\x124\n" +
+	"\x06labels\x18\b \x03(\v2\x12.pytasks.fsm.LabelR\x06labels\x12:\n" +
+	"\tisolation\x18\t \x01(\v2\x16.pytasks.fsm.IsolationB\x04\xc0\x8b$\x02R\tisolation\x12:\n" +
 	"\tresources\x18\n" +
-	" \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\"7\n" +
-	"\tIsolation\x12\x16\n" +
-	"\x06layers\x18\x01 \x03(\tR\x06layers\x12\x12\n" +
-	"\x04gaps\x18\x02 \x03(\tR\x04gaps\"I\n" +
+	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\"C\n" +
+	"\tIsolation\x12\x1c\n" +
+	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
+	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\"I\n" +
 	"\x05Label\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x18\n" +
@@ -8654,7 +8678,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tNodeLabel\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12*\n" +
 	"\x06labels\x18\x02 \x03(\v2\x12.pytasks.fsm.LabelR\x06labels\x12\x16\n" +
-	"\x06forget\x18\x03 \x01(\bR\x06forget\"\xbd\x01\n" +
+	"\x06forget\x18\x03 \x01(\bR\x06forget\"\xc3\x01\n" +
 	"\aPackPut\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\x12\x18\n" +
@@ -8662,8 +8686,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06digest\x18\x04 \x01(\fR\x06digest\x12\x12\n" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04info\x18\a \x01(\fR\x04info\x12\x16\n" +
-	"\x06script\x18\b \x01(\bR\x06script\"7\n" +
+	"\x04info\x18\a \x01(\fR\x04info\x12\x1c\n" +
+	"\x06script\x18\b \x01(\bB\x04\xc0\x8b$\x02R\x06script\"7\n" +
 	"\aPackUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\"~\n" +
@@ -8676,7 +8700,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06resume\x18\x05 \x01(\bR\x06resume\"U\n" +
 	"\tNodePacks\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x14\n" +
-	"\x05packs\x18\x02 \x01(\fR\x05packs\"\xd2\x01\n" +
+	"\x05packs\x18\x02 \x01(\fR\x05packs\"\xd8\x01\n" +
 	"\aUserPut\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rpassword_hash\x18\x02 \x01(\tR\fpasswordHash\x12#\n" +
@@ -8684,8 +8708,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06scopes\x18\x04 \x03(\tR\x06scopes\x12\x16\n" +
 	"\x06create\x18\x05 \x01(\bR\x06create\x12\x1f\n" +
 	"\vkeep_rights\x18\x06 \x01(\bR\n" +
-	"keepRights\x12\x18\n" +
-	"\arestore\x18\a \x01(\bR\arestore\" \n" +
+	"keepRights\x12\x1e\n" +
+	"\arestore\x18\a \x01(\bB\x04\xc0\x8b$\x02R\arestore\" \n" +
 	"\n" +
 	"UserRemove\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"W\n" +
@@ -8735,17 +8759,17 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"failing_ms\x18\b \x01(\x03R\tfailingMs\x12\x14\n" +
 	"\x05error\x18\t \x01(\tR\x05error\x12\x1a\n" +
 	"\bdisabled\x18\n" +
-	" \x01(\bR\bdisabled\"\xee\x01\n" +
+	" \x01(\bR\bdisabled\"\x80\x02\n" +
 	"\fWebhookRetry\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x1a\n" +
 	"\battempts\x18\x03 \x01(\rR\battempts\x12\x19\n" +
 	"\bfirst_ms\x18\x04 \x01(\x03R\afirstMs\x12\x17\n" +
-	"\anext_ms\x18\x05 \x01(\x03R\x06nextMs\x12\x14\n" +
-	"\x05count\x18\x06 \x01(\rR\x05count\x12\x1f\n" +
-	"\vafter_index\x18\a \x01(\x04R\n" +
-	"afterIndex\x12%\n" +
-	"\x0eafter_position\x18\b \x01(\rR\rafterPosition\"I\n" +
+	"\anext_ms\x18\x05 \x01(\x03R\x06nextMs\x12\x1a\n" +
+	"\x05count\x18\x06 \x01(\rB\x04\xc0\x8b$\x03R\x05count\x12%\n" +
+	"\vafter_index\x18\a \x01(\x04B\x04\xc0\x8b$\x03R\n" +
+	"afterIndex\x12+\n" +
+	"\x0eafter_position\x18\b \x01(\rB\x04\xc0\x8b$\x03R\rafterPosition\"I\n" +
 	"\aFilePut\x12%\n" +
 	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobR\x04blob\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xc9\x01\n" +
@@ -8801,7 +8825,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vkeep_key_ms\x18\x06 \x01(\x03R\tkeepKeyMs\"Z\n" +
 	"\aNewStep\x12%\n" +
 	"\x04step\x18\x01 \x01(\v2\x11.pytasks.fsm.StepR\x04step\x12(\n" +
-	"\x04task\x18\x02 \x01(\v2\x14.pytasks.fsm.NewTaskR\x04task\"\xac\x02\n" +
+	"\x04task\x18\x02 \x01(\v2\x14.pytasks.fsm.NewTaskR\x04task\"\xb2\x02\n" +
 	"\aStepRun\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tfirst_key\x18\x02 \x01(\fR\bfirstKey\x12\x14\n" +
@@ -8810,16 +8834,16 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05until\x18\x05 \x01(\rR\x05until\x121\n" +
 	"\tnew_parts\x18\x06 \x03(\v2\x14.pytasks.fsm.NewPartR\bnewParts\x122\n" +
 	"\tnode_boot\x18\a \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12!\n" +
-	"\fif_succeeded\x18\b \x01(\fR\vifSucceeded\x12(\n" +
-	"\x05cache\x18\t \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\"\x81\x02\n" +
+	"\fif_succeeded\x18\b \x01(\fR\vifSucceeded\x12.\n" +
+	"\x05cache\x18\t \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x03R\x05cache\"\x8d\x02\n" +
 	"\aNewPart\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\rR\x04part\x12\x12\n" +
 	"\x04args\x18\x02 \x01(\fR\x04args\x122\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12.\n" +
 	"\targs_blob\x18\x04 \x01(\v2\x11.pytasks.fsm.BlobR\bargsBlob\x12'\n" +
-	"\x05files\x18\x05 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12(\n" +
-	"\x05cache\x18\x06 \x01(\v2\x12.pytasks.fsm.CacheR\x05cache\x12\x17\n" +
-	"\acopy_of\x18\a \x01(\fR\x06copyOf\"a\n" +
+	"\x05files\x18\x05 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12.\n" +
+	"\x05cache\x18\x06 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x03R\x05cache\x12\x1d\n" +
+	"\acopy_of\x18\a \x01(\fB\x04\xc0\x8b$\x03R\x06copyOf\"a\n" +
 	"\aStepEnd\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\askipped\x18\x02 \x01(\bR\askipped\x12*\n" +
@@ -8829,15 +8853,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rWorkflowRerun\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12,\n" +
-	"\x05steps\x18\x03 \x03(\v2\x16.pytasks.fsm.RerunStepR\x05steps\"\xb0\x01\n" +
+	"\x05steps\x18\x03 \x03(\v2\x16.pytasks.fsm.RerunStepR\x05steps\"\xbc\x01\n" +
 	"\tRerunStep\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\rR\x04step\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x18\n" +
 	"\arelease\x18\x03 \x01(\tR\arelease\x12\x1f\n" +
 	"\vonly_failed\x18\x04 \x01(\bR\n" +
-	"onlyFailed\x12,\n" +
-	"\x05cache\x18\x05 \x01(\v2\x16.pytasks.fsm.StepCacheR\x05cache\x12\x14\n" +
-	"\x05reuse\x18\x06 \x01(\bR\x05reuse\"d\n" +
+	"onlyFailed\x122\n" +
+	"\x05cache\x18\x05 \x01(\v2\x16.pytasks.fsm.StepCacheB\x04\xc0\x8b$\x03R\x05cache\x12\x1a\n" +
+	"\x05reuse\x18\x06 \x01(\bB\x04\xc0\x8b$\x03R\x05reuse\"d\n" +
 	"\x0eWorkflowDelete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12\x14\n" +
@@ -8929,16 +8953,16 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06reruns\x18\b \x01(\rR\x06reruns\x12\x1b\n" +
 	"\tlast_task\x18\t \x01(\fR\blastTask\x12&\n" +
 	"\x0fclock_offset_ms\x18\n" +
-	" \x01(\x03R\rclockOffsetMs\"\xea\x01\n" +
+	" \x01(\x03R\rclockOffsetMs\"\xf6\x01\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\fR\x04task\x12\x14\n" +
 	"\x05after\x18\x03 \x03(\rR\x05after\x12\x12\n" +
 	"\x04each\x18\x04 \x01(\fR\x04each\x12\x1c\n" +
 	"\tcondition\x18\x05 \x01(\fR\tcondition\x12.\n" +
-	"\x13continue_on_failure\x18\x06 \x01(\bR\x11continueOnFailure\x12,\n" +
-	"\x05cache\x18\a \x01(\v2\x16.pytasks.fsm.StepCacheR\x05cache\x12\x14\n" +
-	"\x05reuse\x18\b \x03(\fR\x05reuse\"i\n" +
+	"\x13continue_on_failure\x18\x06 \x01(\bR\x11continueOnFailure\x122\n" +
+	"\x05cache\x18\a \x01(\v2\x16.pytasks.fsm.StepCacheB\x04\xc0\x8b$\x03R\x05cache\x12\x1a\n" +
+	"\x05reuse\x18\b \x03(\fB\x04\xc0\x8b$\x03R\x05reuse\"i\n" +
 	"\aStepRef\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\fR\bworkflow\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\rR\x04step\x12\x12\n" +
@@ -9171,7 +9195,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eUPGRADE_NEEDED\x10\x0f\x12\x0e\n" +
 	"\n" +
 	"UNFINISHED\x10\x10\x12\x11\n" +
-	"\rNAME_RESERVED\x10\x11B\rZ\vpytasks/fsmb\x06proto3"
+	"\rNAME_RESERVED\x10\x11:5\n" +
+	"\x05level\x12\x1d.google.protobuf.FieldOptions\x18\xb8\xc1\x04 \x01(\rR\x05levelB\rZ\vpytasks/fsmb\x06proto3"
 
 var (
 	file_fsm_fsm_proto_rawDescOnce sync.Once
@@ -9188,105 +9213,106 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_fsm_fsm_proto_goTypes = []any{
-	(Status)(0),               // 0: pytasks.fsm.Status
-	(Code)(0),                 // 1: pytasks.fsm.Code
-	(*Entry)(nil),             // 2: pytasks.fsm.Entry
-	(*Command)(nil),           // 3: pytasks.fsm.Command
-	(*Actor)(nil),             // 4: pytasks.fsm.Actor
-	(*Submit)(nil),            // 5: pytasks.fsm.Submit
-	(*NewTask)(nil),           // 6: pytasks.fsm.NewTask
-	(*Cache)(nil),             // 7: pytasks.fsm.Cache
-	(*StepCache)(nil),         // 8: pytasks.fsm.StepCache
-	(*Moment)(nil),            // 9: pytasks.fsm.Moment
-	(*Limit)(nil),             // 10: pytasks.fsm.Limit
-	(*Rate)(nil),              // 11: pytasks.fsm.Rate
-	(*Resources)(nil),         // 12: pytasks.fsm.Resources
-	(*Blob)(nil),              // 13: pytasks.fsm.Blob
-	(*File)(nil),              // 14: pytasks.fsm.File
-	(*Retry)(nil),             // 15: pytasks.fsm.Retry
-	(*RetryOn)(nil),           // 16: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),          // 17: pytasks.fsm.NodeBoot
-	(*Assign)(nil),            // 18: pytasks.fsm.Assign
-	(*Finish)(nil),            // 19: pytasks.fsm.Finish
-	(*Failure)(nil),           // 20: pytasks.fsm.Failure
-	(*Requeue)(nil),           // 21: pytasks.fsm.Requeue
-	(*Cancel)(nil),            // 22: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),        // 23: pytasks.fsm.TaskDelete
-	(*Tick)(nil),              // 24: pytasks.fsm.Tick
-	(*Purge)(nil),             // 25: pytasks.fsm.Purge
-	(*NodeUp)(nil),            // 26: pytasks.fsm.NodeUp
-	(*Isolation)(nil),         // 27: pytasks.fsm.Isolation
-	(*Label)(nil),             // 28: pytasks.fsm.Label
-	(*NodeDown)(nil),          // 29: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),         // 30: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),         // 31: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),           // 32: pytasks.fsm.PackPut
-	(*PackUse)(nil),           // 33: pytasks.fsm.PackUse
-	(*PackRemove)(nil),        // 34: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),         // 35: pytasks.fsm.NodePacks
-	(*UserPut)(nil),           // 36: pytasks.fsm.UserPut
-	(*UserRemove)(nil),        // 37: pytasks.fsm.UserRemove
-	(*SigningKeysPut)(nil),    // 38: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),      // 39: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),         // 40: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),            // 41: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),         // 42: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),        // 43: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),     // 44: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),        // 45: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),   // 46: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),      // 47: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),           // 48: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),      // 49: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),       // 50: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),    // 51: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),      // 52: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),          // 53: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),       // 54: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),        // 55: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),     // 56: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),           // 57: pytasks.fsm.NewStep
-	(*StepRun)(nil),           // 58: pytasks.fsm.StepRun
-	(*NewPart)(nil),           // 59: pytasks.fsm.NewPart
-	(*StepEnd)(nil),           // 60: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),    // 61: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),     // 62: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),         // 63: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),    // 64: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),           // 65: pytasks.fsm.Outcome
-	(*Batch)(nil),             // 66: pytasks.fsm.Batch
-	(*Outcomes)(nil),          // 67: pytasks.fsm.Outcomes
-	(*Task)(nil),              // 68: pytasks.fsm.Task
-	(*TaskCache)(nil),         // 69: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),      // 70: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),          // 71: pytasks.fsm.Workflow
-	(*Step)(nil),              // 72: pytasks.fsm.Step
-	(*StepRef)(nil),           // 73: pytasks.fsm.StepRef
-	(*StepParts)(nil),         // 74: pytasks.fsm.StepParts
-	(*Progress)(nil),          // 75: pytasks.fsm.Progress
-	(*Explanation)(nil),       // 76: pytasks.fsm.Explanation
-	(*NodeReason)(nil),        // 77: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),       // 78: pytasks.fsm.PastAttempt
-	(*Node)(nil),              // 79: pytasks.fsm.Node
-	(*Drain)(nil),             // 80: pytasks.fsm.Drain
-	(*Pack)(nil),              // 81: pytasks.fsm.Pack
-	(*ScriptRun)(nil),         // 82: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),       // 83: pytasks.fsm.PackRelease
-	(*Schedule)(nil),          // 84: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),       // 85: pytasks.fsm.ScheduleRun
-	(*User)(nil),              // 86: pytasks.fsm.User
-	(*SigningKeys)(nil),       // 87: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),        // 88: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),    // 89: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),       // 90: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),           // 91: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),         // 92: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),        // 93: pytasks.fsm.AuditBatch
-	(*Audit)(nil),             // 94: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil), // 95: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),  // 96: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),         // 97: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),      // 98: pytasks.fsm.TaskProgress
+	(Status)(0),                       // 0: pytasks.fsm.Status
+	(Code)(0),                         // 1: pytasks.fsm.Code
+	(*Entry)(nil),                     // 2: pytasks.fsm.Entry
+	(*Command)(nil),                   // 3: pytasks.fsm.Command
+	(*Actor)(nil),                     // 4: pytasks.fsm.Actor
+	(*Submit)(nil),                    // 5: pytasks.fsm.Submit
+	(*NewTask)(nil),                   // 6: pytasks.fsm.NewTask
+	(*Cache)(nil),                     // 7: pytasks.fsm.Cache
+	(*StepCache)(nil),                 // 8: pytasks.fsm.StepCache
+	(*Moment)(nil),                    // 9: pytasks.fsm.Moment
+	(*Limit)(nil),                     // 10: pytasks.fsm.Limit
+	(*Rate)(nil),                      // 11: pytasks.fsm.Rate
+	(*Resources)(nil),                 // 12: pytasks.fsm.Resources
+	(*Blob)(nil),                      // 13: pytasks.fsm.Blob
+	(*File)(nil),                      // 14: pytasks.fsm.File
+	(*Retry)(nil),                     // 15: pytasks.fsm.Retry
+	(*RetryOn)(nil),                   // 16: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),                  // 17: pytasks.fsm.NodeBoot
+	(*Assign)(nil),                    // 18: pytasks.fsm.Assign
+	(*Finish)(nil),                    // 19: pytasks.fsm.Finish
+	(*Failure)(nil),                   // 20: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 21: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 22: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 23: pytasks.fsm.TaskDelete
+	(*Tick)(nil),                      // 24: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 25: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 26: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 27: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 28: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 29: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 30: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 31: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 32: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 33: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 34: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 35: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 36: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 37: pytasks.fsm.UserRemove
+	(*SigningKeysPut)(nil),            // 38: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 39: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 40: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 41: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 42: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 43: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 44: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 45: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 46: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 47: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 48: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 49: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 50: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 51: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 52: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 53: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 54: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 55: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 56: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 57: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 58: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 59: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 60: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 61: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 62: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 63: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 64: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 65: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 66: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 67: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 68: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 69: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 70: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 71: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 72: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 73: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 74: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 75: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 76: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 77: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 78: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 79: pytasks.fsm.Node
+	(*Drain)(nil),                     // 80: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 81: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 82: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 83: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 84: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 85: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 86: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 87: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 88: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 89: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 90: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 91: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 92: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 93: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 94: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 95: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 96: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 97: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),              // 98: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 99: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -9424,10 +9450,11 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	17,  // 132: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
 	98,  // 133: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
 	12,  // 134: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	135, // [135:135] is the sub-list for method output_type
-	135, // [135:135] is the sub-list for method input_type
-	135, // [135:135] is the sub-list for extension type_name
-	135, // [135:135] is the sub-list for extension extendee
+	99,  // 135: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	136, // [136:136] is the sub-list for method output_type
+	136, // [136:136] is the sub-list for method input_type
+	136, // [136:136] is the sub-list for extension type_name
+	135, // [135:136] is the sub-list for extension extendee
 	0,   // [0:135] is the sub-list for field type_name
 }
 
@@ -9484,13 +9511,14 @@ func file_fsm_fsm_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
 			NumMessages:   97,
-			NumExtensions: 0,
+			NumExtensions: 1,
 			NumServices:   0,
 		},
 		GoTypes:           file_fsm_fsm_proto_goTypes,
 		DependencyIndexes: file_fsm_fsm_proto_depIdxs,
 		EnumInfos:         file_fsm_fsm_proto_enumTypes,
 		MessageInfos:      file_fsm_fsm_proto_msgTypes,
+		ExtensionInfos:    file_fsm_fsm_proto_extTypes,
 	}.Build()
 	File_fsm_fsm_proto = out.File
 	file_fsm_fsm_proto_goTypes = nil

@@ -154,7 +154,7 @@ func (x *index) set(t *Task) (inStore bool) {
 		x.ready.Add(&l.Task, &ready.Kind{
 			Type: t.Type, Release: t.Release, Where: t.Where, Needs: t.Resources.Needs(),
 			Priority: uint8(min(t.Priority, MaxPriority)), Owner: t.Owner, LimitKey: t.Limit.GetKey(),
-			Limit:    ready.Limit{Running: t.Limit.GetRunning(), Rate: t.Limit.GetRate().plain()},
+			Limit: ready.Limit{Running: t.Limit.GetRunning(), Rate: t.Limit.GetRate().plain()},
 		})
 		x.tasks[key] = l
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pytasks/fsm/store"
@@ -26,66 +27,6 @@ const (
 	// release, not before: a release must not claim a level whose commands it does not know.
 	MaxLevel = Level3
 )
-
-// fieldLevels has the levels of the fields that were added to existing messages, by "Message.field" in
-// fsm.proto. All other fields have the level of their command: see commands.
-var fieldLevels = map[string]uint32{
-	"NewTask.resources":     Level2,
-	"NodeUp.isolation":      Level2,
-	"NodeUp.resources":      Level2,
-	"Isolation.layers":      Level2,
-	"Isolation.gaps":        Level2,
-	"Resources.cpu_milli":   Level2,
-	"Resources.memory":      Level2,
-	"Resources.gpus":        Level2,
-	"PackPut.script":        Level2,
-	"Purge.max_keys":        Level2,
-	"Purge.max_key_bytes":   Level2,
-	"UserPut.restore":       Level2,
-	"Finish.wants_retry":    Level2,
-	"Finish.retry_after_ms": Level2,
-	"Purge.max_file_bytes":  Level2,
-	"Purge.max_event_bytes": Level2,
-	"NewTask.files":         Level2,
-	"NewTask.expires":       Level2,
-	"NewTask.deadline":      Level2,
-	"Retry.on":              Level2,
-	"RetryOn.failures":      Level2,
-	"Moment.after_ms":       Level2,
-	"Moment.at_ms":          Level2,
-	"Moment.timer_ms":       Level2,
-	"Finish.files":          Level2,
-	"File.blob":             Level2,
-	"File.name":             Level2,
-	"File.type":             Level2,
-	"NewTask.limit":         Level2,
-	"NewTask.cache":         Level2,
-	"Cache.key":             Level2,
-	"Cache.max_age_ms":      Level2,
-	"Cache.renew":           Level2,
-	"Limit.key":             Level2,
-	"Limit.running":         Level2,
-	"Limit.rate":            Level2,
-	"Rate.tasks":            Level2,
-	"Rate.per_ms":           Level2,
-
-	"Failure.exception":           Level3,
-	"Purge.keep_from_index":       Level3,
-	"WebhookRetry.count":          Level3,
-	"WebhookRetry.after_index":    Level3,
-	"WebhookRetry.after_position": Level3,
-	"Cache.same_options":          Level3,
-	"Step.cache":                  Level3,
-	"Step.reuse":                  Level3,
-	"StepCache.options":           Level3,
-	"StepCache.any_order":         Level3,
-	"StepCache.forced":            Level3,
-	"StepRun.cache":               Level3,
-	"NewPart.cache":               Level3,
-	"NewPart.copy_of":             Level3,
-	"RerunStep.cache":             Level3,
-	"RerunStep.reuse":             Level3,
-}
 
 // unknownLevel is what RequiredLevel returns for a command that this build does not know.
 const unknownLevel = math.MaxUint32
@@ -207,5 +148,5 @@ func fieldLevel(f protoreflect.FieldDescriptor) uint32 {
 	if f.ContainingOneof() != nil { // only Command has one
 		return commands[f.Number()].level
 	}
-	return max(Level1, fieldLevels[string(f.Parent().Name())+"."+string(f.Name())])
+	return max(Level1, proto.GetExtension(f.Options(), E_Level).(uint32))
 }

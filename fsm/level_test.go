@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"errors"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pytasks/fsm/store"
@@ -45,9 +45,10 @@ func TestLevels(t *testing.T) {
 					continue
 				}
 			}
-			if !slices.Contains(released, name) && fieldLevels[name] == 0 {
-				t.Errorf("%s has no level: if it is new, add it to fieldLevels with the newest level constant; "+
-					"if a release knows it, add it to testdata/released.txt", name)
+			level := proto.GetExtension(f.Options(), E_Level).(uint32)
+			if !slices.Contains(released, name) && level != MaxLevel {
+				t.Errorf("%s needs a level: if it is new, add [(level) = %d] to it in fsm.proto; "+
+					"if a release knows it, add it to testdata/released.txt", name, MaxLevel)
 			}
 			if f.Message() != nil {
 				walk(f.Message())
@@ -55,7 +56,7 @@ func TestLevels(t *testing.T) {
 		}
 	}
 	walk((*Command)(nil).ProtoReflect().Descriptor())
-	for _, name := range slices.Concat(released, slices.Collect(maps.Keys(fieldLevels))) {
+	for _, name := range released {
 		if !found[name] {
 			t.Errorf("%s is listed, but no command has it", name)
 		}
@@ -102,9 +103,7 @@ func TestRequiredLevel(t *testing.T) {
 // raised.
 func TestCheckLevel(t *testing.T) {
 	fields := func() []field { return fieldsOf((*Command)(nil).ProtoReflect().Descriptor()) }
-	fieldLevels["Retry.jitter"] = Level2
-	defer delete(fieldLevels, "Retry.jitter")
-	if got := requiredLevel(submit(task(1, func(n *NewTask) { n.Retry = NewRetry(2) })).ProtoReflect(), fields()); got != Level2 {
+	if got := requiredLevel(submit(task(1, func(n *NewTask) { n.Retry = &Retry{On: &RetryOn{}} })).ProtoReflect(), fields()); got != Level2 {
 		t.Errorf("a command with a field of level 2 needs level %d", got)
 	}
 	if got := requiredLevel(clockStep(1).ProtoReflect(), fields()); got != Level2 {

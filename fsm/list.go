@@ -109,12 +109,7 @@ func (s *State) visit(
 	if err := s.flush(); err != nil {
 		return nil, err
 	}
-	snap, err := s.begin()
-	if err != nil {
-		return nil, err
-	}
-	defer snap.Release()
-	err = snap.View(func(tx store.Tx) (err error) {
+	err = s.viewUnlocked(func(tx store.Tx) (err error) {
 		next, err = f.scan(tx, before, limit, found)
 		next = bytes.Clone(next)
 		return err

@@ -2,8 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"cmp"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -293,7 +291,7 @@ func (x *index) packTasks(key string, limit int) []*unfinishedTask {
 func (s *State) Packs() []*Pack {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.SortedFunc(maps.Values(s.packs), func(a, b *Pack) int { return cmp.Compare(a.Name, b.Name) })
+	return sortedByName(s.packs)
 }
 
 // Pack returns the record of an installed pack, nil if it is not installed.
@@ -308,4 +306,37 @@ func (s *State) PackTasks(key string) int {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.index.ready.PackTasks(key)
+}
+
+// maxPackChanges limits the packs whose last change a node remembers.
+const maxPackChanges = 10_000
+
+// packChanges says when packs were last changed, also those that were removed. It is neither stored nor replicated,
+// and knows only the log entries that were applied since it was created.
+type packChanges struct {
+	last map[string]uint64 // log index, by name
+}
+
+func newPackChanges() *packChanges { return &packChanges{last: map[string]uint64{}} }
+
+// notePackChange records that the current log entry has written the record of a pack.
+func (a *applier) notePackChange(name string) {
+	if len(a.index.packChanges.last) >= maxPackChanges {
+		a.index.packChanges = newPackChanges()
+	}
+	a.index.packChanges.last[strings.Clone(name)] = a.changes.Index
+}
+
+// WatchPacks returns a function that reports whether a pack may have changed since this call. Changes count even if
+// they were undone, or chose the release that was current anyway. If the node cannot know, as after a snapshot
+// has replaced its state, the function returns true.
+func (s *State) WatchPacks() (changed func(name string) bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	changes, since := s.index.packChanges, s.applied
+	return func(name string) bool {
+		s.mu.RLock()
+		defer s.mu.RUnlock()
+		return s.index.packChanges != changes || changes.last[name] > since
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -84,20 +85,13 @@ func NewQueue(log Log, logger *slog.Logger) *Queue {
 // once.
 func (q *Queue) Run(ctx context.Context) error {
 	defer close(q.stopped)
-	done := make(chan struct{})
-	n := 0
+	var wg sync.WaitGroup
 	for _, lane := range q.lanes {
 		for range callsInFlight {
-			n++
-			go func() {
-				q.sendBatches(ctx, lane)
-				done <- struct{}{}
-			}()
+			wg.Go(func() { q.sendBatches(ctx, lane) })
 		}
 	}
-	for range n {
-		<-done
-	}
+	wg.Wait()
 	return ctx.Err()
 }
 

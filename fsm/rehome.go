@@ -3,7 +3,6 @@ package fsm
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"slices"
@@ -96,17 +95,4 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 	a.mem.auth.put(authKeys, nil)
 	a.mem.auth.put(authRotation, nil)
 	return nil
-}
-
-// Restore replaces the state with a snapshot of any format.
-func (s *State) Restore(r io.Reader) error { return s.restore(r) }
-
-// WriteSnapshot writes a snapshot of the state to w.
-func (s *State) WriteSnapshot(w io.Writer) error {
-	snap, err := s.snapshot()
-	if err != nil {
-		return err
-	}
-	defer snap.Release()
-	return snap.writeTo(w)
 }

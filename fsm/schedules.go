@@ -299,13 +299,6 @@ func (s *Schedule) addRun(r *ScheduleRun) {
 	s.Runs = append(slices.Clip(runs), r)
 }
 
-// valid reports whether a schedule can queue the task. Such tasks have no custom id, and their
-// arguments contain no blobs or files.
-func (n *NewTask) valid() bool {
-	return len(n.Key) == len(Key{}) && n.CustomId == "" && n.ArgsBlob == nil && n.Files == nil && n.Cache.valid() &&
-		n.validNeeds()
-}
-
 // putSchedule stores the record of a schedule. nil deletes it.
 func (a *applier) putSchedule(name string, s *Schedule) {
 	a.changes.Schedules = true

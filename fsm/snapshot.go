@@ -101,6 +101,16 @@ func (s *State) begin() (*snapshot, error) {
 	return &snapshot{s, r, s.restores.Load()}, nil
 }
 
+// viewUnlocked is view for long reads: mu must not be held. f does not see the memtable.
+func (s *State) viewUnlocked(f func(tx store.Tx) error) error {
+	snap, err := s.begin()
+	if err != nil {
+		return err
+	}
+	defer snap.Release()
+	return snap.View(f)
+}
+
 // View calls f with a transaction that reads the snapshot. If the store is damaged, the node stops.
 func (s *snapshot) View(f func(tx store.Tx) error) error {
 	return s.state.reportDamage(s.Reader.View(f))
@@ -193,9 +203,9 @@ func writeBytes(w *bufio.Writer, b []byte) {
 	_, _ = w.Write(b)
 }
 
-// restore replaces the state with the snapshot in r. It builds the new store next to the old one,
-// and swaps them when the new one is complete.
-func (s *State) restore(r io.Reader) error {
+// Restore replaces the state with a snapshot of any format. It builds the new store next to the old
+// one, and swaps them when the new one is complete.
+func (s *State) Restore(r io.Reader) error {
 	path := s.path() + ".new"
 	if err := removeStore(path); err != nil {
 		return err
@@ -329,6 +339,14 @@ func (s *checksumReader) bytes() ([]byte, error) {
 	return b, nil
 }
 
+// record reads the next record of a bucket. The key is empty after the last one.
+func (s *checksumReader) record() (key, val []byte, err error) {
+	if key, err = s.bytes(); len(key) > 0 {
+		val, err = s.bytes()
+	}
+	return key, val, err
+}
+
 // bucket reads records into a bucket until the empty key.
 func (s *checksumReader) bucket(db *store.DB, name []byte) error {
 	for more := true; more; {
@@ -336,17 +354,13 @@ func (s *checksumReader) bucket(db *store.DB, name []byte) error {
 			w := tx.Writer(name)
 			w.FillPages()
 			for range restoreBatch {
-				key, err := s.bytes()
+				key, val, err := s.record()
 				if err != nil {
 					return err
 				}
 				if len(key) == 0 {
 					more = false
 					break
-				}
-				val, err := s.bytes()
-				if err != nil {
-					return err
 				}
 				if err := w.Put(key, val); err != nil {
 					return err

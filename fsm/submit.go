@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"strings"
 
 	"pytasks/fsm/internal/ready"
 )
@@ -77,24 +76,16 @@ func (a *applier) enqueue(old, t *Task) {
 	a.putTask(old, t)
 }
 
-// validInput reports whether the arguments of a new task are valid.
-func (n *NewTask) validInput() bool {
-	return n.ArgsBlob.valid() && (n.ArgsBlob == nil || len(n.Args) == 0) && validFiles(n.Files) && n.Cache.valid()
-}
-
-// validNeeds reports whether the labels, resources and limit of a new task are valid.
-func (n *NewTask) validNeeds() bool {
-	_, ok := ParseWhere(n.Where)
-	return (n.Where == "" || ok) && n.Resources.valid() && n.Limit.valid()
-}
-
 // rememberKey stores the answer to a request with an Idempotency-Key. Without one, key is "".
 func (a *applier) rememberKey(key string, hash []byte, keepMs int64, ids []string) error {
 	if key == "" {
 		return nil
 	}
-	if err := a.dropKeyExpiry(key); err != nil {
+	if old, err := a.mem.keys.get(a.State, key); err != nil {
 		return err
+	} else if old != nil { // it has expired, and gets a new expiry time
+		a.mem.keyExpiries.delete(expiryKey(old.ExpiresMs, key))
+		a.keyStats.remove(key, old.SizeVT())
 	}
 	r := &IdempotencyRecord{BodyHash: hash, Ids: ids, ExpiresMs: a.now + keepMs}
 	a.mem.keys.put(key, r)
@@ -125,16 +116,6 @@ func (s *State) RepeatedSubmit(c *Command) (*Outcome, error) {
 		return nil, nil
 	}
 	return a.checkCustomID(submit, first, a.taskOwner(), nil)
-}
-
-// dropKeyExpiry deletes the old expiry time of an Idempotency-Key that gets a new one.
-func (a *applier) dropKeyExpiry(key string) error {
-	r, err := a.mem.keys.get(a.State, key)
-	if r != nil {
-		a.mem.keyExpiries.delete(expiryKey(r.ExpiresMs, key))
-		a.keyStats.remove(key, r.SizeVT())
-	}
-	return err
 }
 
 // storedAnswer returns the first answer to a request with an Idempotency-Key, nil if the key is new
@@ -200,37 +181,6 @@ func (a *applier) existing(ids []string) (*Outcome, error) {
 		return out, err
 	}
 	return out, nil
-}
-
-// newTask returns the record of a new task. The record shares no memory with the log entry:
-// otherwise the whole entry would stay in memory as long as the task.
-func (a *applier) newTask(n *NewTask, owner string) *Task {
-	ty := a.index.ready.Intern(n.Type, n.Release)
-	t := &Task{
-		Key: bytes.Clone(n.Key), CustomId: strings.Clone(n.CustomId),
-		Type: ty.Name, Release: ty.Release, Args: bytes.Clone(n.Args),
-		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,
-		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: n.ArgsBlob.clone(),
-		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
-		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
-		Cache: a.newTaskCache(n.Cache),
-	}
-	if a.Level() >= Level2 {
-		t.OwnerEpoch = a.users[owner].GetEpoch()
-	}
-	for _, tag := range n.Tags {
-		t.Tags = append(t.Tags, strings.Clone(tag))
-	}
-	if n.EtaMs == 0 && n.DelayMs > 0 {
-		t.DueMs = a.clock() + n.DelayMs
-	}
-	a.startTimers(t)
-	if t.DueMs > a.clock() {
-		t.Status, t.ClockOffsetMs = Status_SCHEDULED, a.clockOffset
-	} else {
-		a.assignAtOnce(t, ty, n.NodeBoot)
-	}
-	return t
 }
 
 // assignAtOnce assigns a task that has just become ready to b, the node that the leader has chosen,

@@ -155,7 +155,6 @@ var (
 			}
 			return u64(uint64(n)), nil
 		},
-		decode: func(val []byte) (int64, error) { return int64(readU64(val)), nil },
 	}
 	taskKeyCodec = codec[*Key]{
 		encode: func(k *Key) ([]byte, error) {

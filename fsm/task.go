@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math"
 	"strings"
@@ -59,6 +60,55 @@ func (t *Task) storedBytes() int64 { return int64(t.SizeVT()) + t.blobBytes() }
 
 // Final reports whether a task with this status never changes again.
 func (s Status) Final() bool { return s >= Status_SUCCESS }
+
+// validInput reports whether the arguments of a new task are valid.
+func (n *NewTask) validInput() bool {
+	return n.ArgsBlob.valid() && (n.ArgsBlob == nil || len(n.Args) == 0) && validFiles(n.Files) && n.Cache.valid()
+}
+
+// validNeeds reports whether the labels, resources and limit of a new task are valid.
+func (n *NewTask) validNeeds() bool {
+	_, ok := ParseWhere(n.Where)
+	return (n.Where == "" || ok) && n.Resources.valid() && n.Limit.valid()
+}
+
+// valid reports whether a schedule can queue the task. Such tasks have no custom id, and their
+// arguments contain no blobs or files.
+func (n *NewTask) valid() bool {
+	return len(n.Key) == len(Key{}) && n.CustomId == "" && n.ArgsBlob == nil && n.Files == nil && n.Cache.valid() &&
+		n.validNeeds()
+}
+
+// newTask returns the record of a new task. The record shares no memory with the log entry:
+// otherwise the whole entry would stay in memory as long as the task.
+func (a *applier) newTask(n *NewTask, owner string) *Task {
+	ty := a.index.ready.Intern(n.Type, n.Release)
+	t := &Task{
+		Key: bytes.Clone(n.Key), CustomId: strings.Clone(n.CustomId),
+		Type: ty.Name, Release: ty.Release, Args: bytes.Clone(n.Args),
+		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,
+		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: n.ArgsBlob.clone(),
+		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
+		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
+		Cache: a.newTaskCache(n.Cache),
+	}
+	if a.Level() >= Level2 {
+		t.OwnerEpoch = a.users[owner].GetEpoch()
+	}
+	for _, tag := range n.Tags {
+		t.Tags = append(t.Tags, strings.Clone(tag))
+	}
+	if n.EtaMs == 0 && n.DelayMs > 0 {
+		t.DueMs = a.clock() + n.DelayMs
+	}
+	a.startTimers(t)
+	if t.DueMs > a.clock() {
+		t.Status, t.ClockOffsetMs = Status_SCHEDULED, a.clockOffset
+	} else {
+		a.assignAtOnce(t, ty, n.NodeBoot)
+	}
+	return t
+}
 
 // clone returns a copy of t to change. Both share their slices, so a change must replace a slice,
 // never write into it.

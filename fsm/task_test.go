@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"reflect"
 	"testing"
 	"time"
@@ -29,28 +30,61 @@ func TestNewKey(t *testing.T) {
 	}
 }
 
+// TestNewTaskCopiesEveryField fails if newTask lacks a new field of NewTask: the option would have no effect.
+func TestNewTaskCopiesEveryField(t *testing.T) {
+	elsewhere := map[string]string{"DelayMs": "DueMs", "EtaMs": "DueMs"}
+	m := newCluster(t)
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[NewTask]()) {
+		if !field.IsExported() {
+			continue
+		}
+		n := new(NewTask)
+		fill(t, reflect.ValueOf(n).Elem().FieldByIndex(field.Index))
+		if n.NodeBoot != nil {
+			n.NodeBoot = place(1, 1) // only a node that is up gets the task
+		}
+		name := cmp.Or(elsewhere[field.Name], field.Name)
+		m.mu.Lock()
+		got := reflect.ValueOf((&applier{State: m.State}).newTask(n, "")).Elem().FieldByName(name)
+		m.mu.Unlock()
+		if !got.IsValid() || got.IsZero() {
+			t.Errorf("newTask does not copy NewTask.%s to Task.%s", field.Name, name)
+		}
+	}
+}
+
+// fill sets a field of a message to a value that is not zero.
+func fill(t *testing.T, f reflect.Value) {
+	t.Helper()
+	switch f.Kind() {
+	case reflect.Pointer:
+		f.Set(reflect.New(f.Type().Elem()))
+	case reflect.Slice:
+		f.Set(reflect.MakeSlice(f.Type(), 1, 1))
+		fill(t, f.Index(0))
+	case reflect.String:
+		f.SetString("x")
+	case reflect.Bool:
+		f.SetBool(true)
+	case reflect.Float32, reflect.Float64:
+		f.SetFloat(1)
+	case reflect.Int32, reflect.Int64:
+		f.SetInt(1)
+	case reflect.Uint8, reflect.Uint32, reflect.Uint64:
+		f.SetUint(1)
+	default:
+		t.Fatalf("the test cannot set a %s", f.Type())
+	}
+}
+
 // TestCloneCopiesEveryField fails if clone lacks a new field of Task: tasks would lose it at their
 // next change.
 func TestCloneCopiesEveryField(t *testing.T) {
 	task := new(Task)
 	fields := reflect.VisibleFields(reflect.TypeFor[Task]())
 	for _, field := range fields {
-		if !field.IsExported() {
-			continue
-		}
-		switch f := reflect.ValueOf(task).Elem().FieldByIndex(field.Index); f.Kind() {
-		case reflect.Pointer:
-			f.Set(reflect.New(f.Type().Elem()))
-		case reflect.Slice:
-			f.Set(reflect.MakeSlice(f.Type(), 1, 1))
-		case reflect.String:
-			f.SetString("x")
-		case reflect.Int32, reflect.Int64:
-			f.SetInt(1)
-		case reflect.Uint32, reflect.Uint64:
-			f.SetUint(1)
-		default:
-			t.Fatalf("%s: the test cannot set a %s", field.Name, f.Kind())
+		if field.IsExported() {
+			fill(t, reflect.ValueOf(task).Elem().FieldByIndex(field.Index))
 		}
 	}
 	clone := reflect.ValueOf(task.clone()).Elem()

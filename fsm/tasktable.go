@@ -62,24 +62,19 @@ func (t *taskTable) write(tx store.Tx) error {
 		if err != nil {
 			return err
 		}
-		if !c.Status.Final() {
-			if err := live.Put(k, val); err != nil {
-				return err
+		if c.Status.Final() {
+			if c.inStore {
+				err = live.Delete(k)
 			}
-			continue
-		}
-		if c.inStore {
-			if err := live.Delete(k); err != nil {
-				return err
+			if c.Status != Status_SUCCESS {
+				err = errors.Join(err, failed.Put(k, nil))
 			}
+			err = errors.Join(err, done.Put(k, val))
+		} else {
+			err = live.Put(k, val)
 		}
-		if err := done.Put(k, val); err != nil {
+		if err != nil {
 			return err
-		}
-		if c.Status != Status_SUCCESS {
-			if err := failed.Put(k, nil); err != nil {
-				return err
-			}
 		}
 	}
 	return errors.Join(live.Done(), done.Done(), failed.Done())

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -195,6 +194,5 @@ func (s *State) User(name string) *User {
 func (s *State) Users() []*User {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	users := slices.SortedFunc(maps.Values(s.users), func(a, b *User) int { return cmp.Compare(a.Name, b.Name) })
-	return slices.DeleteFunc(users, (*User).GetRemoved)
+	return slices.DeleteFunc(sortedByName(s.users), (*User).GetRemoved)
 }

@@ -2,8 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"cmp"
-	"maps"
 	"slices"
 )
 
@@ -132,8 +130,7 @@ func (s *State) Webhook(name string) *Webhook {
 func (s *State) Webhooks() []*Webhook {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	byName := func(a, b *Webhook) int { return cmp.Compare(a.Name, b.Name) }
-	return slices.SortedFunc(maps.Values(s.auth.webhooks), byName)
+	return sortedByName(s.auth.webhooks)
 }
 
 // IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more.

@@ -23,18 +23,11 @@ func (s *StepState) Ended() int { return int(s.Task.GetParts().GetCreated()) - s
 
 // WorkflowState returns a workflow with the state of its steps, or ErrNotFound.
 func (s *State) WorkflowState(id string) (*WorkflowState, error) {
-	k, ok := ParseKey(id)
-	if !ok {
-		return nil, ErrNotFound
-	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	w, err := s.workflow(k)
+	w, err := s.workflowByID(id)
 	if err != nil {
 		return nil, err
-	}
-	if w == nil {
-		return nil, ErrNotFound
 	}
 	v := &WorkflowState{w, make([]StepState, len(w.Steps))}
 	for i, step := range w.Steps {
@@ -119,16 +112,9 @@ type keyRange struct {
 // stepRanges returns the keys of the tasks of a workflow, or only of the step with a name, if name
 // is not "". mu is held.
 func (s *State) stepRanges(workflow, name string) ([]keyRange, error) {
-	k, ok := ParseKey(workflow)
-	if !ok {
-		return nil, ErrNotFound
-	}
-	w, err := s.workflow(k)
+	w, err := s.workflowByID(workflow)
 	if err != nil {
 		return nil, err
-	}
-	if w == nil {
-		return nil, ErrNotFound
 	}
 	var ranges []keyRange
 	for _, step := range w.Steps {

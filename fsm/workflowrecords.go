@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"maps"
 	"slices"
 
 	"pytasks/fsm/store"
@@ -91,12 +92,17 @@ func (w *Workflow) needsTasks(keepSince int64) bool {
 
 // Workflow returns the record of a workflow, or ErrNotFound.
 func (s *State) Workflow(id string) (*Workflow, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.workflowByID(id)
+}
+
+// workflowByID is Workflow with mu held.
+func (s *State) workflowByID(id string) (*Workflow, error) {
 	k, ok := ParseKey(id)
 	if !ok {
 		return nil, ErrNotFound
 	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
 	w, err := s.workflow(k)
 	if err == nil && w == nil {
 		err = ErrNotFound
@@ -108,11 +114,7 @@ func (s *State) Workflow(id string) (*Workflow, error) {
 func (s *State) UnfinishedWorkflows() []Key {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	keys := make([]Key, 0, len(s.workflows))
-	for k := range s.workflows {
-		keys = append(keys, k)
-	}
-	return keys
+	return slices.AppendSeq(make([]Key, 0, len(s.workflows)), maps.Keys(s.workflows))
 }
 
 // Workflows calls visit for the workflows with a key below before, newest first, until visit

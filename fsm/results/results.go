@@ -6,10 +6,12 @@ package results
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"pytasks/fsm"
 	"pytasks/fsm/refs"
@@ -297,4 +299,68 @@ func (f *filler) valueIn(ctx context.Context, t *fsm.Task, path string) ([]byte,
 		f.Found.add(t.ResultBlob, path, value)
 	}
 	return value, nil
+}
+
+// Found caches small parts of large results. The parts of a step often refer to the same value in a
+// result, such as a setting, and a node should not read the whole result for each of them. The zero
+// value is ready to use.
+type Found struct {
+	mu     sync.Mutex
+	values map[place][]byte // guarded by mu
+}
+
+// place is where a value is: the digest of the result, and the path in it.
+type place struct{ digest, path string }
+
+const (
+	maxFound      = 1000    // values
+	maxFoundValue = 4 << 10 // bytes of each
+)
+
+// get returns the value at a path of a result, nil if it is not known.
+func (f *Found) get(b *fsm.Blob, path string) []byte {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.values[place{string(b.Digest), path}]
+}
+
+func (f *Found) add(b *fsm.Blob, path string, value []byte) {
+	if f == nil || len(value) > maxFoundValue {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.values == nil || len(f.values) >= maxFound {
+		f.values = map[place][]byte{}
+	}
+	f.values[place{string(b.Digest), path}] = bytes.Clone(value) // value shares the memory of the whole result
+}
+
+// fileKey makes a JSON object refer to a file by its digest, see taskpacks.File.
+const fileKey = "$file"
+
+// FilesIn returns the files that a JSON value refers to, each once. It looks for them in files.
+func FilesIn(value []byte, files []*fsm.File) []*fsm.File {
+	if len(files) == 0 || !bytes.Contains(value, []byte(`"`+fileKey+`"`)) {
+		return nil
+	}
+	byDigest := make(map[string]*fsm.File, len(files))
+	for _, f := range files {
+		byDigest[hex.EncodeToString(f.Blob.Digest)] = f
+	}
+	var found []*fsm.File
+	for start, end := range rawjson.ObjectsWith(value, fileKey) {
+		for key, member := range rawjson.Members(value[start:end]) {
+			digest, _ := rawjson.Text(member)
+			if string(key) != fileKey || byDigest[string(digest)] == nil {
+				continue
+			}
+			found = append(found, byDigest[string(digest)])
+			delete(byDigest, string(digest))
+		}
+	}
+	return found
 }
