@@ -21,10 +21,9 @@ const (
 	// drawnEntries is the number of entries in a sequence. They have about 200 commands.
 	drawnEntries = 110
 	// TestModel runs shards times as many sequences as rapid runs by default, which is 100, or 20
-	// with
-	// -short.
+	// with -short.
 	shards      = 20
-	shortShards = 8
+	shortShards = 2
 )
 
 // TestModel applies random sequences of commands to the model and to several states. One state

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -58,8 +59,12 @@ func TestClockSuspended(t *testing.T) {
 // other nodes may be slow to report. Delays must last as long as they should, and nothing may be purged
 // early. Times that users see follow the clocks.
 func TestClocksSet(t *testing.T) {
+	short := []string{"ahead, two leaders", "behind, restarted leader, slow reports"}
 	for name, by := range map[string]time.Duration{"ahead": 24 * time.Hour, "behind": -24 * time.Hour} {
 		for _, leaders := range []string{"one leader", "two leaders", "two leaders at once", "restarted leader", "restarted leader, slow reports"} {
+			if testing.Short() && !slices.Contains(short, name+", "+leaders) {
+				continue
+			}
 			t.Run(name+", "+leaders, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { testClocksSet(t, by, leaders) }) })
 		}
 	}

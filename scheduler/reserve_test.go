@@ -216,15 +216,15 @@ func TestShortTasksReserveNothing(t *testing.T) {
 // TestRandomNeeds runs tasks with random needs. At no time is a node overcommitted, or has room for a
 // task that waits, except where it is reserved. All tasks finish, also if the leader changes.
 func TestRandomNeeds(t *testing.T) {
-	seeds := uint64(20)
+	seeds, tasks := uint64(20), 300
 	if testing.Short() {
-		seeds = 2
+		seeds, tasks = 1, 150
 	}
 	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		nodes := []fsm.Amounts{amounts(8, 8, 0), amounts(4, 8, 0), amounts(8, 16, 2)}
 		serveFactory(t, nodes, func(f *factory) {
-			for range 300 {
+			for range tasks {
 				needs := amounts(0.5*float64(1+rng.IntN(8)), 0.2*float64(rng.IntN(30)), 0)
 				if rng.IntN(10) == 0 {
 					needs.GPUs = int64(1 + rng.IntN(2))
