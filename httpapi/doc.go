@@ -1,27 +1,19 @@
-// Package httpapi is the REST API of a node.
+// Package httpapi is the REST API of a node. New connects its parts:
 //
-// Start with routes.go, the table of all operations. A request goes through these files:
+//   - wire has the JSON types, the error codes and the table of task options. Clients import it, too.
+//   - internal/rest is what all routes have in common: the router, callers, bodies, errors and streams.
+//   - internal/admit checks new tasks, workflows and schedules, and turns them into commands.
+//   - tasks, flows, schedules, feed, packs, nodes, accounts and site, all in internal, serve one resource
+//     each. Their routes.go lists what they depend on, and their operations.
 //
-//   - api.go applies the checks for all requests and passes it to the router.
-//   - call.go authorizes the caller (access.go), reads the query parameters, and calls the handler
-//     of the route.
-//   - The handler calls the queue, the state, or the installed packs through the small interfaces
-//     next to it. submit.go and retry.go have the handlers for new tasks, and task.go those for
-//     existing ones. Other subjects have their own files, such as packs.go and users.go.
-//   - submitter.go, request.go and options.go check new tasks, including those of schedules.
-//     taskjson.go writes tasks as JSON. shapes.go describes both formats for the OpenAPI document.
-//   - newworkflow.go uses the same checks for the steps of a new workflow, and package workflow
-//     sorts the steps. workflows.go and rerun.go handle existing workflows.
-//   - errors.go turns errors into answers.
-//
-// The package keeps no state between requests except for metrics, limits and caches. It starts no
-// goroutines and does not know about raft.
+// Apart from metrics, limits, caches and unused login codes, the API keeps no state between requests.
+// It does not know about raft.
 //
 // The API never decodes and re-encodes the args or the result of a task. It passes on the bytes
 // that the caller or the task sent, so integers of any size stay exact, and 1 and 1.0 stay
 // different.
 //
 // Comments mention the Python implementation. That is release 3 of pytasks in Python, whose
-// clients must keep working: see taskpacks/MIGRATING.md. Some messages, and the order in which
+// clients must keep working: see docs/migrate/old-pytasks.md. Some messages, and the order in which
 // requests are checked, look odd because they match it.
 package httpapi

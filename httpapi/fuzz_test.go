@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"encoding/json"
@@ -9,12 +9,15 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/apitest"
 )
 
 // fuzzed sends a request and checks the answer: it must be JSON and not an internal error, and a
 // 401 must say how to authenticate.
-func fuzzed(t *testing.T, s *setup, r *http.Request) *httptest.ResponseRecorder {
+func fuzzed(t *testing.T, s *apitest.Setup, r *http.Request) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
@@ -42,41 +45,41 @@ func FuzzSubmit(f *testing.F) {
 		f.Add("application/json", seed)
 	}
 	f.Fuzz(func(t *testing.T, contentType, body string) {
-		s := newSetup()
+		s := apitest.New()
 		w := fuzzed(t, s, bodyOf("/task", contentType, body))
-		if queued := len(s.tasks.submits); (w.Code == 200) != (queued == 1) {
+		if queued := len(s.Tasks.Submits); (w.Code == 200) != (queued == 1) {
 			t.Fatalf("%q: %d, and %d tasks were queued", body, w.Code, queued)
-		} else if queued == 1 && !json.Valid(s.tasks.submits[0].Tasks[0].Args) {
-			t.Fatalf("%q: args %q", body, s.tasks.submits[0].Tasks[0].Args)
+		} else if queued == 1 && !json.Valid(s.Tasks.Submits[0].Tasks[0].Args) {
+			t.Fatalf("%q: args %q", body, s.Tasks.Submits[0].Tasks[0].Args)
 		}
 	})
 }
 
 func FuzzBatch(f *testing.F) {
 	for _, seed := range []string{
-		batchOf(2, `{"type":"test.main.none","args":{}}`), `{"tasks":[{"type":"test.main.none","args":{},"tag":1},7,{}]}`, `{"tasks":{}}`, `{"task":[]}`, `{"tasks":[],"tasks":[{}]}`,
+		apitest.BatchOf(2, `{"type":"test.main.none","args":{}}`), `{"tasks":[{"type":"test.main.none","args":{},"tag":1},7,{}]}`, `{"tasks":{}}`, `{"task":[]}`, `{"tasks":[],"tasks":[{}]}`,
 	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, body string) {
-		s := newSetup()
+		s := apitest.New()
 		w := fuzzed(t, s, bodyOf("/tasks/batch", "application/json", body))
-		if (w.Code == 200) != (len(s.tasks.submits) == 1) {
-			t.Fatalf("%q: %d, and %d batches were queued", body, w.Code, len(s.tasks.submits))
+		if (w.Code == 200) != (len(s.Tasks.Submits) == 1) {
+			t.Fatalf("%q: %d, and %d batches were queued", body, w.Code, len(s.Tasks.Submits))
 		}
 	})
 }
 
 // FuzzAuthorization: only the valid token gives access.
 func FuzzAuthorization(f *testing.F) {
-	s := newSetup(func(o *Options) { o.Anonymous = AnonymousNone })
-	s.accounts.users["ann"] = &fsm.User{Name: "ann", Scopes: []string{auth.Admin}, Epoch: 5}
-	good, err := s.accounts.keys.Sign(&auth.Claims{Sub: "ann", Scopes: []string{auth.Admin}, Epoch: 5}, time.Now(), time.Hour)
+	s := apitest.New(func(o *httpapi.Options) { o.Anonymous = access.AnonymousNone })
+	s.Accounts.ByName["ann"] = &fsm.User{Name: "ann", Scopes: []string{auth.Admin}, Epoch: 5}
+	good, err := s.Accounts.Keys.Sign(&auth.Claims{Sub: "ann", Scopes: []string{auth.Admin}, Epoch: 5}, time.Now(), time.Hour)
 	if err != nil {
 		f.Fatal(err)
 	}
 	for _, seed := range []string{
-		"", "Bearer", "Bearer " + good, "bearer  " + good, "Bearer " + good + " x", "Bearer " + localToken, "Basic YW5uOng=", "Bearer ..", "Bearer\t" + good, good,
+		"", "Bearer", "Bearer " + good, "bearer  " + good, "Bearer " + good + " x", "Bearer " + apitest.LocalToken, "Basic YW5uOng=", "Bearer ..", "Bearer\t" + good, good,
 		"Bearer eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm4ifQ.", "Bearer " + strings.Repeat(".", 1000),
 	} {
 		f.Add(seed)
@@ -93,9 +96,9 @@ func FuzzAuthorization(f *testing.F) {
 }
 
 func FuzzUsers(f *testing.F) {
-	s := newSetup()
+	s := apitest.New()
 	eve := &fsm.User{Name: "eve", Scopes: []string{auth.UsersWrite}, Epoch: 5}
-	token, err := s.accounts.keys.Sign(&auth.Claims{Sub: "eve", Scopes: []string{auth.UsersWrite}, Epoch: 5}, time.Now(), time.Hour)
+	token, err := s.Accounts.Keys.Sign(&auth.Claims{Sub: "eve", Scopes: []string{auth.UsersWrite}, Epoch: 5}, time.Now(), time.Hour)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -106,17 +109,17 @@ func FuzzUsers(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, body string) {
-		s.accounts.users = map[string]*fsm.User{"eve": eve, "ann": {Name: "ann", Epoch: 5}}
-		s.accounts.puts = nil
+		s.Accounts.ByName = map[string]*fsm.User{"eve": eve, "ann": {Name: "ann", Epoch: 5}}
+		s.Accounts.Puts = nil
 		r := bodyOf("/users", "application/json", body)
 		r.Header.Set("Authorization", "Bearer "+token)
 		w := fuzzed(t, s, r)
-		for _, put := range s.accounts.puts {
+		for _, put := range s.Accounts.Puts {
 			if !fsm.ValidUserName(put.Name) || auth.CheckScopes(put.Scopes) != nil || auth.CheckAllowed(put.AllowedTasks) != nil || len(put.Scopes) > 1 {
 				t.Fatalf("%q: %v", body, put)
 			}
 		}
-		if (w.Code == 200) != (len(s.accounts.puts) == 1) {
+		if (w.Code == 200) != (len(s.Accounts.Puts) == 1) {
 			t.Fatalf("%q: %d %s", body, w.Code, w.Body)
 		}
 	})

@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"bytes"
@@ -12,30 +12,24 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"pytasks/fsm"
+	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/apitest"
 )
-
-func serve(h http.Handler, r *http.Request) *httptest.ResponseRecorder {
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, r)
-	return w
-}
 
 func TestRouteTable(t *testing.T) {
 	seen := map[string]bool{}
-	for _, rt := range (&api{Options: Options{Registry: prometheus.NewRegistry()}}).routes() {
-		if rt.summary == "" || rt.handle == nil || seen[rt.method+rt.pattern] {
-			t.Errorf("bad route %s %s", rt.method, rt.pattern)
+	for _, rt := range apitest.New().Routes() {
+		if rt.Summary == "" || rt.Handle == nil || seen[rt.Method+rt.Pattern] {
+			t.Errorf("bad route %s %s", rt.Method, rt.Pattern)
 		}
-		seen[rt.method+rt.pattern] = true
+		seen[rt.Method+rt.Pattern] = true
 	}
 }
 
 func TestPaths(t *testing.T) {
-	s := newSetup()
+	s := apitest.New()
 	for _, tt := range []struct {
 		method, path string
 		status       int
@@ -59,7 +53,7 @@ func TestPaths(t *testing.T) {
 		{"OPTIONS", "/task", 200, "GET, HEAD, OPTIONS, POST"},
 		{"OPTIONS", "/ping", 200, "GET, HEAD, OPTIONS"},
 	} {
-		w := s.do(tt.method, tt.path, "")
+		w := s.Do(tt.method, tt.path, "")
 		if w.Code != tt.status || w.Header().Get("Allow") != tt.allow {
 			t.Errorf("%s %s: got %d, Allow %q; want %d, %q", tt.method, tt.path, w.Code, w.Header().Get("Allow"), tt.status, tt.allow)
 			continue
@@ -70,11 +64,11 @@ func TestPaths(t *testing.T) {
 				t.Errorf("%s %s: body %q", tt.method, tt.path, w.Body)
 			}
 		case 405:
-			if a := decode(t, w); a.Message != "The method is not allowed for the requested URL." {
+			if a := apitest.Decode(t, w); a.Message != "The method is not allowed for the requested URL." {
 				t.Errorf("%s %s: message %q", tt.method, tt.path, a.Message)
 			}
 		default:
-			if a := decode(t, w); a.Message == "" {
+			if a := apitest.Decode(t, w); a.Message == "" {
 				t.Errorf("%s %s: no message", tt.method, tt.path)
 			}
 		}
@@ -83,8 +77,8 @@ func TestPaths(t *testing.T) {
 
 // TestHead: HEAD returns the same status and length as GET, without a body.
 func TestHead(t *testing.T) {
-	s := newSetup()
-	s.tasks.tasks["big"] = &fsm.Task{CustomId: "big", Args: []byte(`{"x":"` + strings.Repeat("x", 10_000) + `"}`), Status: fsm.Status_PENDING}
+	s := apitest.New()
+	s.Tasks.Tasks["big"] = &fsm.Task{CustomId: "big", Args: []byte(`{"x":"` + strings.Repeat("x", 10_000) + `"}`), Status: fsm.Status_PENDING}
 	server := httptest.NewServer(s)
 	defer server.Close()
 	client := &http.Client{Transport: &http.Transport{DisableCompression: true}} // which hides lengths
@@ -112,10 +106,10 @@ func TestHead(t *testing.T) {
 // TestQuery: unknown parameters are an error, so that a filter with a typo does not match
 // everything. Public routes ignore them, because health checks and browsers add some.
 func TestQuery(t *testing.T) {
-	s := newSetup()
-	s.tasks.list = func(fsm.Filter) (fsm.Page, error) { return fsm.Page{}, nil }
-	s.tasks.tasks["a"] = &fsm.Task{CustomId: "a", Args: []byte("{}"), Status: fsm.Status_PENDING}
-	token := s.accounts.add(t, "ann", []string{auth.Admin}, nil)
+	s := apitest.New()
+	s.Tasks.OnList = func(fsm.Filter) (fsm.Page, error) { return fsm.Page{}, nil }
+	s.Tasks.Tasks["a"] = &fsm.Task{CustomId: "a", Args: []byte("{}"), Status: fsm.Status_PENDING}
+	token := s.Accounts.Add(t, "ann", []string{auth.Admin}, nil)
 	for _, tt := range []struct {
 		method, target string
 		status         int
@@ -136,10 +130,10 @@ func TestQuery(t *testing.T) {
 		{"GET", "/livez?verbose", 200, ""},
 		{"GET", "/docs/start.js?v=2", 200, ""},
 	} {
-		w := s.do(tt.method, tt.target, "", "Authorization", token)
-		wantStatus(t, w, tt.status)
+		w := s.Do(tt.method, tt.target, "", "Authorization", token)
+		apitest.WantStatus(t, w, tt.status)
 		if tt.message != "" {
-			if a := decode(t, w); !strings.HasPrefix(a.Message, tt.message) || a.Code != "bad_request" {
+			if a := apitest.Decode(t, w); !strings.HasPrefix(a.Message, tt.message) || a.Code != "bad_request" {
 				t.Errorf("%s %s: got %s, want %q", tt.method, tt.target, w.Body, tt.message)
 			}
 		}
@@ -147,41 +141,41 @@ func TestQuery(t *testing.T) {
 }
 
 func TestPanic(t *testing.T) {
-	s := newSetup()
-	s.tasks.task = func(context.Context, string) (*fsm.Task, error) { panic("secret detail") }
-	w := s.do("GET", "/task/a", "")
-	wantStatus(t, w, 500)
-	if a := decode(t, w); a.Message != "Internal Server Error" || strings.Contains(w.Body.String(), "secret") {
+	s := apitest.New()
+	s.Tasks.OnTask = func(context.Context, string) (*fsm.Task, error) { panic("secret detail") }
+	w := s.Do("GET", "/task/a", "")
+	apitest.WantStatus(t, w, 500)
+	if a := apitest.Decode(t, w); a.Message != "Internal Server Error" || strings.Contains(w.Body.String(), "secret") {
 		t.Errorf("body: %s", w.Body)
 	}
 	// The next request works.
-	wantStatus(t, s.do("GET", "/ping", ""), 200)
+	apitest.WantStatus(t, s.Do("GET", "/ping", ""), 200)
 
-	s.tasks.task = func(context.Context, string) (*fsm.Task, error) { panic(http.ErrAbortHandler) }
+	s.Tasks.OnTask = func(context.Context, string) (*fsm.Task, error) { panic(http.ErrAbortHandler) }
 	defer func() {
 		if v := recover(); v != http.ErrAbortHandler {
 			t.Errorf("recovered %v, want http.ErrAbortHandler", v)
 		}
 	}()
-	s.do("GET", "/task/a", "")
+	s.Do("GET", "/task/a", "")
 }
 
 func TestMetrics(t *testing.T) {
-	s := newSetup()
-	s.tasks.tasks["a"] = &fsm.Task{CustomId: "a", Args: []byte("{}"), Status: fsm.Status_PENDING}
-	s.tasks.task = nil
+	s := apitest.New()
+	s.Tasks.Tasks["a"] = &fsm.Task{CustomId: "a", Args: []byte("{}"), Status: fsm.Status_PENDING}
+	s.Tasks.OnTask = nil
 	for range 3 {
-		s.do("GET", "/task/a", "")
+		s.Do("GET", "/task/a", "")
 	}
-	s.do("GET", "/task/b", "")
-	s.do("POST", "/task", "{}")
-	s.do("GET", "/some/path", "")
-	s.do("GET", "/other/path", "")
-	s.tasks.task = func(context.Context, string) (*fsm.Task, error) { panic("x") }
-	s.do("GET", "/task/a", "")
+	s.Do("GET", "/task/b", "")
+	s.Do("POST", "/task", "{}")
+	s.Do("GET", "/some/path", "")
+	s.Do("GET", "/other/path", "")
+	s.Tasks.OnTask = func(context.Context, string) (*fsm.Task, error) { panic("x") }
+	s.Do("GET", "/task/a", "")
 
-	w := s.do("GET", "/metrics", "")
-	wantStatus(t, w, 200)
+	w := s.Do("GET", "/metrics", "")
+	apitest.WantStatus(t, w, 200)
 	for _, line := range []string{
 		`pytasks_http_requests_total{code="200",method="GET",route="/task/:id"} 3`,
 		`pytasks_http_requests_total{code="404",method="GET",route="/task/:id"} 1`,
@@ -196,61 +190,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-func TestCORS(t *testing.T) {
-	const own, other = "https://app.example", "https://other.example"
-	for _, tt := range []struct {
-		name    string
-		origins []string
-		origin  string
-		allow   string
-		vary    string
-	}{
-		{"off", nil, own, "", ""},
-		{"any, no origin", []string{"*"}, "", "*", ""},
-		{"any", []string{"*"}, own, own, "Origin"},
-		{"one, no origin", []string{own}, "", own, ""},
-		{"one, that", []string{own}, own, own, "Origin"},
-		{"one, other scheme", []string{own}, "http://app.example", "", "Origin"},
-		{"one, longer", []string{own}, own + ".evil.com", "", "Origin"},
-		{"list, first", []string{own, " " + other}, own, own, "Origin"},
-		{"list, second", []string{own, " " + other}, other, other, "Origin"},
-		{"list, none", []string{own, other}, "https://x.example", "", "Origin"},
-		{"list, no origin", []string{own, other}, "", "", "Origin"},
-		{"no pattern", []string{".*"}, own, "", "Origin"},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			s := newSetup(func(o *Options) { o.CORSOrigins = tt.origins })
-			for _, path := range []string{"/ping", "/nope"} {
-				w := s.do("GET", path, "", "Origin", tt.origin)
-				if got := w.Header().Get("Access-Control-Allow-Origin"); got != tt.allow {
-					t.Errorf("%s: allowed %q, want %q", path, got, tt.allow)
-				}
-				if got := w.Header().Get("Vary"); got != tt.vary {
-					t.Errorf("%s: Vary %q, want %q", path, got, tt.vary)
-				}
-				if w.Header().Get("Access-Control-Allow-Credentials") != "" {
-					t.Error("credentials are allowed")
-				}
-			}
-			w := s.do("OPTIONS", "/task", "", "Origin", tt.origin,
-				"Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "x-b, content-type,Authorization")
-			wantStatus(t, w, 200)
-			methods, headers := "", ""
-			if tt.allow != "" {
-				methods, headers = "DELETE, GET, HEAD, OPTIONS, POST, PUT", "Authorization, content-type, x-b"
-			}
-			if got := w.Header().Get("Access-Control-Allow-Methods"); got != methods {
-				t.Errorf("preflight methods: got %q, want %q", got, methods)
-			}
-			if got := w.Header().Get("Access-Control-Allow-Headers"); got != headers {
-				t.Errorf("preflight headers: got %q, want %q", got, headers)
-			}
-		})
-	}
-}
-
 func TestToken(t *testing.T) {
-	s := newSetup()
+	s := apitest.New()
 	for _, tt := range []struct {
 		body, field string
 		status      int
@@ -264,13 +205,13 @@ func TestToken(t *testing.T) {
 		{`{"user":null,"password":5}`, "", 401, "Your credentials are invalid."},
 	} {
 		for _, method := range []string{"GET", "POST"} {
-			w := s.do(method, "/token", tt.body)
-			wantStatus(t, w, tt.status)
-			a := decode(t, w)
+			w := s.Do(method, "/token", tt.body)
+			apitest.WantStatus(t, w, tt.status)
+			a := apitest.Decode(t, w)
 			if a.Message != tt.message {
 				t.Errorf("%s %s: message %q, want %q", method, tt.body, a.Message, tt.message)
 			}
-			if tt.field != "" && !strings.HasPrefix(a.fields(t)[tt.field], "You need to inform "+tt.field+" Missing required parameter in the JSON body") {
+			if tt.field != "" && !strings.HasPrefix(a.Fields(t)[tt.field], "You need to inform "+tt.field+" Missing required parameter in the JSON body") {
 				t.Errorf("%s %s: errors %s", method, tt.body, a.Errors)
 			}
 		}
@@ -280,9 +221,9 @@ func TestToken(t *testing.T) {
 		"Bearer":   "This token is invalid",
 		"Bearer x": "This token is invalid",
 	} {
-		w := s.do("GET", "/protected", "", "Authorization", token)
-		wantStatus(t, w, 401)
-		if a := decode(t, w); a.Message != message || !strings.HasPrefix(w.Header().Get("WWW-Authenticate"), "Bearer") {
+		w := s.Do("GET", "/protected", "", "Authorization", token)
+		apitest.WantStatus(t, w, 401)
+		if a := apitest.Decode(t, w); a.Message != message || !strings.HasPrefix(w.Header().Get("WWW-Authenticate"), "Bearer") {
 			t.Errorf("token %q: %q", token, a.Message)
 		}
 	}
@@ -292,8 +233,8 @@ func TestToken(t *testing.T) {
 // in the log too. Clients can choose the id.
 func TestRequestID(t *testing.T) {
 	var log bytes.Buffer
-	s := newSetup(func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
-	s.tasks.task = func(_ context.Context, id string) (*fsm.Task, error) {
+	s := apitest.New(func(o *httpapi.Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	s.Tasks.OnTask = func(_ context.Context, id string) (*fsm.Task, error) {
 		switch id {
 		case "broken":
 			return nil, errors.New("private details")
@@ -305,7 +246,7 @@ func TestRequestID(t *testing.T) {
 	seen := map[string]bool{}
 	for _, path := range []string{"/task/none", "/task/broken", "/task/panics", "/nothing", "/task/none?wait=x"} {
 		for _, given := range []string{"", "my-id:1", "not one\x01", strings.Repeat("x", 65)} {
-			w := s.do("GET", path, "", "X-Request-Id", given)
+			w := s.Do("GET", path, "", "X-Request-Id", given)
 			var body struct {
 				ID string `json:"request_id"`
 			}

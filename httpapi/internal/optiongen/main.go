@@ -24,7 +24,7 @@ import (
 // outputs are the generated files. The template of each has its base name, without a leading _.
 var outputs = []string{
 	"docs/reference/task-options.md",
-	"httpapi/dashboard/pages/run/optiontable.js",
+	"httpapi/internal/site/dashboard/pages/run/optiontable.js",
 	"taskpacks/taskmanifest.go",
 	"taskpacks/python/client/pytasks/_decorator.py",
 	"taskpacks/python/client/pytasks/_option_table.py",

@@ -1,0 +1,101 @@
+// Package access says who has sent a request, and what they may do. Package rest finds that out.
+package access
+
+import (
+	"errors"
+	"slices"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/problem"
+)
+
+// Anonymous is what callers may do without a token.
+type Anonymous string
+
+const (
+	// AnonymousNone is the default, also for programs on the node's machine: the code of tasks is
+	// such a program.
+	AnonymousNone Anonymous = "none"
+	// AnonymousSubmit lets callers submit unprotected tasks, and read tasks by id.
+	AnonymousSubmit Anonymous = "submit"
+	// AnonymousRead also lets callers read everything.
+	AnonymousRead Anonymous = "read"
+)
+
+// Principal returns the permissions of anonymous callers.
+func (a Anonymous) Principal() *auth.Principal {
+	switch a {
+	case AnonymousSubmit:
+		return &auth.Principal{Submits: true}
+	case AnonymousRead:
+		return &auth.Principal{Submits: true, Reads: true}
+	default:
+		return Nobody
+	}
+}
+
+// Nobody is a caller with no permissions.
+var Nobody = &auth.Principal{}
+
+// LocalAdmin is a caller who sends the LocalToken.
+var LocalAdmin = &auth.Principal{
+	Sub: "admin", Submits: true, Rights: []auth.Rights{{Scopes: []string{auth.Admin}, Allowed: []string{"*"}}},
+}
+
+func LacksScope(scope string) *problem.Problem {
+	return problem.Forbidden("This token lacks the `" + scope + "` scope.")
+}
+
+func RightsOf(u *fsm.User) auth.Rights { return auth.Rights{Scopes: u.Scopes, Allowed: u.AllowedTasks} }
+
+const howToGetToken = "If you run this node on your own machine, get a token with " +
+	"`export PYTASKS_TOKEN=$(pytasks token)`. Otherwise, add --user NAME, or send a user and a password to " +
+	"POST /token. Then send the header `Authorization: Bearer $PYTASKS_TOKEN`."
+
+const howToCallLocally = "Commands on that machine need no token: run `unset PYTASKS_TOKEN`. For other programs, " +
+	"`pytasks token` prints a new one."
+
+// Unauthorized is the answer to a missing or invalid token.
+func Unauthorized(reason *auth.Error) *problem.Problem {
+	p := &problem.Problem{Code: reason.Code(), Message: reason.Error(), Detail: howToGetToken, Challenge: "Bearer"}
+	switch {
+	case errors.Is(reason, auth.ErrNoKeys):
+		p.Detail, p.Challenge = "", ""
+	case !errors.Is(reason, auth.ErrMissing):
+		p.Challenge = `Bearer error="invalid_token"`
+	}
+	if errors.Is(reason, auth.ErrLocal) {
+		p.Detail = howToCallLocally
+	}
+	return p
+}
+
+// Sender is the author of a request, or the owner of a schedule.
+type Sender struct {
+	Caller       *auth.Principal
+	Claims       *auth.Claims     // of the caller's token; nil if there is none
+	TokenProblem *problem.Problem // why the caller's token was ignored; nil if it was not
+	Task         *fsm.Task        // the running task that sent the request with its own token, or nil
+
+	Warnings []string // for the answer
+}
+
+// Warn adds a warning to the answer of a submission.
+func (s *Sender) Warn(text string) {
+	if len(s.Warnings) < maxWarnings && !slices.Contains(s.Warnings, text) {
+		s.Warnings = append(s.Warnings, text)
+	}
+}
+
+// MaySee reports whether the caller may read a task whose id they know. If anonymous callers may
+// submit tasks, the id is enough: clients of the Python implementation submit with a token and
+// poll without one. This applies only to ids that the cluster made, because nobody can guess them.
+func (s *Sender) MaySee(t *fsm.Task) bool {
+	return s.Caller.Owns(t.Owner) || s.Caller.May(auth.TasksRead) || s.Caller.Submits && t.CustomId == ""
+}
+
+const (
+	// maxWarnings is how many warnings an answer has at most.
+	maxWarnings = 10
+)

@@ -1,0 +1,124 @@
+package admit
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
+)
+
+const (
+	// maxKeyPeriod is the longest period of a rate for a key. Every node remembers the key for that
+	// long, and nobody can reset it.
+	maxKeyPeriod = 24 * time.Hour
+
+	wantRunning = "a whole number from 1 to 1000000"
+	wantRate    = `a number of tasks and a period, such as "10/m" or "5/30s"`
+)
+
+// limit reads the limit of a task.
+func (p *optionParser) limit(value []byte) *fsm.Limit {
+	if value[0] != '{' {
+		p.refuse("limit", value, `an object, such as {"key": "customer-42", "running": 3}`)
+		return nil
+	}
+	l := new(fsm.Limit)
+	for name, v := range rawjson.Members(value) {
+		if !jsonbuf.IsSet(v) {
+			continue
+		}
+		switch string(name) {
+		case "key":
+			key, ok := rawjson.Text(v)
+			if l.Key = string(key); !ok || !validLimitKey(l.Key) {
+				p.refuse("limit.key", v, fmt.Sprintf("a string of 1 to %d characters", wire.MaxLimitKey))
+			}
+		case "running":
+			l.Running = p.running("limit.running", v)
+		case "rate":
+			if l.Rate = p.rate("limit.rate", v); l.Rate.GetPerMs() > maxKeyPeriod.Milliseconds() {
+				p.refuse("limit.rate", v, `a rate with a period of at most a day, such as "10/d"`)
+			}
+		default:
+			p.refuse("limit."+problem.Clipped(name), v, "left out: limit has key, running and rate")
+		}
+	}
+	if l.Key == "" && len(p.faults) == 0 {
+		p.refuse("limit", value, `an object with a key, such as {"key": "customer-42", "running": 3}: `+
+			`tasks with the same key share the limit`)
+	}
+	return l
+}
+
+func (p *optionParser) running(option string, value []byte) uint32 {
+	n, err := strconv.ParseUint(string(value), 10, 32)
+	if err != nil || n < 1 || n > wire.MaxRunning {
+		p.refuse(option, value, wantRunning)
+	}
+	return uint32(n)
+}
+
+func (p *optionParser) rate(option string, value []byte) *fsm.Rate {
+	text, isText := rawjson.Text(value)
+	r, ok := fsm.ParseRate(string(text))
+	if !isText || !ok {
+		p.refuse(option, value, wantRate)
+		return nil
+	}
+	return r
+}
+
+func validLimitKey(key string) bool {
+	return key != "" && utf8.RuneCountInString(key) <= wire.MaxLimitKey && !strings.ContainsFunc(key, unicode.IsControl)
+}
+
+// LimitObject converts a limit that is written as text, such as customer-42=3,10/m, to JSON. It
+// does not check the values.
+func LimitObject(text string) json.RawMessage {
+	b := []byte(`{"key":`)
+	i := strings.LastIndexByte(text, '=')
+	if i < 0 {
+		return append(jsonbuf.String(b, text), '}')
+	}
+	b = jsonbuf.String(b, text[:i])
+	for part := range strings.SplitSeq(text[i+1:], ",") {
+		if strings.Contains(part, "/") {
+			b = append(append(b, `,"rate":`...), jsonbuf.Quoted(part)...)
+		} else {
+			b = append(append(b, `,"running":`...), numberOrString(part)...)
+		}
+	}
+	return append(b, '}')
+}
+
+// LimitChange has a name of its own, because errors about the body mention it.
+type LimitChange wire.LimitChange
+
+// Command checks the change and returns its command.
+func (l *LimitChange) Command(taskType string) (*fsm.LimitPut, []taskpacks.Fault) {
+	var p optionParser
+	put := &fsm.LimitPut{
+		Type: taskType, KeepRunning: l.Running == nil, KeepRate: l.Rate == nil, KeepPaused: l.Paused == nil,
+	}
+	if jsonbuf.IsSet(l.Running) {
+		put.Running = p.running("running", l.Running)
+	}
+	if jsonbuf.IsSet(l.Rate) {
+		put.Rate = p.rate("rate", l.Rate)
+	}
+	var ok bool
+	if put.Paused, ok = parseBool(l.Paused); jsonbuf.IsSet(l.Paused) && !ok {
+		p.refuse("paused", l.Paused, "true or false")
+	}
+	return put, p.faults
+}

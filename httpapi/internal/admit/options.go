@@ -1,0 +1,295 @@
+package admit
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/typo"
+)
+
+// MaxDuration limits the options that are durations to ten years.
+const MaxDuration = 87_600 * time.Hour
+
+// optionParser parses the options of a task and collects everything that is wrong with them.
+type optionParser struct{ faults []taskpacks.Fault }
+
+// refuse adds a fault for an option with an invalid value. want says what the value must be.
+func (p *optionParser) refuse(option string, value []byte, want string) {
+	p.faults = append(p.faults, taskpacks.Fault{
+		Param: option, Code: "option", Got: problem.Clipped(value), Want: want,
+		Message: "the option " + option + " must be " + want + ".",
+	})
+}
+
+// readOptions parses the options of a task into n. Their defaults come from the task type. The order here
+// is the order of the faults.
+func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.Fault {
+	var p optionParser
+	n.Priority = fsm.DefaultPriority
+	if v := r.Options[wire.OptionPriority]; jsonbuf.IsSet(v) {
+		n.Priority = p.priority(v)
+	}
+	delay := r.Options[wire.OptionDelay]
+	if jsonbuf.IsSet(delay) {
+		n.DelayMs = p.duration("delay", delay, 0)
+	}
+	if v := r.Options[wire.OptionETA]; jsonbuf.IsSet(v) {
+		n.EtaMs = p.time("eta", v)
+		if jsonbuf.IsSet(delay) {
+			p.refuse("eta", v, "left out when delay is given")
+		}
+	}
+	n.TimeoutMs = spec.Timeout.Milliseconds()
+	if v := r.Options[wire.OptionTimeout]; jsonbuf.IsSet(v) {
+		n.TimeoutMs = p.duration("timeout", v, time.Millisecond)
+	}
+	expires, deadline := r.Options[wire.OptionExpires], r.Options[wire.OptionDeadline]
+	n.Expires, n.Deadline = inFuture(spec.Expires), inFuture(spec.Deadline)
+	if jsonbuf.IsSet(expires) {
+		n.Expires = p.moment("expires", expires)
+	}
+	if jsonbuf.IsSet(deadline) {
+		n.Deadline = p.moment("deadline", deadline)
+	}
+	p.checkEnd("expires", expires, n.Expires, n)
+	p.checkEnd("deadline", deadline, n.Deadline, n)
+	if v := r.Options[wire.OptionRetry]; jsonbuf.IsSet(v) {
+		n.Retry = p.retry(v, spec)
+	} else if spec.MaxAttempts > 0 || spec.RetryOn != nil {
+		n.Retry = NewRetry(max(1, spec.MaxAttempts))
+		n.Retry.On = retryOn(spec.RetryOn)
+	}
+	if v := r.Options[wire.OptionID]; jsonbuf.IsSet(v) {
+		n.CustomId = p.id(v)
+	}
+	if v := r.Options[wire.OptionTags]; jsonbuf.IsSet(v) {
+		n.Tags = p.tags(v)
+	}
+	n.Where = formatWhere(spec.Where)
+	if v := r.Options[wire.OptionWhere]; jsonbuf.IsSet(v) {
+		n.Where = p.where(v)
+	}
+	n.Resources = p.resources(r, &spec.Resources)
+	r.readCache(&p, spec)
+	if v := r.Options[wire.OptionLimit]; jsonbuf.IsSet(v) {
+		n.Limit = p.limit(v)
+	}
+	return p.faults
+}
+
+// KeepOptions gives the retry n of a task the options that have wire.InRetry. Its expiry and its deadline
+// begin again at nowMs.
+func KeepOptions(n *fsm.NewTask, old *fsm.Task, nowMs int64) {
+	n.Priority, n.TimeoutMs, n.Retry, n.Tags = old.Priority, old.TimeoutMs, old.Retry, old.Tags
+	n.Where, n.Resources, n.Limit = old.Where, old.Resources, old.Limit
+	n.Expires, n.Deadline = old.Expires.Again(nowMs), old.Deadline.Again(nowMs)
+	if n.Cache != nil {
+		n.Cache.Renew = true // the caller wants a new run
+	}
+}
+
+func (p *optionParser) priority(value []byte) uint32 {
+	if len(value) != 1 || !isDigit(value[0]) {
+		p.refuse("priority", value, "a whole number from 0 to 9")
+		return fsm.DefaultPriority
+	}
+	return uint32(value[0] - '0')
+}
+
+func (p *optionParser) id(value []byte) string {
+	text, ok := rawjson.Text(value)
+	id := string(text)
+	if !ok || !ValidID(id) {
+		p.refuse("id", value, fmt.Sprintf("1 to %d characters of A-Z a-z 0-9 . _ : -, and not . or ..", wire.MaxIDLen))
+	}
+	return id
+}
+
+func NewRetry(attempts int) *fsm.Retry {
+	return fsm.NewRetry(uint32(min(attempts, wire.MaxAttempts)))
+}
+
+// inFuture returns the moment when a duration has passed, or nil if the duration is 0.
+func inFuture(d time.Duration) *fsm.Moment {
+	if d == 0 {
+		return nil
+	}
+	return &fsm.Moment{AfterMs: max(1, d.Milliseconds())}
+}
+
+// checkEnd refuses the option expires or deadline if the task would end before it may start. value
+// is nil if the option comes from the task type.
+func (p *optionParser) checkEnd(option string, value []byte, end *fsm.Moment, n *fsm.NewTask) {
+	isPoint := end.GetAtMs() != 0
+	if isPoint && end.AtMs <= n.EtaMs || !isPoint && end != nil && end.AfterMs <= n.DelayMs {
+		p.refuse(option, value, "later than delay and eta, or the task never starts")
+	}
+}
+
+func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
+	r := NewRetry(wire.DefaultAttempts)
+	if spec.MaxAttempts > 0 {
+		r = NewRetry(spec.MaxAttempts)
+	}
+	r.On = retryOn(spec.RetryOn)
+	if value[0] != '{' {
+		p.refuse("retry", value, `an object, such as {"max_attempts": 3}`)
+		return r
+	}
+	maxGiven, attemptsGiven := false, false
+	for key, v := range rawjson.Members(value) {
+		if !jsonbuf.IsSet(v) {
+			continue
+		}
+		switch string(key) {
+		case "max_attempts":
+			n, err := strconv.ParseUint(string(v), 10, 32)
+			if err != nil || n < 1 || n > wire.MaxAttempts {
+				p.refuse("retry.max_attempts", v, fmt.Sprintf("a whole number from 1 to %d", wire.MaxAttempts))
+			}
+			r.MaxAttempts, attemptsGiven = uint32(n), true
+		case "on":
+			r.On = p.retryOn(v)
+		case "initial":
+			r.InitialMs = p.duration("retry.initial", v, 0)
+		case "max":
+			r.MaxMs = p.duration("retry.max", v, 0)
+			maxGiven = true
+		case "factor":
+			r.Factor = p.number("retry.factor", v, 1, wire.MaxFactor)
+		case "jitter":
+			r.Jitter = p.number("retry.jitter", v, 0, 1)
+		default:
+			p.refuse("retry."+problem.Clipped(key), v, "left out: retry has max_attempts, on, initial, factor, max and jitter")
+		}
+	}
+	if r.On != nil && len(r.On.Failures) == 0 && !attemptsGiven {
+		r.MaxAttempts = 1
+	}
+	if !maxGiven { // the default maximum must not shorten a longer first wait
+		r.MaxMs = max(r.MaxMs, r.InitialMs)
+	}
+	return r
+}
+
+// exceptionName matches the name of an exception's class, maybe with its module.
+var exceptionName = regexp.MustCompile(`^[\pL_][\pL\pN_.]{0,199}$`)
+
+// retryOn reads the failures after which a task is tried again.
+func (p *optionParser) retryOn(value []byte) *fsm.RetryOn {
+	reasons := taskpacks.RetryReasons()
+	want := fmt.Sprintf(`a list of at most %d exceptions, such as "ConnectionError", or of %s`,
+		wire.MaxRetryOn, strings.Join(reasons, ", "))
+	names := []string{}
+	if value[0] != '[' {
+		p.refuse("retry.on", value, want)
+		return nil
+	}
+	for v := range rawjson.Elements(value) {
+		text, ok := rawjson.Text(v)
+		name := string(text)
+		if meant := typo.Closest(name, reasons); meant != "" && name != meant && strings.ToLower(name) == name {
+			p.refuse("retry.on", v, meant)
+			return nil
+		}
+		if !ok || !exceptionName.MatchString(name) || len(names) == wire.MaxRetryOn {
+			p.refuse("retry.on", value, want)
+			return nil
+		}
+		names = append(names, name)
+	}
+	return retryOn(names)
+}
+
+// retryOn returns the policy that retries a task only after these failures. nil means after every
+// failure. A list that has only exceptions says nothing about processes and nodes that die, so the
+// task is also retried after those.
+func retryOn(names []string) *fsm.RetryOn {
+	if names == nil {
+		return nil
+	}
+	isReason := func(name string) bool { return slices.Contains(taskpacks.RetryReasons(), name) }
+	if len(names) > 0 && !slices.ContainsFunc(names, isReason) {
+		names = append(slices.Clip(names), fsm.ReasonCrash, fsm.ReasonWorkerLost)
+	}
+	return &fsm.RetryOn{Failures: names}
+}
+
+func (p *optionParser) number(option string, value []byte, least, most float64) float64 {
+	v, err := strconv.ParseFloat(string(value), 64)
+	if err != nil || v < least || v > most {
+		p.refuse(option, value, fmt.Sprintf("a number from %v to %v", least, most))
+	}
+	return v
+}
+
+// tags reads the list of tags and drops duplicates.
+func (p *optionParser) tags(value []byte) []string {
+	want := fmt.Sprintf("a list of at most %d strings of 1 to %d characters", wire.MaxTags, wire.MaxTagLen)
+	if value[0] != '[' {
+		p.refuse("tags", value, want)
+		return nil
+	}
+	var tags []string
+	n := 0
+	for v := range rawjson.Elements(value) {
+		tag, ok := rawjson.Text(v)
+		if n++; !ok || len(tag) == 0 || utf8.RuneCount(tag) > wire.MaxTagLen || n > wire.MaxTags {
+			p.refuse("tags", value, want)
+			return nil
+		}
+		if !slices.Contains(tags, string(tag)) {
+			tags = append(tags, string(tag))
+		}
+	}
+	return tags
+}
+
+// where reads the labels that a node must have to run the task.
+func (p *optionParser) where(value []byte) string {
+	want := fmt.Sprintf(
+		`an object of at most %d node labels, such as {"zone": "eu"}: `+
+			`keys and values have 1 to 63 characters of A-Z a-z 0-9 . _ / -`,
+		fsm.MaxWhere)
+	if value[0] != '{' {
+		p.refuse("where", value, want)
+		return ""
+	}
+	labels := map[string]string{}
+	for key, v := range rawjson.Members(value) {
+		text, ok := rawjson.Text(v)
+		name, label := string(key), string(text)
+		if labels[name] = label; !ok || !fsm.ValidLabel(name) || !fsm.ValidLabel(label) || len(labels) > fsm.MaxWhere {
+			p.refuse("where", value, want)
+			return ""
+		}
+	}
+	return fsm.FormatWhere(labels)
+}
+
+func ValidID(id string) bool {
+	if len(id) < 1 || len(id) > wire.MaxIDLen || id == "." || id == ".." { // clients remove these two from paths
+		return false
+	}
+	for i := 0; i < len(id); i++ {
+		switch c := id[i]; {
+		case isDigit(c), 'a' <= c|0x20 && c|0x20 <= 'z', c == '.', c == '_', c == ':', c == '-':
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+func isDigit(c byte) bool { return '0' <= c && c <= '9' }

@@ -1,0 +1,179 @@
+package admit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/cron"
+	"pytasks/taskpacks/rawjson"
+)
+
+// PlannerOptions configure a Planner. All are required, except for Anonymous.
+type PlannerOptions struct {
+	Catalog   Catalog
+	User      func(name string) *fsm.User // nil if there is none
+	Pack      func(name string) *fsm.Pack // nil if it is not installed
+	Anonymous access.Anonymous            // see httpapi.Options
+	State     State                       // see httpapi.Options
+}
+
+// Planner knows when schedules are due, and which tasks they queue. It implements
+// scheduler.Schedules, and the API uses it for its answers. It only reads the data of this node.
+type Planner struct {
+	PlannerOptions
+	rules Rules
+
+	mu    sync.Mutex
+	times map[[2]string]*cron.Times // by expression and time zone; guarded by mu
+}
+
+// NewPlanner returns a planner.
+func NewPlanner(o PlannerOptions) *Planner {
+	noCatchUp := func(context.Context) error { return nil } // a Planner only reads the data of this node
+	return &Planner{
+		PlannerOptions: o,
+		rules: Rules{
+			Catalog: o.Catalog, State: o.State, MaxArgs: fsm.MaxScheduleTask, CatchUp: noCatchUp, CatchUpEnv: noCatchUp,
+		},
+		times: map[[2]string]*cron.Times{},
+	}
+}
+
+// timesOf returns the times of a cron expression. It remembers them, because reading a time zone takes
+// longer than all the rest of a tick.
+func (p *Planner) timesOf(expression, timezone string) (*cron.Times, error) {
+	key := [2]string{expression, timezone}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if t := p.times[key]; t != nil {
+		return t, nil
+	}
+	t, err := cron.Parse(expression, timezone)
+	if err != nil {
+		return nil, err
+	}
+	if len(p.times) >= fsm.MaxSchedules {
+		clear(p.times)
+	}
+	p.times[key] = t
+	return t, nil
+}
+
+// Next returns the first time after a given one at which a schedule is due, or the zero time if
+// there is none.
+func (p *Planner) Next(plan *fsm.SchedulePlan, after time.Time) (time.Time, error) {
+	if plan.Cron == "" {
+		if at := time.UnixMilli(plan.AtMs); at.After(after) {
+			return at, nil
+		}
+		return time.Time{}, nil
+	}
+	t, err := p.timesOf(plan.Cron, plan.Timezone)
+	if err != nil {
+		return time.Time{}, err
+	}
+	return t.Next(after), nil
+}
+
+// Start sets f.Task or f.Workflow to what a schedule starts now. It makes the same checks as if the
+// owner of the schedule sent the request at this moment.
+func (p *Planner) Start(s *fsm.Schedule, f *fsm.ScheduleFire, now time.Time) error {
+	user := p.User(s.Owner)
+	caller := &auth.Principal{Sub: s.Owner, Submits: true}
+	switch {
+	case s.Plan.Pack != "": // the code of a pack may run its own tasks
+		caller.Rights = []auth.Rights{{Scopes: []string{auth.Admin}}}
+	case user != nil:
+		caller.Submits, caller.Rights = p.Anonymous.Principal().Submits, []auth.Rights{access.RightsOf(user)}
+	case s.Owner != "":
+		return fmt.Errorf("the owner of this schedule, %s, was removed; create it again as another user", s.Owner)
+	default:
+		caller = p.Anonymous.Principal()
+	}
+	by := p.rules.For(&access.Sender{Caller: caller})
+	refused := by.StartPlan(context.Background(), s.Plan, f, now)
+	switch {
+	case refused == nil:
+		return nil
+	case refused.Code == wire.CodeForbidden && f.Task != nil:
+		return fmt.Errorf("%s may not run %s any more; to change that, run `pytasks user allow %[1]s %[2]s`",
+			s.Owner, f.Task.Type)
+	}
+	return errors.New(refused.Error())
+}
+
+// StartPlan sets f.Task or f.Workflow to what a plan starts now, after the same checks as for a
+// request of the submitter. If there is a problem, f.Task has only its type, or not even that.
+func (s *Submitter) StartPlan(
+	ctx context.Context, plan *fsm.SchedulePlan, f *fsm.ScheduleFire, now time.Time,
+) (p *problem.Problem) {
+	if taskpacks.HasFiles(plan.Task) || taskpacks.HasFiles(plan.Workflow) {
+		return &problem.Problem{Code: wire.CodeInvalid,
+			Message: "A schedule cannot send files, because uploads are deleted after an hour. Put them into the pack."}
+	}
+	if len(plan.Workflow) > 0 {
+		if f.Workflow, p = s.NewWorkflow(ctx, plan.Workflow); p == nil {
+			key := fsm.NewKeyRange(now)
+			f.Workflow.Key = key[:]
+		}
+		return p
+	}
+	r, key := ReadTask(plan.Task), fsm.NewKey(now)
+	f.Task = &fsm.NewTask{Key: key[:]}
+	if name, ok := rawjson.Text(r.TaskType); ok {
+		f.Task.Type = string(name)
+	}
+	if r.Args == nil {
+		r.Args = []byte("{}")
+	}
+	if names := r.optionsOutside(wire.InSchedule); names != nil {
+		return &problem.Problem{Code: wire.CodeInvalid, Message: "The task of a schedule cannot have the option " + names[0] + "."}
+	}
+	return s.NewTask(ctx, &r, f.Task)
+}
+
+// newPlan returns a plan without a task.
+func newPlan(s *taskpacks.Schedule) *fsm.SchedulePlan {
+	return &fsm.SchedulePlan{
+		Cron: cron.Clean(s.Cron), Timezone: s.Timezone,
+		Missed: cmp.Or(s.Missed, fsm.MissedOne), Overlap: cmp.Or(s.Overlap, fsm.OverlapAllow),
+	}
+}
+
+// OfPacks returns the schedules that the code of installed packs contains. Each has the name of its
+// task type, and belongs to the user who installed the current release.
+func (p *Planner) OfPacks() []*fsm.SchedulePut {
+	var puts []*fsm.SchedulePut
+	for _, spec := range p.Catalog.Specs() {
+		_, release, _ := p.Catalog.Spec(spec.Name)
+		if spec.Schedule == nil || taskpacks.IsScript(release) {
+			continue
+		}
+		if _, err := cron.Check(spec.Schedule); err != nil {
+			continue // only nodes with a newer release understand it
+		}
+		plan := newPlan(spec.Schedule)
+		plan.Task = slices.Concat([]byte(`{"type":`), jsonbuf.Quoted(spec.Name), []byte("}"))
+		plan.Pack = taskpacks.PackOf(spec.Name)
+		put := &fsm.SchedulePut{Name: spec.Name, Plan: plan}
+		for _, r := range p.Pack(plan.Pack).GetReleases() {
+			if r.Release == release && len(r.Users) > 0 {
+				put.Owner = r.Users[0]
+			}
+		}
+		puts = append(puts, put)
+	}
+	return puts
+}

@@ -1,0 +1,400 @@
+package admit
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
+)
+
+// MaxDepth is how deeply the args of a task may nest.
+const MaxDepth = 100
+
+// Request is a task that a caller wants to queue. Each field is the JSON value as it was sent,
+// or nil if the caller left it out. Each route that queues tasks builds taskRequests, and NewTask
+// checks them.
+type Request struct {
+	TaskType, Args []byte
+	Options        [len(wire.TaskOptions)][]byte
+
+	unknown []unknownField // at most maxUnknown
+
+	// isOpen reports whether a value in args is only a placeholder, such as a reference to the
+	// result of another step. nil means that there are none.
+	isOpen  func(value []byte) bool
+	hasEach bool // the task belongs to a step with parts
+
+	cacheRule *fsm.Cache     // the option cache, without a key; nil if the task always runs
+	stepCache *fsm.StepCache // see setCache
+}
+
+// unknownField is a field that tasks do not have, as it was sent.
+type unknownField struct{ name, value []byte }
+
+// TaskFields are the names of the fields of a Request.
+var TaskFields = func() []string {
+	names := []string{"type", "args"}
+	for _, o := range wire.OptionsIn(wire.InBody) {
+		if o.IsField() {
+			names = append(names, o.Name)
+		}
+	}
+	return names
+}()
+
+// maxUnknown limits how many unknown fields of a task are checked, because a body may have any
+// number.
+const maxUnknown = 8
+
+// field returns a field by its name in JSON, or nil if tasks have no such field.
+func (r *Request) field(name string) *[]byte {
+	switch name {
+	case "type":
+		return &r.TaskType
+	case "args":
+		return &r.Args
+	}
+	if i := wire.FieldIndex(name); i >= 0 {
+		return &r.Options[i]
+	}
+	return nil
+}
+
+// optionsOutside returns the names of the options that the request has, but that do not exist in a place.
+func (r *Request) optionsOutside(place wire.Place) (names []string) {
+	for i, value := range &r.Options {
+		switch o := &wire.TaskOptions[i]; {
+		case o.In&place != 0 || !jsonbuf.IsSet(value):
+		case i == wire.OptionID: // its fault comes first
+			names = slices.Insert(names, 0, o.Name)
+		default:
+			names = append(names, o.Name)
+		}
+	}
+	return names
+}
+
+// set stores a member of the task's object. If a field occurs twice, the last value counts.
+func (r *Request) set(name, value []byte) {
+	if field := r.field(string(name)); field != nil {
+		*field = value
+	} else if len(r.unknown) < maxUnknown {
+		r.unknown = append(r.unknown, unknownField{name, value})
+	}
+}
+
+// ReadTask reads a task from its JSON object. Other JSON values result in an empty request.
+func ReadTask(object []byte) (r Request) {
+	for name, value := range rawjson.Members(object) {
+		r.set(name, value)
+	}
+	return r
+}
+
+// ReadQueryTask reads the options of a task from query parameters. It converts them to the form
+// that they have in JSON, so that NewTask checks both the same way.
+func ReadQueryTask(q url.Values) (r Request) {
+	for i := range wire.TaskOptions {
+		o := &wire.TaskOptions[i]
+		texts := q[o.Param()]
+		if o.In&wire.InQuery == 0 || len(texts) == 0 || texts[0] == "" && !o.Repeats() {
+			continue
+		}
+		value := queryValue(o.Kind, texts)
+		if parent, name, isPart := strings.Cut(o.Path, "."); isPart {
+			object := r.field(parent)
+			*object = withMember(*object, name, value)
+		} else {
+			r.Options[i] = value
+		}
+	}
+	return r
+}
+
+// queryValue converts the values of a query parameter to JSON.
+func queryValue(kind wire.OptionKind, texts []string) []byte {
+	switch kind {
+	case wire.KindText:
+		return jsonbuf.Quoted(texts[0])
+	case wire.KindList, wire.KindFailures:
+		return jsonbuf.Strings(nil, texts)
+	case wire.KindLabels:
+		return labelObject(texts)
+	case wire.KindLimit:
+		return LimitObject(texts[0])
+	}
+	return numberOrString(RestorePlus(texts[0])) // some may also be strings, such as 10s
+}
+
+// withMember adds a member to a JSON object, which may be nil.
+func withMember(object []byte, name string, value []byte) []byte {
+	if object == nil {
+		object = []byte("{")
+	} else {
+		object[len(object)-1] = ','
+	}
+	return append(append(jsonbuf.Key(object, name), value...), '}')
+}
+
+// labelObject converts KEY=VALUE labels to a JSON object. It returns an invalid label as a string,
+// which NewTask refuses.
+func labelObject(labels []string) []byte {
+	b := []byte("{")
+	for i, label := range labels {
+		key, value, ok := strings.Cut(label, "=")
+		if !ok {
+			return jsonbuf.Quoted(label)
+		}
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = jsonbuf.String(b, key)
+		b = append(b, ':')
+		b = jsonbuf.String(b, value)
+	}
+	return append(b, '}')
+}
+
+// NewTask checks a request and fills in n, except for its key. The order of the checks matters: a
+// request with several faults gets the same error as from the Python implementation.
+func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *problem.Problem {
+	if r.TaskType == nil {
+		return problem.Missing("type", NeedType).Hint(s.checkUnknown(r))
+	}
+	name, ok := rawjson.Text(r.TaskType)
+	if !ok {
+		return problem.Invalid("type",
+			NeedType+` as a string, such as "test.main.add": got '`+rawjson.PythonType(r.TaskType)+"'")
+	}
+	if p := s.rules.checkArgs(r.Args); p != nil {
+		return p.Hint(s.checkUnknown(r))
+	}
+	spec, release, p := s.SpecOf(ctx, string(name), r.Options[wire.OptionRelease])
+	if p != nil {
+		return p
+	}
+	if err := spec.CheckOpen(r.Args, r.isOpen); err != nil {
+		p := &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
+		var faults *taskpacks.FaultsError
+		if errors.As(err, &faults) {
+			p.Faults = faults.Faults
+		}
+		return p
+	}
+	n.Type, n.Release, n.Args = spec.Name, release, r.Args
+	if n.Files, p = s.filesIn(ctx, r.Args); p != nil {
+		return p
+	}
+	if faults := append(r.readOptions(n, spec), s.checkUnknown(r)...); faults != nil {
+		return &problem.Problem{Code: wire.CodeInvalid, Message: faults[0].Message, Faults: faults}
+	}
+	if p := s.setCache(ctx, r, n, spec); p != nil {
+		return p
+	}
+	if s.Task != nil && !jsonbuf.IsSet(r.Options[wire.OptionPriority]) {
+		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
+		// start before other tasks that may wait as well.
+		n.Priority = min(s.Task.Priority+1, fsm.MaxPriority)
+	}
+	return nil
+}
+
+// SpecOf returns a task type and the release of its pack that the task will use: the one that the
+// caller names, or else the current one. It also checks that the caller may run the task.
+func (s *Submitter) SpecOf(
+	ctx context.Context, name string, wanted []byte,
+) (spec *taskpacks.Spec, release string, p *problem.Problem) {
+	spec, release, ok := s.rules.Catalog.Spec(name)
+	if ok {
+		// This also applies if the caller names another release. Otherwise, they could choose one
+		// from before the task was protected.
+		if p := s.mayRun(spec); p != nil {
+			return nil, "", p
+		}
+	}
+	if jsonbuf.IsSet(wanted) {
+		text, _ := rawjson.Text(wanted)
+		if release = string(text); release == "" {
+			return nil, "", problem.Invalid("release", "a release of a pack is a string, such as 1.0+5e40b02c08e6")
+		}
+		if spec, p = s.specIn(ctx, name, release); p == nil {
+			p = s.mayRun(spec)
+		}
+		return spec, release, p
+	}
+	if !ok {
+		p := &problem.Problem{Code: wire.CodeUnknownType, Message: "task type " + name + " doesnt exist"}
+		if plain, found := taskpacks.CutCelery(name); found {
+			p.Detail = "This is how Celery calls a task. Use the type " + plain + ", and the option delay to start it later."
+		}
+		return nil, "", p
+	}
+	return spec, release, nil
+}
+
+// specIn returns a task type as a certain release of its pack defines it.
+func (s *Submitter) specIn(ctx context.Context, name, release string) (*taskpacks.Spec, *problem.Problem) {
+	spec, installed := s.rules.Catalog.SpecIn(name, release)
+	if !installed && !s.caughtUp { // it may have been installed through another node a moment ago
+		s.caughtUp = true
+		ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
+		_ = s.rules.CatchUp(ctx) // without a leader, the answer depends on what this node knows
+		cancel()
+		spec, installed = s.rules.Catalog.SpecIn(name, release)
+	}
+	switch {
+	case !installed:
+		return nil, unknownRelease(taskpacks.PackOf(name), release)
+	case spec == nil:
+		return nil, &problem.Problem{
+			Code: wire.CodeUnknownType,
+			Message: "The release " + release + " of the pack " + taskpacks.PackOf(name) +
+				" has no task type " + name + ".",
+		}
+	}
+	return spec, nil
+}
+
+// unknownRelease is the answer if a task names a release that the cluster does not have. If the
+// release is a script, the client then sends the script again.
+func unknownRelease(pack, release string) *problem.Problem {
+	message := "The pack " + pack + " has no release " + release + ". `pytasks pack show " + pack + "` lists its releases."
+	if taskpacks.IsScript(release) {
+		message = "The cluster does not have this version of the script " + pack + ". Run the script again to send it."
+	}
+	return &problem.Problem{Code: wire.CodeUnknownRelease, Message: message}
+}
+
+// checkArgs checks that args is an object within the size limit.
+func (t *Rules) checkArgs(args []byte) *problem.Problem {
+	switch {
+	case args == nil:
+		return problem.Missing("args", NeedArgs)
+	case int64(len(args)) > t.MaxArgs:
+		return ArgsTooLarge(int64(len(args)), t.MaxArgs)
+	case args[0] == '{':
+		return nil
+	}
+	switch class := rawjson.PythonType(args); class {
+	case "list", "str":
+		return problem.Invalid("args", NeedArgs+" '"+class+"' object is not a dict")
+	default:
+		return problem.Invalid("args", NeedArgs+" '"+class+"' object is not iterable")
+	}
+}
+
+func ArgsTooLarge(size, limit int64) *problem.Problem {
+	return &problem.Problem{
+		Code:    wire.CodeTooLarge,
+		Message: fmt.Sprintf("The args have %d bytes, but the limit is %d.", size, limit),
+	}
+}
+
+// misplaced maps fields that callers often write by mistake to the right ones: parts of retry at
+// the top level, and Celery's names for our options. The keys are in lower case and without _ and
+// -, so that they also match countDown and task-id. VALUE stands for the value that was sent.
+var misplaced = map[string]string{
+	"maxattempts":    `"retry": {"max_attempts": VALUE}`,
+	"maxretries":     `"retry": {"max_attempts": VALUE}`,
+	"retries":        `"retry": {"max_attempts": VALUE}`,
+	"initial":        `"retry": {"initial": VALUE}`,
+	"factor":         `"retry": {"factor": VALUE}`,
+	"max":            `"retry": {"max": VALUE}`,
+	"jitter":         `"retry": {"jitter": VALUE}`,
+	"retrypolicy":    "retry",
+	"countdown":      "delay",
+	"taskid":         "id",
+	"timelimit":      "timeout",
+	"softtimelimit":  "timeout",
+	"retryon":        `"retry": {"on": VALUE}`,
+	"kwargs":         "args",
+	"cpus":           "cpu",
+	"numcpus":        "cpu",
+	"gpus":           "gpu",
+	"numgpus":        "gpu",
+	"wait":           "the query parameter wait",
+	"idempotencykey": "the header Idempotency-Key",
+}
+
+// checkUnknown returns a fault for each unknown field that is probably a mistake. For any other
+// unknown field it only adds a warning, because the Python implementation ignores them.
+func (s *Submitter) checkUnknown(r *Request) (faults []taskpacks.Fault) {
+	for _, f := range r.unknown {
+		if meant := r.intendedField(f); meant != "" {
+			faults = append(faults, taskpacks.Fault{
+				Param: string(f.name), Code: "option", Want: meant, Message: problem.DidYouMean(f.name, meant),
+			})
+		} else {
+			s.Warn("ignored the unknown field " + problem.Clipped(f.name))
+		}
+	}
+	return faults
+}
+
+// intendedField returns what a caller probably meant by an unknown field, or "" if the field is not
+// a mistake. A name that looks like a typo of a field does not count as one if the task also has
+// that field.
+func (r *Request) intendedField(f unknownField) string {
+	var buffer [problem.MaxTypoLen]byte
+	plain := buffer[:0]
+	for _, c := range f.name {
+		if c == '_' || c == '-' {
+			continue
+		}
+		if len(plain) == problem.MaxTypoLen {
+			return ""
+		}
+		plain = append(plain, problem.Lower(c))
+	}
+	if meant := misplaced[string(plain)]; meant != "" {
+		value := problem.Clipped(f.value)
+		if n, err := strconv.Atoi(value); err == nil && bytes.HasSuffix(plain, []byte("retries")) {
+			value = strconv.Itoa(n + 1) // the first attempt is not a retry
+		}
+		return strings.Replace(meant, "VALUE", value, 1)
+	}
+	if field := problem.Closest(f.name, TaskFields...); field != "" && *r.field(field) == nil {
+		return field
+	}
+	return ""
+}
+
+// numberOrString converts the text of a query parameter to JSON: to a number if it is one,
+// otherwise to a string.
+func numberOrString(text string) []byte {
+	if json.Valid([]byte(text)) && (text[0] == '-' || isDigit(text[0])) {
+		return []byte(text)
+	}
+	return jsonbuf.Quoted(text)
+}
+
+// lostPlus matches a time whose offset has a space instead of its plus sign.
+var lostPlus = regexp.MustCompile(`^(\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*) (\d\d:?\d\d)$`)
+
+// RestorePlus repairs a time that was pasted into a query, where + means a space.
+func RestorePlus(text string) string {
+	if !strings.Contains(text, " ") {
+		return text
+	}
+	return lostPlus.ReplaceAllString(text, "$1+$2")
+}
+
+// The messages about missing fields begin like those of the Python implementation, which clients
+// may compare.
+const (
+	NeedType = "You need to inform type"
+	NeedArgs = "You need to inform args dict"
+)

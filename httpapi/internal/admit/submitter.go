@@ -1,0 +1,180 @@
+// Package admit checks the tasks, workflows and schedules that somebody submits, and turns their JSON into
+// commands of package fsm. It knows nothing of HTTP. Start reading with Submitter.NewTask.
+package admit
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/fsm/results"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+)
+
+// Submitter checks the tasks that somebody submits: the caller of a request, or the owner of a
+// schedule. Start reading with NewTask, in request.go.
+type Submitter struct {
+	*access.Sender
+	rules *Rules
+
+	// files has the sizes of files that the caller may use, by SHA-256. nil if none are known.
+	files map[[32]byte]int64
+
+	caughtUp     bool // specIn has already waited for the node to catch up
+	hasLatestEnv bool // setCache has already waited for the variables
+}
+
+// For returns a submitter for the tasks of one request.
+func (r *Rules) For(who *access.Sender) *Submitter { return &Submitter{Sender: who, rules: r} }
+
+// Rules are what the checks of new tasks depend on.
+type Rules struct {
+	Catalog    Catalog
+	Files      fileFinder
+	State      State                       // may be nil, see httpapi.Options
+	CatchUp    func(context.Context) error // see Cluster.CatchUp
+	CatchUpEnv func(context.Context) error // see httpapi.Options
+	MaxArgs    int64                       // see httpapi.Options
+	Timeout    time.Duration               // of requests to other nodes
+}
+
+// fileFinder is the part of httpapi.Files that the checks need.
+type fileFinder interface {
+	FindFile(ctx context.Context, digest [32]byte, user string, mayUse func(owner string) bool) (int64, error)
+}
+
+// catchUpLimit is how long a check waits for a release that this node does not know yet.
+const catchUpLimit = time.Second
+
+// mayRun returns nil if the caller may run tasks of a type, otherwise the reason.
+func (s *Submitter) mayRun(spec *taskpacks.Spec) *problem.Problem {
+	switch {
+	case !spec.Protected && s.Caller.MaySubmit(spec.Name), spec.Protected && s.Caller.MayRun(spec.Name):
+		return nil
+	case !spec.Protected:
+		return problem.Forbidden("This token cannot submit " + spec.Name + ". Ask an administrator to allow this task " +
+			"(`pytasks user allow NAME " + spec.Name + "`) or all tasks (the scope `" + auth.TasksWrite + "`). " +
+			"Then get a new token.")
+	case s.TokenProblem != nil:
+		return s.TokenProblem
+	case s.Caller.Sub == "" && s.Claims == nil:
+		return access.Unauthorized(auth.ErrMissing)
+	}
+	message := "You don't have permission to use this tasktype."
+	if s.Claims != nil && !slices.Contains(s.Claims.Denied, spec.Name) &&
+		!slices.Contains(s.Claims.Allowed, spec.Name) {
+		message = "The payload in your JWT is not valid."
+	}
+	p := problem.Forbidden(message)
+	p.Detail = fmt.Sprintf("%s is protected, and %s is not allowed to run it. "+
+		"An administrator can change that with `pytasks user allow`.", spec.Name, s.Caller.Sub)
+	return p
+}
+
+// FindFile returns the size of a file if the caller may use it, because they have uploaded it, or
+// may read a task that refers to it. It is not enough to know the digest, which may have leaked.
+func (s *Submitter) FindFile(ctx context.Context, digest [32]byte) (size int64, p *problem.Problem) {
+	if size, ok := s.files[digest]; ok {
+		return size, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.rules.Timeout)
+	defer cancel()
+	size, err := s.rules.Files.FindFile(ctx, digest, s.Caller.Sub, func(owner string) bool {
+		return s.Caller.Owns(owner) || s.Caller.May(auth.TasksRead)
+	})
+	switch {
+	case problem.CodeOf(err) == wire.CodeNotFound:
+		return 0, &problem.Problem{Code: wire.CodeNoFile, Message: fmt.Sprintf(
+			"There is no file %x that you may use. Upload it with POST /files; unused files are deleted after an hour.",
+			digest)}
+	case err != nil:
+		return 0, &problem.Problem{Err: err}
+	}
+	if s.files == nil {
+		s.files = map[[32]byte]int64{}
+	}
+	s.files[digest] = size
+	return size, nil
+}
+
+// filesIn returns the files that args refer to, each once.
+func (s *Submitter) filesIn(ctx context.Context, args []byte) (files []*fsm.File, p *problem.Problem) {
+	_, _ = taskpacks.ReplaceFiles(args, func(ref taskpacks.File) (json.RawMessage, error) {
+		digest, ok := ref.SHA256()
+		if !ok {
+			return nil, nil // an object that has the key "$file", but is no file
+		}
+		var size int64
+		if size, p = s.FindFile(ctx, digest); p != nil {
+			return nil, errRefused
+		}
+		f := &fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: taskpacks.CleanFileName(ref.Name)}
+		f.Type = taskpacks.CleanMediaType(ref.Type, f.Name)
+		same := func(other *fsm.File) bool {
+			return other.Name == f.Name && string(other.Blob.Digest) == string(digest[:])
+		}
+		if slices.ContainsFunc(files, same) {
+			return nil, nil
+		}
+		if files = append(files, f); len(files) > fsm.MaxFiles {
+			p = &problem.Problem{Code: wire.CodeInvalid, Message: fmt.Sprintf(
+				"The args refer to more than %d files. Put them into an archive.", fsm.MaxFiles)}
+			return nil, errRefused
+		}
+		return nil, nil
+	})
+	return files, p
+}
+
+// errRefused ends the search for further files in args.
+var errRefused = errors.New("the args refer to a file that the task cannot have")
+
+// RememberFiles lets the caller refer to the files of a task that they may see.
+func (s *Submitter) RememberFiles(t *fsm.Task) {
+	if len(t.Files) > 0 && s.files == nil {
+		s.files = map[[32]byte]int64{}
+	}
+	for _, f := range t.Files {
+		s.files[[32]byte(f.Blob.Digest)] = f.Blob.Size
+	}
+}
+
+// State is what the API reads directly from fsm.State.
+type State interface {
+	results.State
+	Level() uint32
+	Pack(name string) *fsm.Pack
+	EnvVariable(pack, name string) *fsm.EnvVariable
+	DeleteWorkflow(
+		ctx context.Context, w *fsm.Workflow, do func(context.Context, *fsm.Command) (*fsm.Outcome, error),
+	) error
+}
+
+// Catalog lists the task types that the cluster can run: those in the current releases of installed
+// packs, and those that are compiled into the nodes' program.
+type Catalog interface {
+	// Spec returns a task type and the release of its pack that new tasks run on. The release is ""
+	// if the pack is compiled in.
+	Spec(name string) (spec *taskpacks.Spec, release string, ok bool)
+	// SpecIn returns a task type as a certain release of its pack defines it, or nil if that release
+	// does not have it. installed is false if the cluster does not have the release.
+	SpecIn(name, release string) (spec *taskpacks.Spec, installed bool)
+	// NewerScript returns the newest version of a script that contains the task type and that the
+	// user has run or sent. It returns "" if there is none that is newer than release. An empty
+	// user stands for the one who sent release.
+	NewerScript(name, release, user string) string
+	// Specs returns all task types, sorted by name.
+	Specs() []*taskpacks.Spec
+	// Version returns a different number whenever the specs have changed.
+	Version() uint64
+	// Installed returns the log index of the latest installation of a pack. All nodes return the same.
+	Installed() uint64
+}

@@ -1,0 +1,377 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/event"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/wire"
+)
+
+// This file sends events, which are the changes of tasks and workflows. An answer is a stream of
+// server-sent events, a stream of JSON lines, or with ?wait=, one JSON object with a list.
+
+// Events are the changes of tasks and workflows, as this node has applied them. Positions are the
+// same at all nodes. Errors carry the codes of package fsm.
+type Events interface {
+	event.Records
+	// Next returns the events after a position, and the position of the last one that it has read.
+	// It waits for events until ctx ends, and then returns none, and no error. The error is
+	// fsm.ErrEventsGone if events after the position were deleted, and fsm.ErrNoLeader if this node
+	// is cut off or shuts down.
+	Next(ctx context.Context, after fsm.EventID) (events []*event.Item, reached fsm.EventID, err error)
+	// Check returns fsm.ErrEventsGone if a reader cannot continue after a position, and
+	// fsm.ErrUpgradeNeeded if the cluster has no events yet.
+	Check(ctx context.Context, after fsm.EventID) error
+	// Since returns the position before the first event at a time or later.
+	Since(at time.Time) (fsm.EventID, error)
+	// End returns the position after all events.
+	End() fsm.EventID
+}
+
+// TaskWatcher is an optional part of Events. Without it, a caller who follows one task reads the events
+// of all tasks.
+type TaskWatcher interface {
+	// WatchTask follows the changes of a task until stop is called. wait returns true when this node's
+	// record may have changed since the last call, and false when ctx ends. Its errors are those of Next.
+	WatchTask(task fsm.Key) (wait func(ctx context.Context) (changed bool, err error), stop func())
+}
+
+const (
+
+	// maxEventScan is how much longer than ?wait= a request may take to search old events for those
+	// that match its filter.
+	maxEventScan = time.Second
+)
+
+// eventSource returns the next events for a caller. It waits for some until ctx ends. end is true
+// if there will be no more.
+type eventSource func(ctx context.Context) (events []sentEvent, end bool, err error)
+
+// sentEvent is an event as JSON on one line.
+type sentEvent struct {
+	id   string
+	json []byte
+}
+
+// events is GET /events.
+func (a *API) events(c *rest.Call) (any, error) {
+	filter, err := eventFilter(c)
+	if err != nil {
+		return nil, problem.BadRequest(err.Error())
+	}
+	if p := restrictEvents(c, &filter); p != nil {
+		return nil, p
+	}
+	after, err := a.eventPosition(c)
+	if err != nil {
+		return nil, err
+	}
+	next := func(ctx context.Context) (matching []sentEvent, end bool, err error) {
+		var all []*event.Item
+		if all, after, err = a.Events.Next(ctx, after); err != nil {
+			return nil, false, err
+		}
+		for _, e := range all {
+			if filter.Matches(e) {
+				matching = append(matching, sentEvent{e.ID, e.JSON})
+			}
+		}
+		return matching, false, nil
+	}
+	return a.sendEvents(c, next, func() string { return after.String() })
+}
+
+// eventFilter reads the query parameters that select events.
+func eventFilter(c *rest.Call) (event.Filter, error) {
+	f := event.Filter{
+		Kind: c.Query.Get("kind"), Status: slices.Clone(c.Query["status"]), Type: c.Query.Get("type"),
+		Tag: c.Query.Get("tag"), Owner: c.Query.Get("owner"), Workflow: c.Query.Get("workflow"),
+	}
+	return f, f.Check()
+}
+
+// restrictEvents limits a filter to the caller's own tasks and workflows, unless they have the
+// scope tasks:read.
+func restrictEvents(c *rest.Call, f *event.Filter) *problem.Problem {
+	if c.Caller.May(auth.TasksRead) {
+		return nil
+	}
+	if f.Owner != "" && f.Owner != c.Caller.Sub || c.Caller.Sub == "" {
+		return access.LacksScope(auth.TasksRead)
+	}
+	f.Owner = c.Caller.Sub
+	return nil
+}
+
+// lastEventID returns the id of the last event that the caller has, "" if they have none.
+func lastEventID(c *rest.Call) string {
+	if id := c.Request.Header.Get("Last-Event-ID"); id != "" { // a browser sends it when it connects again
+		return id
+	}
+	return c.Query.Get("after")
+}
+
+// eventPosition returns where the caller wants to start.
+func (a *API) eventPosition(c *rest.Call) (after fsm.EventID, err error) {
+	id, since := lastEventID(c), c.Query.Get("since")
+	switch {
+	case id != "":
+		var ok bool
+		if after, ok = fsm.ParseEventID(id); !ok {
+			return after, problem.BadRequest("the id of an event looks like 812-3: take it from the event")
+		}
+	case since != "":
+		at, ok := rest.ParsePast(since, c.Server.Now())
+		if !ok {
+			return after, problem.BadRequest(rest.ErrNotPast("since").Error())
+		}
+		if after, err = a.Events.Since(at); err != nil {
+			return after, err
+		}
+	default:
+		after = a.Events.End()
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	if err := a.Events.Check(ctx, after); err != nil {
+		return after, failEvents(err)
+	}
+	return after, nil
+}
+
+// failEvents returns the error for a request for events that failed with err.
+func failEvents(err error) error {
+	if errors.Is(err, fsm.ErrEventsGone) {
+		return eventsGone()
+	}
+	return err
+}
+
+func eventsGone() *problem.Problem {
+	return &problem.Problem{
+		Code: fsm.ErrEventsGone.Code(), Message: "Some events after this one are no longer kept.",
+		Detail: "Start again without an id: first ask GET /events for new events, then GET /task for the tasks " +
+			"that have changed in the meantime.",
+	}
+}
+
+// taskEvents is GET /task/:id/events: the history of a task, then its changes until it is finished.
+func (a *API) taskEvents(c *rest.Call) (any, error) {
+	id := c.Params.ByName("id")
+	last, hasLast := event.Step{}, lastEventID(c) != ""
+	if hasLast {
+		var ok bool
+		if last, ok = event.ParseStep(lastEventID(c)); !ok {
+			return nil, problem.BadRequest("the id of an event of a task looks like 1-STARTED: take it from the event")
+		}
+	}
+	after := a.Events.End() // before reading the record, so that no change is missed
+	t, err := tasks.Visible(c, a.Tasks, id)
+	if err != nil {
+		return nil, err
+	}
+	if hasLast && t.Status.Final() && last.Status.Final() && !c.Query.Has("wait") {
+		return c.Raw(http.StatusNoContent, nil, nil), nil // after any other answer, a browser would connect again
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	if err := a.Events.Check(ctx, after); err != nil {
+		return nil, failEvents(err)
+	}
+	awaitChange, stop := a.watchTask(fsm.Key(t.Key), after)
+	defer stop()
+	next := func(ctx context.Context) (changes []sentEvent, end bool, err error) {
+		for {
+			for _, v := range event.History(t, a.Events) {
+				step, _ := event.ParseStep(v.ID)
+				if hasLast && step.Compare(last) <= 0 {
+					continue
+				}
+				text, err := v.Encode()
+				if err != nil {
+					return nil, false, err
+				}
+				changes = append(changes, sentEvent{v.ID, text})
+				last, hasLast = step, true
+			}
+			if len(changes) > 0 || t.Status.Final() || ctx.Err() != nil {
+				return changes, t.Status.Final(), nil
+			}
+			if changed, err := awaitChange(ctx); err != nil || !changed {
+				return nil, false, err
+			}
+			t, err = a.Tasks.Task(c.Request.Context(), id, rest.Stale)
+			if err != nil { // a user may have deleted the task
+				return nil, problem.CodeOf(err) == wire.CodeNotFound, ignoreNotFound(err)
+			}
+		}
+	}
+	return a.sendEvents(c, next, func() string {
+		if !hasLast {
+			return "" // without an id, a client gets the whole history
+		}
+		return last.String()
+	})
+}
+
+// watchTask is TaskWatcher.WatchTask for any Events. after is a position from before the caller read the task.
+func (a *API) watchTask(task fsm.Key, after fsm.EventID) (wait func(context.Context) (bool, error), stop func()) {
+	if watcher, ok := a.Events.(TaskWatcher); ok {
+		return watcher.WatchTask(task)
+	}
+	return func(ctx context.Context) (changed bool, err error) {
+		for ctx.Err() == nil && !changed && err == nil {
+			var events []*event.Item
+			events, after, err = a.Events.Next(ctx, after)
+			if errors.Is(err, fsm.ErrEventsGone) { // the task's record shows what was missed
+				after = a.Events.End()
+				return true, nil
+			}
+			changed = slices.ContainsFunc(events, func(e *event.Item) bool { return e.Key == task })
+		}
+		return changed, err
+	}, func() {}
+}
+
+func ignoreNotFound(err error) error {
+	if problem.CodeOf(err) == wire.CodeNotFound {
+		return nil
+	}
+	return err
+}
+
+// sendEvents answers with events, in the form that the caller wants. reached returns the id after
+// which the caller can continue.
+func (a *API) sendEvents(c *rest.Call, next eventSource, reached func() string) (any, error) {
+	if c.Query.Has("wait") {
+		return sendEventPage(c, next, reached)
+	}
+	a.streamEvents(c, next, reached)
+	return nil, nil
+}
+
+// streamEvents sends events until there are no more, or until the client has to connect again.
+func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string) {
+	a.Streams.Inc()
+	defer a.Streams.Dec()
+	asLines := c.AcceptsLines()
+	contentType := rest.TypeEvents
+	if asLines {
+		contentType = rest.TypeLines
+	}
+	c.Writer.Header()["Cache-Control"] = []string{"no-store"}
+	out := c.Stream(contentType)
+	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
+	if asLines {
+		pulse, lastLine = func() string { return "\n" }, rest.ProblemLine
+	}
+	out.SetLastLine(lastLine)
+	if _, err := out.Write([]byte(pulse())); err != nil { // sends the headers
+		return
+	}
+	lastSent := time.Now()
+	for {
+		ctx, cancel := context.WithDeadline(c.Request.Context(), lastSent.Add(rest.AnswerPulse))
+		events, end, err := next(ctx)
+		cancel()
+		if errors.Is(err, fsm.ErrEventsGone) { // a client that has no id yet would start again after the gap
+			_, _ = out.Write(lastLine(eventsGone())) // an error means that the client has gone
+			return
+		}
+		if err != nil || c.Request.Context().Err() != nil {
+			// The client connects again, and continues or learns what is wrong.
+			c.Server.Logger.Debug("stream of events ended", "request", c.RequestID(), "err", err)
+			return
+		}
+		c.Buf = c.Buf[:0]
+		for _, e := range events {
+			if len(c.Buf) > rest.SendLinesAt { // so that thousands of readers do not need much memory
+				if _, err := out.Write(c.Buf); err != nil {
+					return
+				}
+				c.Buf = c.Buf[:0]
+			}
+			if asLines {
+				c.Buf = append(append(c.Buf, e.json...), '\n')
+				continue
+			}
+			c.Buf = append(append(c.Buf, "id: "...), e.id...)
+			c.Buf = append(append(append(c.Buf, "\ndata: "...), e.json...), "\n\n"...)
+		}
+		if len(events) == 0 && !end && time.Since(lastSent) >= rest.AnswerPulse {
+			c.Buf = append(c.Buf, pulse()...)
+		}
+		if len(c.Buf) > 0 {
+			if _, err := out.Write(c.Buf); err != nil {
+				return
+			}
+			lastSent = time.Now()
+		}
+		if end {
+			return
+		}
+	}
+}
+
+// positionEvent returns a server-sent event without data. A browser passes nothing to the page, but continues
+// after this id if it has to connect again, even if it never got an event that matches its filter.
+func positionEvent(id string) string {
+	if id == "" {
+		return ":\n"
+	}
+	return "id: " + id + "\n\n"
+}
+
+// problemEvent returns a problem as a server-sent event of the type "error".
+func problemEvent(p *problem.Problem) []byte {
+	return slices.Concat([]byte("event: error\ndata: "), rest.ProblemLine(p), []byte("\n"))
+}
+
+// sendEventPage answers with the next events as soon as there are some, or with none after the time in
+// ?wait=.
+func sendEventPage(c *rest.Call, next eventSource, reached func() string) (any, error) {
+	wait, err := rest.ParseWait(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	c.ExtendDeadline(wait)
+	ctx, cancel := context.WithTimeout(c.Request.Context(), wait)
+	defer cancel()
+	giveUp := time.Now().Add(wait + maxEventScan)
+	var events []sentEvent
+	end := false
+	for before, first := "", true; err == nil && len(events) == 0 && !end; first = false {
+		if !first && ctx.Err() != nil && (before == reached() || time.Now().After(giveUp)) {
+			break
+		}
+		before = reached()
+		events, end, err = next(ctx)
+	}
+	if err != nil {
+		return nil, failEvents(err)
+	}
+	b := append(c.Buf[:0], `{"events":[`...)
+	for i, e := range events {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = append(b, e.json...)
+	}
+	b = jsonbuf.Text(append(b, ']'), "after", reached())
+	if end {
+		b = strconv.AppendBool(append(b, `,"end":`...), end)
+	}
+	return c.JSON(http.StatusOK, append(b, '}')), nil
+}

@@ -1,0 +1,5 @@
+package feed
+
+// These are for the tests, which use the whole API and so are in a package of their own.
+
+const WebhookOK = webhookOK

@@ -1,0 +1,7 @@
+package flows
+
+// These are for the tests, which use the whole API and so are in a package of their own.
+
+const MaxReruns = maxReruns
+const MaxShownParts = maxShownParts
+const MaxStepResult = maxStepResult

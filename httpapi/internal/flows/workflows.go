@@ -1,0 +1,294 @@
+package flows
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/wire"
+)
+
+// Workflows starts workflows and reads their state. Its errors carry the codes of package fsm.
+type Workflows interface {
+	// StartWorkflow stores a workflow, and waits for the commit.
+	StartWorkflow(ctx context.Context, w *fsm.WorkflowStart) (*fsm.Outcome, error)
+	// CancelWorkflow cancels the unfinished steps of a workflow. It returns fsm.ErrFinished if
+	// there are none.
+	CancelWorkflow(ctx context.Context, id string) (*fsm.Outcome, error)
+	// RerunWorkflow runs steps of a finished workflow again. It returns fsm.ErrConflict if the
+	// workflow has been run again in the meantime.
+	RerunWorkflow(ctx context.Context, r *fsm.WorkflowRerun) (*fsm.Outcome, error)
+	// ReadWorkflow returns a workflow and the state of its steps, or fsm.ErrNotFound.
+	ReadWorkflow(ctx context.Context, id string, c rest.Consistency) (*fsm.WorkflowState, error)
+	// Workflow returns the record of a workflow from this node's data, or fsm.ErrNotFound.
+	Workflow(id string) (*fsm.Workflow, error)
+	// WaitWorkflow waits until a workflow is finished. If ctx ends first, it returns the latest
+	// known state and no error.
+	WaitWorkflow(ctx context.Context, id string) (*fsm.WorkflowState, error)
+	// ListWorkflows returns workflows, newest first.
+	ListWorkflows(ctx context.Context, f fsm.WorkflowFilter, c rest.Consistency) (fsm.WorkflowPage, error)
+	// Part returns the task that runs a part of a step, or nil if there is none. Parts are counted
+	// from 0.
+	Part(step *fsm.Task, part uint32) (*fsm.Task, error)
+}
+
+// getWorkflow is GET /workflows/:id.
+func (a *API) getWorkflow(c *rest.Call) (any, error) {
+	id := c.Params.ByName("id")
+	wait, err := rest.ParseWait(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	consistency, err := rest.ParseConsistency(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	results := true
+	if c.Query.Get("results") != "" {
+
+		if results, err = c.QueryFlag("results"); err != nil {
+			return nil, err
+		}
+	}
+	var w *fsm.WorkflowState
+	if wait > 0 {
+		w, err = a.waitForWorkflow(c, id, wait)
+	} else {
+		ctx, cancel := c.Context()
+		defer cancel()
+		w, err = a.Workflows.ReadWorkflow(ctx, id, consistency)
+	}
+	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
+		err = fsm.ErrNotFound
+	}
+	if err != nil {
+		return nil, failWorkflow(c, err, id)
+	}
+	status := http.StatusOK
+	if wait > 0 && !w.Status.Final() {
+		status = http.StatusAccepted
+	}
+	return a.sendWorkflow(c, w, status, results)
+}
+
+// waitForWorkflow waits until a workflow is finished and returns it. If that takes longer than wait, it
+// returns the unfinished workflow.
+func (a *API) waitForWorkflow(c *rest.Call, id string, wait time.Duration) (*fsm.WorkflowState, error) {
+	return rest.Await(c, wait, func(ctx context.Context) (*fsm.WorkflowState, error) {
+		return a.Workflows.WaitWorkflow(ctx, id)
+	})
+}
+
+// visibleWorkflow returns a workflow that the caller may see.
+func (a *API) visibleWorkflow(c *rest.Call, id string, consistency rest.Consistency) (w *fsm.WorkflowState, err error) {
+	ctx, cancel := c.Context()
+	defer cancel()
+	w, err = a.Workflows.ReadWorkflow(ctx, id, consistency)
+	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
+		err = fsm.ErrNotFound
+	}
+	if err != nil {
+		return nil, failWorkflow(c, err, id)
+	}
+	return w, nil
+}
+
+// failWorkflow returns the error for a failed read of one workflow.
+func failWorkflow(c *rest.Call, err error, id string) error {
+	return c.FailFind(err, tasks.NoSuchWorkflow(id))
+}
+
+// listWorkflows is GET /workflows. It returns the caller's workflows, or all if the caller has the
+// scope tasks:read.
+func (a *API) listWorkflows(c *rest.Call) (any, error) {
+	f, consistency, err := a.ListFilter(c, tasks.DefaultLimit)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	page, err := a.Workflows.ListWorkflows(ctx, fsm.WorkflowFilter{
+		Statuses: f.Statuses, Prefix: f.Prefix, Name: c.Query.Get("name"), Owner: f.Owner, Owned: f.Owned,
+		Limit: f.Limit, Cursor: f.Cursor,
+	}, consistency)
+	if err != nil {
+		return nil, err
+	}
+	v := wire.WorkflowList{Workflows: []wire.WorkflowSummary{}, NextCursor: page.Next}
+	for _, w := range page.Workflows {
+		s := wire.WorkflowSummary{
+			ID: fsm.Key(w.Key).String(), Name: w.Name, Status: wire.Status(w.Status.String()), Owner: w.Owner,
+			CreatedAt: time.UnixMilli(w.CreatedMs).UTC(), Reruns: int(w.Reruns), Steps: len(w.Steps),
+		}
+		if w.FinishedMs > 0 {
+			t := time.UnixMilli(w.FinishedMs).UTC()
+			s.FinishedAt = &t
+		}
+		v.Workflows = append(v.Workflows, s)
+	}
+	return v, nil
+}
+
+// cancelWorkflow is POST /workflows/:id/cancel. Cancelling a workflow twice succeeds, so that a
+// caller who got no answer can repeat the request.
+func (a *API) cancelWorkflow(c *rest.Call) (any, error) {
+	w, err := a.changeableWorkflow(c, "cancel", rest.Default)
+	if err != nil {
+		return nil, err
+	}
+	id := fsm.Key(w.Key).String()
+	ctx, cancel := c.Context()
+	defer cancel()
+	out, err := a.Workflows.CancelWorkflow(c.WithActor(ctx), id)
+	status := fsm.Status_REVOKED
+	switch code := problem.CodeOf(err); {
+	case code == wire.CodeFinished:
+		status = cmp.Or(out.GetStatus(), w.Status)
+	case code == wire.CodeNotFound:
+		return nil, failWorkflow(c, err, id)
+	case err != nil:
+		return nil, failWorkflowWrite(err, id)
+	}
+	if status != fsm.Status_REVOKED {
+		return nil, &problem.Problem{
+			Message: "The workflow has already finished.", Code: wire.CodeFinished, IDs: []string{id}, Status: status.String(),
+		}
+	}
+	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
+}
+
+// changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
+// or "delete".
+func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Consistency) (w *fsm.WorkflowState, err error) {
+	if p := tasks.MayChangeAny(c, how); p != nil {
+		return nil, p
+	}
+	if w, err = a.visibleWorkflow(c, c.Params.ByName("id"), consistency); err != nil {
+		return nil, err
+	}
+	if !c.Caller.May(auth.TasksWrite) && !c.Caller.Owns(w.Owner) {
+		return nil, problem.Forbidden("This is another user's workflow. To change it, you need the `" + auth.TasksWrite + "` scope.")
+	}
+	return w, nil
+}
+
+// refuseUnfinished returns the error for a request that needs a finished workflow.
+func refuseUnfinished(w *fsm.Workflow) error {
+	id := fsm.Key(w.Key).String()
+	return &problem.Problem{
+		Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
+			"/cancel or `pytasks workflow cancel`.",
+		Code: wire.CodeUnfinished, IDs: []string{id}, Status: w.Status.String(),
+	}
+}
+
+// failWorkflowWrite returns the error for a change of a workflow that failed with err.
+func failWorkflowWrite(err error, id string) error {
+	return problem.OfChange(err, "GET /workflows/"+id+" shows its state.")
+}
+
+// deleteWorkflow is DELETE /workflows/:id. It deletes a finished workflow with the tasks of all its runs.
+func (a *API) deleteWorkflow(c *rest.Call) (any, error) {
+	w, err := a.changeableWorkflow(c, "delete", rest.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+	id := fsm.Key(w.Key).String()
+	if !w.Status.Final() {
+		return nil, refuseUnfinished(w.Workflow)
+	}
+	if a.State == nil {
+		return nil, problem.OfWrite(fsm.ErrUpgradeNeeded)
+	}
+	// A large workflow needs many commands, and each has the time of a request.
+	err = a.State.DeleteWorkflow(c.Request.Context(), w.Workflow,
+		func(_ context.Context, command *fsm.Command) (*fsm.Outcome, error) {
+			c.ExtendDeadline(c.Server.WriteTimeout)
+			ctx, cancel := c.Context()
+			defer cancel()
+			return a.Do(c.WithActor(ctx), command)
+		})
+	switch code := problem.CodeOf(err); {
+	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
+		return wire.Deleted{ID: id, Status: "DELETED"}, nil
+	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
+		return nil, &problem.Problem{Code: "conflict", Message: "The workflow was run again during this request."}
+	default:
+		return nil, problem.OfChange(err, "Some of its tasks may be gone. Send the request again to delete the rest.")
+	}
+}
+
+const needSteps = "You need to inform steps list"
+
+// startWorkflow is POST /workflows.
+func (a *API) startWorkflow(c *rest.Call) (any, error) {
+	wait, err := rest.ParseWait(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	const depth = admit.MaxDepth + 3 // the args are inside a step, a list and the object
+	body, object, err := c.ReadObject("steps", needSteps, depth)
+	if err != nil {
+		return nil, err
+	}
+	k, err := tasks.ReadIdempotencyKey(c, body)
+	if err != nil {
+		return nil, err
+	}
+	w, p := a.Rules.For(&c.Sender).NewWorkflow(c.Request.Context(), object)
+	if p != nil {
+		out, err := a.Repeated(c, k, p)
+		if err != nil {
+			return nil, err
+		}
+		return a.SendStarted(c, out.Ids[0], out.Status, wait)
+	}
+	key := fsm.NewKeyRange(c.Server.Now())
+	w.Key = key[:]
+	w.IdempotencyKey, w.BodyHash, w.KeepKeyMs = k.Key, k.Hash, k.KeepMs
+	ctx, cancel := c.ContextFor(c.Reserved)
+	defer cancel()
+	out, err := a.Workflows.StartWorkflow(c.WithActor(ctx), w)
+	c.ReleaseBody() // now, because waiting for the result may take long
+	if err != nil {
+		return nil, problem.OfChange(err,
+			"GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
+	}
+	id := out.Ids[0]
+	c.Writer.Header()["Location"] = []string{"/workflows/" + id}
+	a.WarnIfNoNode(c, tasksOf(w))
+	a.WarnOfLimits(c, tasksOf(w))
+	return a.SendStarted(c, id, out.Status, wait)
+}
+
+func tasksOf(w *fsm.WorkflowStart) []*fsm.NewTask {
+	tasks := make([]*fsm.NewTask, len(w.Steps))
+	for i, s := range w.Steps {
+		tasks[i] = s.Task
+	}
+	return tasks
+}
+
+// SendStarted answers with a workflow that has started, now or by an earlier request with the same
+// Idempotency-Key. If it finishes within wait, the answer has the state of its steps.
+func (a *API) SendStarted(c *rest.Call, id string, state fsm.Status, wait time.Duration) (any, error) {
+	status := http.StatusOK
+	if wait > 0 {
+		if w, err := a.waitForWorkflow(c, id, wait); err == nil && w.Status.Final() {
+			return a.sendWorkflow(c, w, status, true)
+		}
+		status = http.StatusAccepted
+	}
+	b := jsonbuf.String(append(c.Buf[:0], `{"id":`...), id)
+	b = jsonbuf.Text(b, "status", state.String())
+	return c.JSON(status, c.AppendWarnings(append(b, '}'))), nil
+}

@@ -1,0 +1,386 @@
+package nodes
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/feed"
+	"pytasks/httpapi/wire"
+)
+
+// healthReport is the health of a cluster while it is checked.
+type healthReport wire.Health
+
+// checkHealth finds out what is wrong with a cluster, as one node sees it.
+func checkHealth(s *wire.ClusterStatus) healthReport {
+	h := healthReport{Problems: []wire.HealthProblem{}, Notes: []string{}}
+	switch {
+	case s.Waiting != "":
+		h.problem(s.Node, "", "Node %s has not joined a cluster yet: %s.", s.Node, s.Waiting)
+		return h
+	case s.Leader == "":
+		h.explainNoLeader(s)
+	default:
+		h.checkVoters(s.Nodes)
+	}
+	h.checkStopped(s)
+	h.checkVersions(s)
+	h.checkDraining(s.Nodes)
+	h.checkReports(s)
+	h.checkClocks(s.Nodes)
+	h.describeIsolation(s.Nodes)
+	slices.SortStableFunc(h.Problems, func(a, b wire.HealthProblem) int {
+		return cmp.Compare(a.Severity, b.Severity) // "error" comes before "warning"
+	})
+	h.OK = len(h.Problems) == 0 || h.Problems[0].IsWarning()
+	return h
+}
+
+func (h *healthReport) note(format string, args ...any) {
+	h.Notes = append(h.Notes, fmt.Sprintf(format, args...))
+}
+
+func (h *healthReport) problem(node, fix, format string, args ...any) {
+	h.Problems = append(h.Problems, wire.HealthProblem{
+		Severity: "error", Message: fmt.Sprintf(format, args...), Fix: fix, Node: node,
+	})
+}
+
+// explainNoLeader says why the cluster accepts no changes.
+func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
+	all, down := votersOf(s.Nodes)
+	up, needed := len(all)-len(down), len(all)/2+1
+	start := ""
+	if len(down) > 0 {
+		them := "them"
+		if len(down) == 1 {
+			them = "it"
+		}
+		start = fmt.Sprintf("Start %s. If you have lost %s for good, see: pytasks cluster recover --help", listNodes(down), them)
+	}
+	restored := withOlderDisk(s.Nodes)
+	switch {
+	case len(all) == 0:
+		h.problem(s.Node, "If this takes longer than a few seconds, check its log.",
+			"Node %s is joining the cluster.", s.Node)
+	case up < needed:
+		h.problem("", start,
+			"There is no leader: node %s reaches %d of %d voting nodes, but %d are needed. "+
+				"No acknowledged data is lost, but the cluster accepts nothing new.", s.Node, up, len(all), needed)
+	case len(down) > 0 && len(restored) > 0:
+		h.problem("", start, "There is no leader: the disk of %s went back to an older copy. "+
+			"The nodes can only elect a leader when all voting nodes are running.", listNodes(restored))
+	default:
+		h.problem("", "If this does not change, check their logs and the network.",
+			"There is no leader at the moment. The nodes elect one within seconds if %d of %d voting nodes reach each other.",
+			needed, len(all))
+	}
+}
+
+// withOlderDisk returns the names of the nodes whose disks went back to an older copy.
+func withOlderDisk(nodes []wire.NodeStatus) (names []string) {
+	for _, n := range nodes {
+		if slices.ContainsFunc(n.Checks, func(c wire.Check) bool { return c.Name == CheckLog && !c.OK }) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// votersOf returns the names of the voters, and of those that are not up.
+func votersOf(nodes []wire.NodeStatus) (all, down []string) {
+	for _, n := range nodes {
+		if n.Role != "voter" {
+			continue
+		}
+		all = append(all, n.Name)
+		if n.Status != "alive" {
+			down = append(down, n.Name)
+		}
+	}
+	return all, down
+}
+
+// checkVoters says how many more voters can fail.
+func (h *healthReport) checkVoters(nodes []wire.NodeStatus) {
+	voters, down := votersOf(nodes)
+	all, up := len(voters), len(voters)-len(down)
+	needed := all/2 + 1
+	h.CanFail = max(0, up-needed)
+	failed := slices.ContainsFunc(nodes, func(n wire.NodeStatus) bool { return isDown(n) && n.Role == "voter" })
+	switch {
+	case all == 0: // this node does not know them yet
+	case all == 1:
+		h.note("There is one voting node. If it fails, the cluster stops, and its disk has the only copy of the data. " +
+			"With three, one can fail.")
+	case all == 2:
+		h.note("There are two voting nodes. Both disks have all data, but if one node fails, the other accepts nothing new " +
+			"until it is back. With three, one can fail.")
+	case h.CanFail == 0 && failed:
+		h.problem("", "", "No more nodes can fail: %d of %d voting nodes are up, and %d are needed.", up, all, needed)
+	case h.CanFail == 0:
+		h.Problems = append(h.Problems, wire.HealthProblem{
+			Severity: "warning", Message: fmt.Sprintf("No more nodes can fail until you start %s.", listNodes(down)),
+		})
+	case up < all:
+		h.note("%d of %d voting nodes are up. %d more can fail.", up, all, h.CanFail)
+	case h.CanFail == 1:
+		h.note("Any one node can fail.")
+	default:
+		h.note("There are %d voting nodes. Any %d of them can fail.", all, h.CanFail)
+	}
+}
+
+// isDown reports whether a member of the cluster has failed. Nodes that were stopped are not down.
+func isDown(n wire.NodeStatus) bool { return n.Status == "failed" && n.Role != "none" }
+
+// checkStopped names the members that do not run.
+func (h *healthReport) checkStopped(s *wire.ClusterStatus) {
+	if s.Leader == "" { // explainNoLeader names them, and no node can be removed now
+		return
+	}
+	for _, n := range s.Nodes {
+		fix := "Start it again, or remove it if it will not come back: pytasks node rm " + n.Name
+		switch {
+		case isDown(n):
+			h.problem(n.Name, fix, "Node %s is down. Other nodes run its tasks again.", n.Name)
+		case n.Status == "left" && n.Role != "none":
+			h.note("Node %s is stopped. %s", n.Name, fix)
+		}
+	}
+}
+
+// checkVersions compares the versions of the nodes, and describes the progress of an upgrade.
+func (h *healthReport) checkVersions(s *wire.ClusterStatus) {
+	versions := map[string][]string{}
+	for _, n := range s.Nodes {
+		if n.Status == "alive" && n.Version != "" { // it is empty until the cluster has registered the node
+			versions[n.Version] = append(versions[n.Version], n.Name)
+		}
+	}
+	if len(versions) > 1 {
+		var parts []string
+		for _, version := range slices.Sorted(maps.Keys(versions)) {
+			parts = append(parts, version+" on "+strings.Join(versions[version], ", "))
+		}
+		h.problem("", "Upgrade the remaining nodes.", "The nodes run different versions: %s.", strings.Join(parts, "; "))
+	}
+	switch u := s.Upgrade; {
+	case u == nil:
+	case len(u.WaitingFor) > 0:
+		h.note("The cluster is at level %d. The new features of level %d become available when %s can use them, too.",
+			s.Level, u.Level, listNodes(u.WaitingFor))
+	default:
+		h.note("All nodes are upgraded. New features become available on %s. "+
+			"Until then, you can go back to the previous release.", u.At.UTC().Format("2006-01-02 15:04 UTC"))
+	}
+}
+
+// checkDraining notes which nodes take no new tasks. It is a problem if all nodes are drained.
+func (h *healthReport) checkDraining(nodes []wire.NodeStatus) {
+	drained, takesTasks := "", false
+	for _, n := range nodes {
+		alive := n.Status == "alive"
+		takesTasks = takesTasks || alive && !n.Draining
+		if n.UntilResumed {
+			drained = n.Name
+		}
+		switch {
+		case n.Drained && alive:
+			h.note("Node %s is drained%s To use it again: pytasks node resume %[1]s", n.Name, adviseStopping(n, nodes))
+		case n.Drained:
+			h.note("Node %s is drained and will run no tasks when it is back. "+
+				"To use it again: pytasks node resume %[1]s", n.Name)
+		case n.UntilResumed && n.Running == 1:
+			h.note("Node %s is draining: one task is left.", n.Name)
+		case n.UntilResumed:
+			h.note("Node %s is draining: %d tasks are left.", n.Name, n.Running)
+		case n.Draining && alive:
+			h.note("Node %s is stopping and takes no new tasks.", n.Name)
+		}
+	}
+	if drained != "" && !takesTasks {
+		h.problem("", "To use one again: pytasks node resume "+drained, "All nodes are drained, so no task can run.")
+	}
+}
+
+// adviseStopping says whether the cluster keeps working without a drained node. Its text follows
+// "Node a is drained".
+func adviseStopping(n wire.NodeStatus, nodes []wire.NodeStatus) string {
+	voters, down := votersOf(nodes)
+	canStop, drained := len(voters)-len(down)-len(voters)/2-1, 0
+	for _, other := range nodes {
+		if other.Role == "voter" && other.Status == "alive" && other.Drained {
+			drained++
+		}
+	}
+	switch {
+	case n.Role != "voter" || drained <= canStop:
+		return ": it runs no tasks, and you can stop it."
+	case canStop > 0:
+		return ": it runs no tasks, and you can stop it, but not all drained nodes at once."
+	case len(down) > 0:
+		return ", but do not stop it: the cluster would stop. Start " + listNodes(down) + " first."
+	default:
+		return ": it runs no tasks. If you stop it, the cluster stops until it is back."
+	}
+}
+
+// needLeader are the checks that fail because there is no leader.
+var needLeader = []string{CheckLeader, CheckRegistered, CheckLogin, CheckVote, CheckLog}
+
+// checkReports adds the problems that the nodes report. If several nodes report the same one, it
+// appears once.
+func (h *healthReport) checkReports(s *wire.ClusterStatus) {
+	type finding struct {
+		ready  bool
+		detail string
+	}
+	var findings []finding
+	reportedBy := map[finding][]string{}
+	for _, n := range s.Nodes {
+		if n.Status != "alive" {
+			continue
+		}
+		if n.Checks == nil {
+			h.note("Node %s did not answer within a second, so its own checks are missing here.", n.Name)
+		}
+		for _, check := range n.Checks {
+			explained := !check.OK && (check.Name == CheckNode || s.Leader == "" && slices.Contains(needLeader, check.Name))
+			if check.Detail == "" || explained { // checkDraining and explainNoLeader say it better
+				continue
+			}
+			f := finding{check.OK, check.Detail}
+			if reportedBy[f] == nil {
+				findings = append(findings, f)
+			}
+			reportedBy[f] = append(reportedBy[f], n.Name)
+		}
+	}
+	for _, f := range findings {
+		names := reportedBy[f]
+		node, verb := names[0], "is"
+		if len(names) > 1 {
+			node, verb = "", "are"
+		}
+		subject := strings.Replace(listNodes(names), "n", "N", 1)
+		if f.ready {
+			h.problem(node, "", "%s: %s.", subject, f.detail)
+		} else {
+			h.problem(node, "", "%s %s not ready: %s.", subject, verb, f.detail)
+		}
+	}
+}
+
+// maxClockDifference is less than the 30 seconds that tokens tolerate, so that operators can act in
+// time.
+const maxClockDifference = 10 * time.Second
+
+// checkClocks reports the nodes whose clocks differ from the median.
+func (h *healthReport) checkClocks(nodes []wire.NodeStatus) {
+	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
+		return n.Status != "alive" || n.StartedAt == nil // it did not answer, so its clock is unknown
+	})
+	slices.SortStableFunc(known, func(a, b wire.NodeStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
+	for _, n := range known {
+		median := known[len(known)/2]
+		ahead, direction := n.ClockOffset-median.ClockOffset, "ahead of"
+		if ahead < 0 {
+			ahead, direction = -ahead, "behind"
+		}
+		if ahead > maxClockDifference {
+			h.problem(n.Name, "Set the clock, and use NTP to keep it correct. "+
+				"Nodes refuse tokens from a clock that is 30 seconds ahead.",
+				"The clock of node %s is %s %s that of node %s.", n.Name, ahead.Round(time.Second), direction, median.Name)
+		}
+	}
+}
+
+// checkSchedules warns of schedules that could not run the last time.
+func (h *healthReport) checkSchedules(schedules []*fsm.Schedule) {
+	var failing []string
+	for _, s := range schedules {
+		if problem := s.Problem(); problem != "" && !s.Paused {
+			problem = strings.TrimRight(problem, ".")
+			failing = append(failing, fmt.Sprintf("The schedule %s could not run: %s.", s.Name, problem))
+		}
+	}
+	const most = 3
+	for i, message := range failing {
+		if i == most && len(failing) > most+1 {
+			message = fmt.Sprintf("%d more schedules could not run. `pytasks schedule ls` shows which ones.",
+				len(failing)-most)
+		}
+		if i <= most {
+			h.Problems = append(h.Problems, wire.HealthProblem{Severity: "warning", Message: message})
+		}
+	}
+}
+
+// checkWebhooks warns of webhooks that accept nothing.
+func (h *healthReport) checkWebhooks(hooks feed.Webhooks) {
+	for _, w := range hooks.Webhooks() {
+		since := time.UnixMilli(feed.FailingMs(hooks, w)).UTC().Format("2006-01-02 15:04 UTC")
+		p := wire.HealthProblem{Severity: "warning"}
+		switch state := feed.WebhookState(w); {
+		case feed.IsAbandoned(hooks, w):
+			p.Message = fmt.Sprintf("The webhook %s is disabled, because %s.", w.Name, feed.WhyAbandoned(w))
+			p.Fix = "If its server may still get events, run: pytasks webhook set " + w.Name + " URL --new-secret"
+		case state == feed.WebhookFailing:
+			p.Message = fmt.Sprintf("The webhook %s has accepted nothing since %s: %s.", w.Name, since, w.Progress.Error)
+		case state == feed.WebhookDisabled:
+			p.Message = fmt.Sprintf("The webhook %s is disabled, because it has accepted nothing since %s: %s.",
+				w.Name, since, w.Progress.Error)
+			p.Fix = "Once it works again, run: pytasks webhook test " + w.Name
+		default:
+			continue
+		}
+		h.Problems = append(h.Problems, p)
+	}
+}
+
+// describeIsolation says which nodes run tasks in a sandbox, and what the sandbox does not prevent.
+func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
+	var users, sandbox, off []string
+	for _, n := range nodes {
+		switch i := n.Isolation; {
+		case i == nil || n.Status != "alive":
+		case slices.Contains(i.Layers, "own users"):
+			users = append(users, n.Name)
+		case slices.Contains(i.Layers, "landlock"):
+			sandbox = append(sandbox, n.Name)
+		case len(i.Gaps) == 0: // a node that cannot have a sandbox has gaps that say why
+			off = append(off, n.Name)
+		}
+	}
+	note := func(format string, names []string) {
+		if len(names) > 0 {
+			h.note(format, listNodes(names))
+		}
+	}
+	note("Tasks on %s run in a sandbox, each as its own user.", users)
+	note("Tasks on %s run in a sandbox.", sandbox)
+	note("Tasks on %s can read the files and secrets of pytasks there, because --isolation is off. "+
+		"To change that, restart with --isolation default.", off)
+	for _, n := range nodes {
+		if n.Isolation != nil && n.Status == "alive" {
+			for _, gap := range n.Isolation.Gaps {
+				h.note("On node %s, %s.", n.Name, gap)
+			}
+		}
+	}
+}
+
+// listNodes returns names as part of a sentence: "node a", or "nodes a, b and c".
+func listNodes(names []string) string {
+	last := len(names) - 1
+	if last == 0 {
+		return "node " + names[0]
+	}
+	return "nodes " + strings.Join(names[:last], ", ") + " and " + names[last]
+}

@@ -1,0 +1,92 @@
+// Package packs installs and removes packs, and sets their environment variables.
+package packs
+
+import (
+	"slices"
+
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
+)
+
+// API serves packs and their environment variables.
+type API struct {
+	Packs   Packs
+	Env     Env
+	MaxPack int64 // the largest archive, in bytes
+}
+
+// Routes returns the operations of this package.
+func (a *API) Routes() []rest.Route {
+	return []rest.Route{
+		{
+			Method: "GET", Pattern: "/packs", Needs: rest.TokenOrRead, Handle: a.packs, CatchUp: true,
+			ID: "listPacks", Summary: "List the packs of the cluster, and the nodes that have them",
+			Answer: wire.PackList{},
+		},
+		{
+			Method: "POST", Pattern: "/packs", Needs: auth.PacksWrite, Handle: a.installPack,
+			OtherBodies: archiveTypes,
+			ID:          "installPack", Summary: "Install a pack: send an archive, or JSON with the URL or the name of a pack",
+			Doc: "The installation continues if the connection ends; repeat the request to get its outcome. With " +
+				"`Accept: application/x-ndjson`, a slow one has the status 200 and sends empty lines. " +
+				"Its last line is the pack, or an error with its `status`.",
+			Params: installParams, Body: wire.PackFrom{}, Answer: wire.Pack{}, OrLines: true, Errors: packErrors,
+		},
+		{
+			Method: "GET", Pattern: "/packs/:name", Needs: rest.TokenOrSubmit, Handle: a.pack,
+			ID: "getPack", Summary: "Get a pack and the JSON Schema of its task types",
+			Doc:    "Callers who may read everything also see its releases and nodes.",
+			Params: []openapi.Param{releaseParam}, Answer: wire.Pack{}, Errors: rest.Codes(wire.CodeNotFound),
+		},
+		{
+			Method: "DELETE", Pattern: "/packs/:name", Needs: auth.PacksWrite, Handle: a.removePack,
+			ID: "removePack", Summary: "Remove a pack; with ?force=true, unfinished tasks that need it fail",
+			Params: removeParams, Answer: wire.Done{}, Errors: packErrors,
+		},
+		{
+			Method: "POST", Pattern: "/packs/:name/rollback", Needs: auth.PacksWrite, Handle: a.rollBackPack,
+			ID: "rollBackPack", Summary: "Run new tasks on the previous release of a pack, or on ?release=",
+			Params: []openapi.Param{releaseParam}, Answer: wire.Pack{}, Errors: packErrors,
+		},
+		{
+			Method: "GET", Pattern: "/env", Needs: auth.PacksWrite, Handle: a.env, CatchUp: true,
+			ID: "listEnv", Summary: "List the environment variables for tasks, without their values",
+			Answer: wire.EnvList{},
+		},
+		{
+			Method: "POST", Pattern: "/env", Needs: auth.PacksWrite, Handle: a.setEnv,
+			ID: "setEnv", Summary: "Set an environment variable for the tasks of a pack that declare it",
+			Body: envChange{}, Answer: wire.Done{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, "upgrade_needed"),
+		},
+		{
+			Method: "DELETE", Pattern: "/env/:name", Needs: auth.PacksWrite, Handle: a.removeEnv,
+			ID: "removeEnv", Summary: "Remove an environment variable for tasks",
+			Params: []openapi.Param{envPackParam}, Answer: wire.Done{},
+			Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "upgrade_needed"),
+		},
+	}
+}
+
+// Error codes that several routes share.
+var (
+	packErrors = slices.Concat(rest.BodyErrors, rest.ReadErrors, rest.WriteErrors, []string{
+		wire.CodeNotFound, wire.CodeBadPack, "pack_busy", wire.CodeDiskFull, "conflict", "upgrade_needed",
+	})
+)
+
+// The parameters of the routes.
+var (
+	releaseParam  = rest.InQuery("release", "One of the pack's releases.", rest.AnyString)
+	installParams = []openapi.Param{
+		rest.InQuery("name", "The name to give the pack in an archive.", rest.AnyString),
+		rest.InQuery("sha256", "Expected hash of the archive.", `{"type":"string","pattern":"^[0-9a-fA-F]{64}$"}`),
+	}
+	envPackParam = rest.InQuery("pack", "Remove the variable only for this pack.", rest.AnyString)
+	removeParams = []openapi.Param{
+		releaseParam,
+		rest.InQuery("force", "Remove the pack even if unfinished tasks need it. These tasks fail.", rest.Flag),
+	}
+)

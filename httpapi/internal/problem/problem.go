@@ -1,0 +1,157 @@
+// Package problem has the errors of the API: what they say, and which code they have.
+package problem
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+)
+
+func Forbidden(message string) *Problem {
+	return &Problem{Code: wire.CodeForbidden, Message: message}
+}
+
+// Missing returns the problem for a body without a required field.
+func Missing(field, need string) *Problem {
+	return Invalid(field, need+" Missing required parameter in the JSON body")
+}
+
+// Invalid returns the problem for a body with an invalid field.
+func Invalid(field, text string) *Problem {
+	return &Problem{Code: wire.CodeBadRequest, Message: "Input payload validation failed", Field: field, Text: text}
+}
+
+// InDoubt reports whether a write that failed with err may still have happened.
+func InDoubt(err error) bool {
+	code := CodeOf(err)
+	return code == wire.CodeUnknown || code == wire.CodeTimeout
+}
+
+// MaybeDone begins the message about a change of which the outcome is unknown.
+const MaybeDone = "The cluster did not confirm this, so it may or may not have been done. "
+
+// MayRetry reports whether trying again may help after an error with this code.
+func MayRetry(code string) bool {
+	e, _ := wire.LookupError(code)
+	return e.Retry
+}
+
+// codeAliases maps codes of package cluster to the codes that callers get for them.
+var codeAliases = map[string]string{
+	"outcome_unknown": wire.CodeUnknown,
+	"not_leader":      wire.CodeNoLeader,
+	"unreachable":     wire.CodeNoLeader,
+	"refused":         wire.CodeNoLeader,
+	"unknown_member":  wire.CodeNotFound,
+}
+
+// codedError is an error with a code for programs.
+type codedError interface {
+	error
+	Code() string
+}
+
+// CodeOf returns the code of the first error in err's chain that has one, or "" if none has.
+func CodeOf(err error) string {
+	if coded, ok := errors.AsType[codedError](err); ok {
+		code := coded.Code()
+		if alias, ok := codeAliases[code]; ok {
+			return alias
+		}
+		return code
+	}
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+		return wire.CodeTimeout
+	}
+	return ""
+}
+
+// OfWrite returns the problem for a write that failed with err. A write that timed out may still have
+// happened. ids are the tasks that it is about.
+func OfWrite(err error, ids ...string) *Problem {
+	code := cmp.Or(CodeOf(err), wire.CodeInternal)
+	if code == wire.CodeTimeout {
+		code = wire.CodeUnknown
+	}
+	return &Problem{Code: code, Err: err, IDs: ids}
+}
+
+// OfChange is OfWrite with advice on how to go on if the change may or may not have happened.
+func OfChange(err error, advice string) *Problem {
+	if InDoubt(err) {
+		return Unconfirmed(advice)
+	}
+	return OfWrite(err)
+}
+
+// Unconfirmed returns the problem for a change that may or may not have happened. advice tells the
+// caller how to go on.
+func Unconfirmed(advice string) *Problem {
+	return &Problem{Code: wire.CodeUnknown, Message: MaybeDone + advice}
+}
+
+// TextOf returns the text of the error that has the code. It leaves out the errors that wrap it,
+// because they may contain addresses.
+func TextOf(err error) string {
+	if coded, ok := errors.AsType[codedError](err); ok {
+		return coded.Error()
+	}
+	return err.Error()
+}
+
+// Problem is an error that says how the API answers.
+type Problem struct {
+	Code    string // determines the status
+	Message string
+	Detail  string // more about the reason, or how to fix it
+
+	// For a 400, the wrong field of the body, and the Python implementation's message about it.
+	Field, Text string
+	Challenge   string            // for a 401, the WWW-Authenticate header
+	Faults      []taskpacks.Fault // for a 422, everything that is wrong with the task
+	PartFaults  any               // a list of everything that is wrong with the steps of a workflow, or the tasks of a batch
+
+	IDs    []string // of the tasks that it is about: the answer has one as "id", several as "ids"
+	Status string   // of the task with that id
+
+	Err error // why this node could not handle the request; nil if the request itself is wrong
+}
+
+// Error returns the problem as one text, for callers who do not see the fields of the answer.
+func (p *Problem) Error() string {
+	switch {
+	case p.Err != nil:
+		return TextOf(p.Err)
+	case p.Field != "":
+		return p.Text
+	}
+	return p.Message
+}
+
+// AsFaults returns the problem as a list of faults, for the answer to a batch.
+func (p *Problem) AsFaults() []taskpacks.Fault {
+	switch {
+	case p.Faults != nil:
+		return p.Faults
+	case p.Field != "":
+		return []taskpacks.Fault{{Param: p.Field, Code: p.Code, Message: p.Text}}
+	}
+	return []taskpacks.Fault{{Code: p.Code, Message: p.Message}}
+}
+
+func BadRequest(message string) *Problem {
+	return &Problem{Code: wire.CodeBadRequest, Message: message}
+}
+
+// Clipped shortens a long value for a message.
+func Clipped(value []byte) string {
+	const most = 80
+	if len(value) <= most {
+		return string(value)
+	}
+	return strings.ToValidUTF8(string(value[:most]), "") + "..."
+}

@@ -1,0 +1,278 @@
+package rest
+
+import (
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+)
+
+// Permission is what a caller needs to use a route: one of these constants, or a scope of package
+// auth.
+type Permission string
+
+const (
+	// Public routes are open to everyone.
+	Public Permission = "public"
+	// Anyone routes need no token either, but refuse an invalid one.
+	Anyone Permission = "anyone"
+	// AnyToken routes are open to callers with a valid token.
+	AnyToken Permission = "any token"
+	// TokenOrSubmit routes are also open to anonymous callers, if these may submit tasks. The
+	// handler checks what the caller may do with the task in question.
+	TokenOrSubmit Permission = "token or submit"
+	// TokenOrRead routes are also open to anonymous callers, if these may read everything. Callers
+	// with a token can read at least their own tasks.
+	TokenOrRead Permission = "token or read"
+)
+
+// Authorize identifies the caller and checks that they have a permission.
+func (c *Call) Authorize(needed Permission) *problem.Problem {
+	c.Caller, c.Claims, c.TokenProblem, c.Task = access.Nobody, nil, nil, nil
+	if needed == Public {
+		return nil
+	}
+	if p := c.identify(needed); p != nil {
+		if needed == Anyone && p.Code == wire.CodeForbidden { // a page of another site sent the request
+			return nil
+		}
+		// The Python implementation ignores the Authorization header if a route needs no token,
+		// so its clients may send anything there.
+		invalid := p.Challenge != "" // otherwise, the node could not check the token
+		tokenOptional := needed == TokenOrSubmit && c.Server.anonymous.Submits && c.refuseCrossSite() == nil
+		if !invalid || !tokenOptional {
+			return p
+		}
+		c.Caller, c.TokenProblem = c.Server.anonymous, p
+		c.Warn("ignored the token, so the task has no owner: " + p.Message)
+	}
+	allowed := false
+	switch needed {
+	case Anyone:
+		allowed = true
+	case TokenOrSubmit:
+		allowed = c.Caller.Submits || c.Claims != nil
+	case AnyToken:
+		allowed = c.Claims != nil || c.Caller == access.LocalAdmin
+	case TokenOrRead:
+		allowed = c.Claims != nil || c.Caller.May(auth.TasksRead)
+	default:
+		allowed = c.Caller.May(string(needed))
+	}
+	switch {
+	case allowed:
+		return nil
+	case c.Claims == nil && c.Caller.Sub == "":
+		return NeedsToken(needed)
+	}
+	p := access.LacksScope(string(needed))
+	if u := c.Server.Users.User(c.Caller.Sub); u != nil && c.Task == nil {
+		p.Detail = "Get a new token."
+		if !slices.Contains(u.Scopes, string(needed)) {
+			scopes := append(slices.Clone(u.Scopes), string(needed))
+			p.Detail = fmt.Sprintf("Ask an administrator to run `pytasks user allow %s --scopes %s`. "+
+				"Then get a new token.", u.Name, strings.Join(scopes, ","))
+		}
+	}
+	return p
+}
+
+// NeedsToken is the answer to an anonymous caller who lacks a permission.
+func NeedsToken(needed Permission) *problem.Problem {
+	p := access.Unauthorized(auth.ErrMissing)
+	switch needed {
+	case TokenOrSubmit:
+		p.Detail += " To let anyone who can reach the cluster submit tasks, start the nodes with --anonymous submit."
+	case TokenOrRead, Permission(auth.TasksRead):
+		p.Detail += " To let anyone who can reach the cluster read everything, start the nodes with --anonymous read."
+	case AnyToken:
+	default:
+		p.Detail += " The user of the token needs the scope " + string(needed) + "."
+	}
+	return p
+}
+
+// identify sets c.caller from the token or the password in the request, or to the anonymous caller.
+func (c *Call) identify(needed Permission) *problem.Problem {
+	header := c.Request.Header["Authorization"]
+	if len(header) == 0 || header[0] == "" {
+		if p := c.refuseCrossSite(); p != nil {
+			return p
+		}
+		c.Caller = c.Server.anonymous
+		return nil
+	}
+	scheme, token, _ := strings.Cut(header[0], " ")
+	if AcceptsPassword(needed) && strings.EqualFold(scheme, "Basic") {
+		return c.identifyByPassword()
+	}
+	token = strings.TrimSpace(token)
+	if !strings.EqualFold(scheme, "Bearer") || token == "" || strings.Contains(token, " ") || len(header) > 1 {
+		return access.Unauthorized(auth.ErrMalformed)
+	}
+	local := c.Server.LocalToken
+	if local != "" && subtle.ConstantTimeCompare([]byte(token), []byte(local)) == 1 && IsLocal(c.Request) {
+		c.Caller = access.LocalAdmin
+		return nil
+	}
+	claims, who, err := c.verify(token)
+	if refused, ok := errors.AsType[*auth.Error](err); ok {
+		return access.Unauthorized(refused)
+	}
+	if err != nil {
+		c.Server.Logger.Warn("could not look up the user of a token", "request", c.RequestID(), "err", err)
+		return &problem.Problem{
+			Code:    wire.CodeTimeout,
+			Message: "This node cannot look up the user of the token right now. Try again.",
+		}
+	}
+	c.Claims, c.Caller = claims, who
+	return nil
+}
+
+// verify checks a token and returns its claims and its caller. Programs that have the signing key
+// can make their own tokens, as with the Python implementation. If such a token names a user of
+// the cluster, it allows only what this user may do.
+func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
+	if t, ok := c.Server.TaskOf(token); ok {
+		return c.verifyTask(t)
+	}
+	if local, ok := strings.CutPrefix(token, LocalPrefix); ok {
+		return c.verifyLocal(local)
+	}
+	keys := c.Server.Keys.Set()
+	claims, err := keys.Verify(token, c.Server.Now())
+	if errors.Is(err, auth.ErrKey) { // this node may not have the newest key yet
+		ctx, cancel := c.Context()
+		defer cancel()
+		if c.Server.CatchUp(ctx) == nil {
+			keys = c.Server.Keys.Set()
+			claims, err = keys.Verify(token, c.Server.Now())
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	who := c.Server.principal(claims.Sub, claims.Rights())
+	u := c.Server.Users.User(claims.Sub)
+	if !claims.FromCluster() && (u == nil || claims.Epoch == 0) { // other programs do not know about epochs
+		if u != nil {
+			who.Rights = append(who.Rights, access.RightsOf(u))
+		}
+		return claims, who, nil
+	}
+	if u, err = c.currentUser(claims.Sub, claims.Epoch); err != nil {
+		return nil, nil, err
+	}
+	who.Rights = append(who.Rights, access.RightsOf(u))
+	return claims, who, nil
+}
+
+// verifyTask returns the claims and the caller for the token of a running task, or an error if t is
+// nil. The task acts for its owner: it may submit what the owner may submit now, and see the
+// owner's tasks. It has no scopes, so it may do nothing else.
+func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
+	if t == nil {
+		return nil, nil, auth.ErrTaskEnded
+	}
+	u, err := c.currentUser(t.Owner, t.OwnerEpoch)
+	if err != nil {
+		return nil, nil, err
+	}
+	c.Task = t
+	claims := &auth.Claims{Sub: u.Name, Allowed: []string{"*"}}
+	return claims, c.Server.principal(u.Name, claims.Rights(), access.RightsOf(u)), nil
+}
+
+// currentUser returns the user that a token was made for. epoch is the user's epoch at that time.
+// The error is auth.ErrRevoked if the user was removed since then, or has a new password.
+func (c *Call) currentUser(name string, epoch uint64) (*fsm.User, error) {
+	u := c.Server.Users.User(name)
+	if u.GetEpoch() != epoch { // this node may not have the latest change of the user yet
+		ctx, cancel := c.Context()
+		defer cancel()
+		var err error
+		if u, err = c.Server.Users.Find(ctx, name); err != nil {
+			return nil, fmt.Errorf("find user %s: %w", name, err)
+		}
+	}
+	if u == nil || u.Epoch != epoch {
+		return nil, auth.ErrRevoked
+	}
+	return u, nil
+}
+
+// principal returns the caller with this name and these rights. They may also do everything that
+// anonymous callers may do.
+func (a *Server) principal(name string, rights ...auth.Rights) *auth.Principal {
+	return &auth.Principal{Sub: name, Submits: a.anonymous.Submits, Reads: a.anonymous.Reads, Rights: rights}
+}
+
+// WithActor returns a context that names the caller as the author of commands, for the audit log.
+// If the caller is a task, the log shows which one.
+func (c *Call) WithActor(ctx context.Context) context.Context {
+	from := clientIP(c.Request)
+	if c.Task != nil {
+		from = "task " + c.Task.ID()
+	}
+	return fsm.WithActor(ctx, &fsm.Actor{User: c.Caller.Sub, Addr: from})
+}
+
+// Allows reports whether anonymous callers have a permission.
+func (needed Permission) Allows(anonymous *auth.Principal) bool {
+	switch needed {
+	case Public, Anyone:
+		return true
+	case TokenOrSubmit:
+		return anonymous.Submits
+	case AnyToken:
+		return false
+	case TokenOrRead:
+		return anonymous.May(auth.TasksRead)
+	}
+	return anonymous.May(string(needed))
+}
+
+const (
+	// LocalPrefix is the beginning of all tokens that only one node accepts, and only from programs
+	// on its machine.
+	LocalPrefix = "local-"
+)
+
+// Bearer returns the token in the Authorization header, or "".
+func Bearer(r *http.Request) string {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(scheme, "Bearer") {
+		return ""
+	}
+	return strings.TrimSpace(token)
+}
+
+// KeySet returns the keys that sign the caller's tokens.
+func (c *Call) KeySet() *auth.KeySet {
+	if c.Caller == access.LocalAdmin {
+		return c.Server.localKeys
+	}
+	return c.Server.Keys.Set()
+}
+
+// verifyLocal checks a token that renewedToken made from the LocalToken, without its prefix.
+func (c *Call) verifyLocal(token string) (*auth.Claims, *auth.Principal, error) {
+	claims, err := c.Server.localKeys.Verify(token, c.Server.Now())
+	switch {
+	case err == nil && IsLocal(c.Request):
+		return claims, access.LocalAdmin, nil
+	case errors.Is(err, auth.ErrExpired):
+		return nil, nil, err
+	}
+	return nil, nil, auth.ErrLocal // of another node, or from before this one was restarted
+}

@@ -1,0 +1,199 @@
+// Package rest is what all routes have in common. It identifies the caller, limits bodies, calls the handler of
+// a route, and sends the value, the error or the stream that this returns. Start reading with Route and Call.
+package rest
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/julienschmidt/httprouter"
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/semaphore"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/wire"
+)
+
+// Options configure a Server. httpapi.Options describes them, and sets the defaults.
+type Options struct {
+	Users interface {
+		User(name string) *fsm.User
+		Find(ctx context.Context, name string) (*fsm.User, error)
+	}
+	Keys     interface{ Set() *auth.KeySet }
+	CatchUp  func(context.Context) error
+	TaskOf   func(token string) (t *fsm.Task, ok bool)
+	LendCPUs func(ctx context.Context, t *fsm.Task) (resume func())
+
+	Anonymous      access.Anonymous
+	LoopbackOnly   bool
+	LocalToken     string
+	TokenTTL       time.Duration
+	RateLimit      int
+	TrustedProxies []netip.Prefix
+	CORSOrigins    []string
+
+	MaxBody, MaxLargeBodies int64
+	WorkDir                 string
+	CheckSpace              func(size int64) error
+	WriteTimeout            time.Duration
+
+	Debug   http.Handler
+	Logger  *slog.Logger
+	Version string
+	Now     func() time.Time
+}
+
+// Server is the state that all requests share. Once it serves, only its counters and caches change.
+type Server struct {
+	Options
+	http.Handler
+	Routes  []Route
+	Metrics *metrics
+	Hasher  *auth.Hasher
+
+	router    *httprouter.Router
+	cors      *cors
+	anonymous *auth.Principal
+	calls     sync.Pool // of *Call
+	throttle  *auth.Throttle
+	passwords *auth.PasswordCache // of requests for /metrics
+	localKeys *auth.KeySet        // for tokens made from the LocalToken
+
+	largeBodies *semaphore.Weighted // bytes of large bodies in memory
+	bodyFiles   atomic.Int64        // bytes of large bodies that are still arriving in files
+}
+
+// New returns a server without routes. It panics if the registry already has its metrics.
+func New(o Options, registry prometheus.Registerer) *Server {
+	a := &Server{
+		Options: o, Metrics: newMetrics(registry), router: httprouter.New(), cors: newCORS(o.CORSOrigins),
+		anonymous: o.Anonymous.Principal(), Hasher: auth.NewHasher(), throttle: auth.NewThrottle(o.Now),
+		passwords: auth.NewPasswordCache(), localKeys: auth.NewLocalKeySet(),
+		largeBodies: semaphore.NewWeighted(o.MaxLargeBodies),
+	}
+	a.calls.New = func() any { return &Call{Server: a} }
+	a.router.RedirectTrailingSlash = false
+	a.router.RedirectFixedPath = false
+	if o.Debug != nil {
+		a.router.HandlerFunc(http.MethodGet, "/debug/*path", a.debug)
+	}
+	// All requests that match no route share one series, so that a scan of paths does not grow the
+	// metrics.
+	a.router.NotFound = a.serveUnrouted(ErrNoPath, a.Metrics.route("none", "any"))
+	a.router.MethodNotAllowed = a.serveUnrouted(errWrongMethod, a.Metrics.route("none", "any"))
+	a.router.PanicHandler = a.handlePanic
+	// The CORS headers come before the rate limit, so that pages can read why their requests fail.
+	a.Handler = a.resolveProxies(a.cors.wrap(a.limitRate(a.router)))
+	return a
+}
+
+// Add adds the routes of resources. Call it before the first request.
+func (a *Server) Add(resources ...interface{ Routes() []Route }) {
+	for _, resource := range resources {
+		for _, rt := range resource.Routes() {
+			if rt.CatchUp {
+				rt.Params = append(slices.Clone(rt.Params), ConsistencyParam)
+			}
+			a.Routes = append(a.Routes, rt)
+			a.router.Handle(rt.Method, rt.Pattern, a.serve(&rt, a.Metrics.route(rt.Pattern, rt.Method)))
+			if rt.Method == http.MethodGet {
+				a.router.Handle(http.MethodHead, rt.Pattern, a.serve(&rt, a.Metrics.route(rt.Pattern, http.MethodHead)))
+			}
+		}
+	}
+}
+
+// debug passes a request to the Debug handler if the caller may use it. It is not in the table of
+// routes, because that would make it a part of the documented API.
+func (a *Server) debug(w http.ResponseWriter, r *http.Request) {
+	c := &Call{Server: a, Writer: w, Request: r}
+	p := c.Authorize(Permission(auth.TasksRead))
+	if p == nil && !IsLocal(r) {
+		p = problem.Forbidden("Only programs on the node's machine may use this.")
+	}
+	if p != nil {
+		c.Refuse(p)
+		return
+	}
+	a.Debug.ServeHTTP(w, r)
+}
+
+// limitRate refuses requests from other machines above the rate limit.
+func (a *Server) limitRate(next http.Handler) http.Handler {
+	if a.RateLimit <= 0 {
+		return next
+	}
+	limiter := auth.NewLimiter(float64(a.RateLimit), 2*a.RateLimit, a.Now)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		addr := clientIP(r)
+		if ip := net.ParseIP(addr); ip != nil && !ip.IsLoopback() {
+			if wait := limiter.Take(auth.ClientKey(addr)); wait > 0 {
+				c := &Call{Server: a, Writer: w, Request: r}
+				c.retryAfter(int(wait/time.Second) + 1)
+				c.Refuse(&problem.Problem{
+					Code: wire.CodeTooMany,
+					Message: fmt.Sprintf("Your address sends more than %d requests per second, "+
+						"the limit of this node (--rate-limit).", a.RateLimit),
+				})
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// serve returns the router's handler for a route.
+func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
+	return func(w http.ResponseWriter, r *http.Request, ps httprouter.Params) {
+		start := a.Now()
+		c := a.calls.Get().(*Call)
+		c.Writer, c.Request, c.Params = w, r, ps
+		finished := false
+		defer func() {
+			if !finished { // the handler panicked, so the call does not go back to the pool
+				c.ReleaseBody()
+				m.done(http.StatusInternalServerError, a.Now().Sub(start))
+			}
+		}()
+		c.handle(rt)
+		finished = true
+		c.ReleaseBody()
+		m.done(c.status, a.Now().Sub(start))
+		buf := c.Buf[:0]
+		if cap(buf) > maxReusedBuffer {
+			buf = nil
+		}
+		*c = Call{Server: a, Buf: buf}
+		a.calls.Put(c)
+	}
+}
+
+// serveUnrouted is serve for requests that match no route.
+func (a *Server) serveUnrouted(err error, m *routeMetrics) http.Handler {
+	handle := a.serve(&Route{Needs: Public, Handle: func(*Call) (any, error) { return nil, err }}, m)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, nil) })
+}
+
+// handlePanic answers a request whose handler panicked.
+func (a *Server) handlePanic(w http.ResponseWriter, r *http.Request, v any) {
+	if v == http.ErrAbortHandler {
+		panic(v) // asks net/http to close the connection
+	}
+	c := &Call{Server: a, Writer: w, Request: r}
+	a.Logger.Error("request handler panicked",
+		"method", r.Method, "path", r.URL.Path, "request", c.RequestID(), "panic", v, "stack", string(debug.Stack()))
+	c.Refuse(&problem.Problem{Code: wire.CodeInternal, Message: "Internal Server Error"})
+}

@@ -1,0 +1,163 @@
+package site
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"embed"
+	"encoding/base64"
+	"io"
+	"net/http"
+	"path"
+	"strings"
+	"sync"
+
+	"github.com/swaggest/swgui/v5/static"
+
+	"pytasks/httpapi/internal/rest"
+)
+
+// pagePolicy lets a page load files from this node, send requests to it, and show images that are
+// part of its files. Everything else is forbidden.
+const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; " +
+	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+
+// docsPage is GET /docs.
+func docsPage(c *rest.Call) (any, error) {
+	return sendPage(c, docsFiles()["index.html"], pagePolicy)
+}
+
+// sendPage answers with an HTML page. policy is its Content-Security-Policy.
+func sendPage(c *rest.Call, f *file, policy string) (any, error) {
+	h := c.Writer.Header()
+	h.Set("Content-Security-Policy", policy)
+	h.Set("Referrer-Policy", "no-referrer")
+	return sendFile(c, f)
+}
+
+// docsFile is GET /docs/:file.
+func docsFile(c *rest.Call) (any, error) {
+	f := docsFiles()[c.Params.ByName("file")]
+	if f == nil {
+		return nil, rest.ErrNoPath
+	}
+	return sendFile(c, f)
+}
+
+//go:embed docs/index.html docs/start.js docs/start.css
+var docsFS embed.FS
+
+// docsFiles returns the files of the documentation page by name: our own, and those of Swagger UI.
+var docsFiles = sync.OnceValue(func() map[string]*file {
+	must := func(data []byte, err error) []byte {
+		if err != nil {
+			panic(err) // the files are part of the program
+		}
+		return data
+	}
+	files := map[string]*file{}
+	for _, name := range []string{"index.html", "start.js", "start.css"} {
+		files[name] = newFile(must(docsFS.ReadFile("docs/"+name)), contentTypeOf(name))
+	}
+	for _, name := range []string{"swagger-ui.css", "swagger-ui-bundle.js"} {
+		zipped := must(static.FS.ReadFile(name + ".gz"))
+		plain := must(Unzip(zipped))
+		files[name] = &file{contentType: contentTypeOf(name), plain: plain, zipped: zipped, etag: etagOf(plain)}
+	}
+	files["favicon.png"] = newFile(must(static.FS.ReadFile("favicon-32x32.png")), contentTypeOf("favicon.png"))
+	return files
+})
+
+func Unzip(zipped []byte) ([]byte, error) {
+	r, err := gzip.NewReader(bytes.NewReader(zipped))
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r)
+}
+
+// contentTypeOf returns the content type of a file. It does not use package mime, whose tables
+// differ between machines.
+func contentTypeOf(name string) []string {
+	switch path.Ext(name) {
+	case ".html":
+		return rest.TypeHTML
+	case ".css":
+		return []string{"text/css; charset=utf-8"}
+	case ".js":
+		return []string{"text/javascript; charset=utf-8"}
+	case ".svg":
+		return []string{"image/svg+xml"}
+	}
+	return []string{"image/png"}
+}
+
+// file is an answer that is the same for many requests.
+type file struct {
+	contentType []string
+	plain       []byte
+	zipped      []byte   // plain, compressed with gzip
+	etag        []string // a weak one, because plain and zipped share it
+}
+
+func newFile(plain []byte, contentType []string) *file {
+	var b bytes.Buffer
+	w := gzip.NewWriter(&b)
+	w.Write(plain) // never fails, as b is in memory
+	w.Close()
+	return &file{contentType: contentType, plain: plain, zipped: b.Bytes(), etag: etagOf(plain)}
+}
+
+func etagOf(plain []byte) []string {
+	sum := sha256.Sum256(plain)
+	return []string{`W/"` + base64.RawURLEncoding.EncodeToString(sum[:12]) + `"`}
+}
+
+// matches reports whether an If-None-Match header contains the ETag of the file.
+func (f *file) matches(ifNoneMatch string) bool {
+	for tag := range strings.SplitSeq(ifNoneMatch, ",") {
+		tag = strings.TrimSpace(tag)
+		if tag == "*" || tag != "" && strings.TrimPrefix(tag, "W/") == strings.TrimPrefix(f.etag[0], "W/") {
+			return true
+		}
+	}
+	return false
+}
+
+// acceptsGzip reads an Accept-Encoding header.
+func acceptsGzip(header string) bool {
+	for part := range strings.SplitSeq(header, ",") {
+		name, weight, _ := strings.Cut(part, ";")
+		if strings.TrimSpace(name) == "gzip" {
+			q := strings.TrimRight(strings.ReplaceAll(weight, " ", ""), "0")
+			return q != "q=" && q != "q=0."
+		}
+	}
+	return false
+}
+
+var (
+	noCache  = []string{"no-cache"} // browsers may store the file, but must ask whether it has changed
+	typeGzip = []string{"gzip"}
+)
+
+// sendFile answers with a file, or with 304 if the client has it already. Unless the handler has
+// set another Cache-Control, browsers ask each time whether the file has changed.
+func sendFile(c *rest.Call, f *file) (any, error) {
+	h := c.Writer.Header()
+	if h["Cache-Control"] == nil {
+		h["Cache-Control"] = noCache
+	}
+	h["Etag"] = f.etag
+	h.Add("Vary", "Accept-Encoding")
+	if f.matches(c.Request.Header.Get("If-None-Match")) {
+		c.WriteHeader(http.StatusNotModified)
+		return nil, nil
+	}
+	body := f.plain
+	if acceptsGzip(c.Request.Header.Get("Accept-Encoding")) {
+		h["Content-Encoding"] = typeGzip
+		body = f.zipped
+	}
+	return c.Raw(http.StatusOK, f.contentType, body), nil
+}

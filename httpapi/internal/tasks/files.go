@@ -1,0 +1,197 @@
+package tasks
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+)
+
+// Files stores the files that tasks take and return.
+type Files interface {
+	// Upload stores what it reads from r. The author of commands in ctx may then refer to the file.
+	Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error)
+	// FindFile returns the size of a file that a user may refer to: they have uploaded it, or a task
+	// refers to it whose owner mayUse accepts. Otherwise, it returns fsm.ErrNotFound.
+	FindFile(ctx context.Context, digest [32]byte, user string, mayUse func(owner string) bool) (int64, error)
+	// OpenFile opens a file. It returns fsm.ErrNoBlob if no reachable node has it.
+	OpenFile(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, error)
+}
+
+// FileSizeChecker is an optional part of Files. Without it, a file is refused when too much of it has arrived.
+type FileSizeChecker interface {
+	// CheckSize returns the error of Upload for a file that is too large, or nil.
+	CheckSize(size int64) error
+}
+
+// upload is POST /files. Repeating it is safe: the same content is stored once.
+func (a *API) upload(c *rest.Call) (any, error) {
+	if files, ok := a.Files.(FileSizeChecker); ok {
+		if err := files.CheckSize(c.Request.ContentLength); err != nil {
+			return nil, c.RefuseUpload(problem.OfWrite(err))
+		}
+	}
+	if c.TokenProblem != nil { // otherwise the file would belong to nobody, and the task could not use it
+		return nil, c.TokenProblem
+	}
+	name := taskpacks.CleanFileName(c.Query.Get("name"))
+
+	b, err := a.Files.Upload(c.WithActor(c.Request.Context()), c.BeginUpload())
+	if err != nil {
+		return nil, problem.OfChange(err, "Send the file again: repeating the request is safe.")
+	}
+	mediaType := taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), name)
+	return newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}), nil
+}
+
+func newFileView(f *fsm.File) wire.File {
+	return wire.File{SHA256: hex.EncodeToString(f.Blob.Digest), Name: f.Name, Size: f.Blob.Size, Type: f.Type}
+}
+
+// file is GET /files/:sha256.
+func (a *API) file(c *rest.Call) (any, error) {
+	ref := taskpacks.File{Digest: c.Params.ByName("sha256")}
+	digest, _ := ref.SHA256()
+	size, p := a.Rules.For(&c.Sender).FindFile(c.Request.Context(), digest)
+	if p != nil {
+		if p.Err == nil {
+			p.Code = wire.CodeNotFound
+		}
+		return nil, p
+	}
+	return a.serveFile(c, &fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: "file"})
+}
+
+// taskFiles is GET /task/:id/files.
+func (a *API) taskFiles(c *rest.Call) (any, error) {
+	t, err := Visible(c, a.Tasks, c.Params.ByName("id"))
+	if err != nil {
+		return nil, err
+	}
+	result, err := a.resultFiles(t)
+	if err != nil {
+		return nil, err
+	}
+	list, first := wire.TaskFileList{Files: []wire.TaskFile{}}, map[string]*fsm.File{}
+	for _, f := range slices.Backward(slices.Concat(result, t.Files)) {
+		first[f.Name] = f
+	}
+	add := func(in string, files []*fsm.File) {
+		for _, f := range files {
+			name := f.Name
+			if first[name] != f { // another one has the same name
+				name = hex.EncodeToString(f.Blob.Digest)
+			}
+			link := "/task/" + url.PathEscape(t.ID()) + "/files/" + url.PathEscape(name)
+			list.Files = append(list.Files, wire.TaskFile{File: newFileView(f), In: in, URL: link})
+		}
+	}
+	add("result", result)
+	add("args", t.Files)
+	return list, nil
+}
+
+// taskFile is GET /task/:id/files/:name. The name may also be the SHA-256 of the file.
+func (a *API) taskFile(c *rest.Call) (any, error) {
+	t, err := Visible(c, a.Tasks, c.Params.ByName("id"))
+	if err != nil {
+		return nil, err
+	}
+	result, err := a.resultFiles(t)
+	if err != nil {
+		return nil, err
+	}
+	name := c.Params.ByName("name")
+	f := findFile(slices.Concat(result, t.Files), name)
+	if f == nil {
+		return nil, &problem.Problem{Code: wire.CodeNotFound, Message: "The task has no file " + name + ". GET /task/" + t.ID() +
+			"/files lists its files."}
+	}
+	return a.serveFile(c, f)
+}
+
+// resultFiles returns the files in the result of a task. The result of a step with parts has those
+// of the parts.
+func (a *API) resultFiles(t *fsm.Task) ([]*fsm.File, error) {
+	if t.Parts == nil {
+		return t.ResultFiles, nil
+	}
+	var files []*fsm.File
+	for i := range t.Parts.Total {
+		part, err := a.Workflows.Part(t, i)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, part.GetResultFiles()...)
+	}
+	return files, nil
+}
+
+// FindFile returns the first file with a name or a SHA-256, nil if there is none.
+func findFile(files []*fsm.File, name string) *fsm.File {
+	for _, f := range files {
+		if f.Name == name || hex.EncodeToString(f.Blob.Digest) == name {
+			return f
+		}
+	}
+	return nil
+}
+
+// filePolicy stops browsers from running scripts in a file, and from treating the file as a page of
+// the API. It may contain anything, because anyone who may submit tasks can create files.
+const filePolicy = "sandbox; default-src 'none'; img-src 'self' data:; media-src 'self'; style-src 'unsafe-inline'"
+
+// inlineTypes are the types that browsers show instead of saving the file.
+var inlineTypes = []string{
+	"image/avif", "image/gif", "image/jpeg", "image/png", "image/webp", "text/csv", "text/markdown", "text/plain",
+}
+
+// isPageCode reports whether browsers accept files of this type as scripts or style sheets. The
+// dashboard may load scripts from any path of this node, so files of tasks must not have such a
+// type.
+func isPageCode(contentType string) bool {
+	return strings.Contains(contentType, "script") || contentType == "text/css"
+}
+
+// serveFile answers with a file, or with the parts of it that a Range header asks for.
+func (a *API) serveFile(c *rest.Call, f *fsm.File) (any, error) {
+	ctx, cancel := c.ContextFor(f.Blob.Size)
+	defer cancel()
+	content, err := a.Files.OpenFile(ctx, f.Blob)
+	if err != nil {
+		return nil, err
+	}
+	defer content.Close()
+	disposition, contentType := "attachment", f.Type
+	if slices.Contains(inlineTypes, f.Type) {
+		disposition = "inline"
+	}
+	if contentType == "" || isPageCode(contentType) {
+		contentType = "application/octet-stream"
+	}
+	if strings.HasPrefix(contentType, "text/") {
+		contentType += "; charset=utf-8"
+	}
+	h := c.Writer.Header()
+	h["Content-Type"] = []string{contentType}
+	h["Content-Disposition"] = []string{mime.FormatMediaType(disposition, map[string]string{"filename": f.Name})}
+	h["X-Content-Type-Options"] = rest.NoSniff
+	h["Content-Security-Policy"] = []string{filePolicy}
+	h["Cache-Control"] = []string{"private, no-cache"}
+	h["Etag"] = []string{fmt.Sprintf(`"%x"`, f.Blob.Digest)}
+	c.ExtendDeadline(minSendTime + time.Duration(f.Blob.Size>>16)*time.Second)
+	http.ServeContent(c, c.Request, "", time.Time{}, content)
+	return nil, nil
+}

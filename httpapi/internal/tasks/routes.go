@@ -1,0 +1,292 @@
+// Package tasks submits, reads and changes tasks.
+package tasks
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
+)
+
+// Error codes that several routes share.
+var (
+	SubmitErrors = slices.Concat(rest.BodyErrors, rest.WriteErrors, []string{
+		wire.CodeUnknownType, wire.CodeUnknownRelease, wire.CodeInvalid, wire.CodeNoFile,
+		"id_taken", "key_reused", "queue_full", wire.CodeDiskFull,
+		"no_pack", wire.CodeBusy, "upgrade_needed",
+	})
+)
+
+// Answers that are neither a success nor a wire.Error.
+var (
+	partOfFile = []openapi.Answer{
+		{Status: 206, Doc: "The part of the file that the Range header asks for."},
+		{Status: 304, Doc: "The content has not changed since the ETag in If-None-Match."},
+		{Status: 416, Doc: "The file does not have the part that the Range header asks for."},
+	}
+)
+
+// bulkDoc describes how to change all tasks that match a filter.
+const bulkDoc = "Each request changes up to `limit` tasks. " +
+	"Repeat it with `?cursor=` until the answer has no `next_cursor`."
+
+// The parameters of the routes.
+var (
+	waitTimeoutParam = rest.InQuery("timeout",
+		"End the answer after this time: seconds, or with a unit (`10m`). The default is to wait for all tasks.", rest.AnyString)
+	retryReleaseParam = rest.InQuery("release",
+		"The release to run the tasks on. By default, tasks of scripts run the same version again, and other tasks run "+
+			"on the current release of their pack. `latest` is the newest version of a script that the owner of the task "+
+			"has run.", rest.AnyString)
+	IdempotencyParam = rest.Shared(openapi.Param{
+		Name: "Idempotency-Key", In: openapi.InHeader,
+		Doc: "Makes it safe to repeat the request: the same request with the same key gets the first answer again. " +
+			"The cluster remembers a key for 24 h, unless there are too many newer ones (1,000,000 by default).",
+		Schema: openapi.MustParse(fmt.Sprintf(`{"type":"string","minLength":1,"maxLength":%d}`, maxIdempotencyKey)),
+	})
+	runParams = slices.Concat([]openapi.Param{rest.WaitParam}, rest.OptionParams(), []openapi.Param{IdempotencyParam})
+	// filterParams select tasks.
+	filterParams = []openapi.Param{
+		rest.InQuery("id", "Only tasks whose id begins with this.", rest.AnyString),
+		{
+			Name: "status", In: openapi.InQuery, Doc: "Only tasks with one of these statuses.", Many: true,
+			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
+		},
+		rest.InQuery("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack.", rest.AnyString),
+		rest.InQuery("tag", "Only tasks with this tag.", rest.AnyString),
+		rest.InQuery("owner", "Only tasks of this user.", rest.AnyString),
+		rest.InQuery("node", "Only tasks whose last attempt was on this node.", rest.AnyString),
+		rest.InQuery("error", "Only failed tasks with this text in the type or the message of their error. "+
+			"Upper and lower case make no difference.", rest.AnyString),
+		rest.InQuery("cause", "Only failed tasks of one group: the `cause` from `GET /tasks/failures`.", rest.AnyString),
+		rest.InQuery("since", "Only tasks that were created since this time: RFC 3339, or how long ago it was (`1h`).", rest.AnyString),
+		rest.InQuery("until", "Only tasks that were created before this time.", rest.AnyString),
+		rest.InQuery("retried", "Only tasks that have a retry, or with `false`, only those that have none.", `{"type":"boolean"}`),
+		rest.InQuery("workflow", "Only tasks of the workflow with this id.", rest.AnyString),
+		rest.InQuery("step", "Only the task of this step, and those of its parts. Requires `workflow`.", rest.AnyString),
+	}
+	failuresParams = append(
+		slices.DeleteFunc(slices.Clone(filterParams), func(p openapi.Param) bool { return p.Name == "status" }),
+		rest.LimitParam(MaxLimit, DefaultLimit), rest.ConsistencyParam,
+	)
+	listParams = append(slices.Clip(filterParams),
+		rest.LimitParam(MaxLimit, DefaultLimit),
+		rest.CursorParam,
+		rest.ConsistencyParam,
+		rest.InQuery("fields", "Also return these fields, separated by commas: `args`, `result`, `preview` (the beginning of the "+
+			"args) and `retried_as`. A page ends early after 8 MiB of them.", rest.AnyString),
+	)
+	bulkParams = append(slices.Clip(filterParams),
+		rest.InQuery("all", "Change all tasks. Required if there is no filter.", rest.Flag),
+		rest.LimitParam(MaxLimit, MaxLimit),
+		rest.CursorParam,
+	)
+	fileNameParam = rest.InQuery("name", "The name of the file. Without a Content-Type header, the type follows from its "+
+		"extension.", rest.AnyString)
+	omitArgsParam = rest.InQuery("omit_args", "Leave out the `args`, which may be large.", rest.Flag)
+	followParam   = rest.InQuery("follow", "Continue until the task is finished.",
+		`{"type":"string","enum":["1","0","true","false"]}`)
+)
+
+// API serves tasks, their files and the limits of task types.
+type API struct {
+	Tasks     Tasks
+	Files     Files
+	Limits    Limits
+	Catalog   admit.Catalog
+	Rules     *admit.Rules
+	Workflows workflowReader
+	Cluster   interface {
+		WhyNoNode(where string, needs fsm.Amounts) string
+	}
+	Streams prometheus.Gauge // open requests for POST /tasks/wait
+
+	watched atomic.Int64 // how many tasks these requests wait for
+}
+
+// Routes returns the operations of this package. Actions on one task are below /task/:id/, and those
+// on several tasks are below /tasks.
+func (a *API) Routes() []rest.Route {
+	return []rest.Route{
+		{
+			Method: "POST", Pattern: "/task", Needs: rest.TokenOrSubmit, Handle: a.submit,
+			ID: "submitTask", Summary: "Submit a task; ?wait= waits for its result",
+			Params: []openapi.Param{rest.WaitParam, IdempotencyParam}, Body: wire.Submission{},
+			Answer: wire.Task{}, Or202: true, Errors: SubmitErrors,
+		},
+		{
+			Method: "GET", Pattern: "/task", Needs: rest.TokenOrRead, Handle: a.list,
+			ID: "listTasks", Summary: "List tasks, newest first",
+			Params: listParams, Answer: wire.TaskList{},
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "bad_cursor", "no_blob"),
+		},
+		{
+			Method: "GET", Pattern: "/tasks/count", Needs: rest.TokenOrRead, Handle: a.count,
+			ID: "countTasks", Summary: "Count tasks by status",
+			Params: append(slices.Clip(filterParams), rest.ConsistencyParam), Answer: wire.Count{},
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
+		},
+		{
+			Method: "GET", Pattern: "/tasks/failures", Needs: rest.TokenOrRead, Handle: a.listFailures,
+			ID: "listFailures", Summary: "Find out why tasks fail: group failed tasks by their cause",
+			Doc: "Tasks have the same cause if they have the same type and the same error. Numbers, ids and quoted texts in " +
+				"the error may differ. After you have fixed a cause, `POST /tasks/retry?cause=` runs its tasks again.",
+			Params: failuresParams, Answer: wire.Failures{}, Errors: rest.ReadErrors,
+		},
+		{
+			Method: "GET", Pattern: "/task/:id", Needs: rest.TokenOrSubmit, Handle: a.getTask,
+			ID: "getTask", Summary: "Get the status and the result of a task; ?wait= waits for the result",
+			Params: []openapi.Param{rest.WaitParam, rest.ConsistencyParam, omitArgsParam}, Answer: wire.Task{}, Or202: true,
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob"),
+		},
+		{
+			Method: "DELETE", Pattern: "/task/:id", Needs: rest.TokenOrSubmit, Handle: a.deleteTask,
+			ID: "deleteTask", Summary: "Delete a finished task with its result, its log and its files",
+			Answer: wire.Deleted{},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "upgrade_needed"),
+		},
+		{
+			Method: "POST", Pattern: "/task/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel,
+			ID: "cancelTask", Summary: "Cancel an unfinished task", Answer: wire.Revoked{},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeFinished),
+		},
+		{
+			Method: "POST", Pattern: "/task/:id/retry", Needs: rest.TokenOrSubmit, Handle: a.retry,
+			ID: "retryTask", Summary: "Run a finished task again under a new id; ?wait= waits for its result",
+			Doc: "A task has one retry: repeating the request returns the same new task. " +
+				"To run it once more, retry the new id.",
+			Params: []openapi.Param{rest.WaitParam, retryReleaseParam, IdempotencyParam}, Answer: wire.Task{}, Or202: true,
+			Errors: rest.Codes(SubmitErrors, rest.ReadErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/explain", Needs: rest.TokenOrSubmit, Handle: a.explain,
+			ID: "explainTask", Summary: "Find out why a task has not started yet",
+			Answer: wire.Explanation{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/logs", Needs: rest.TokenOrSubmit, Handle: a.taskLog,
+			ID: "getTaskLog", Summary: "Get what a task has printed; ?follow=1 continues until it is finished",
+			Doc: "With `Accept: application/x-ndjson`, each line is `{\"after\", \"text\"}`, or has `base64` instead " +
+				"of `text`. Empty lines keep the connection open. The last line is `{\"end\": true}`.",
+			Params: []openapi.Param{
+				followParam, rest.InQuery("after", "For JSON lines: continue after the line that had this `after`.", rest.AnyString),
+			},
+			Answer: rest.PlainText, OrLines: true, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/stack", Needs: rest.TokenOrSubmit, Handle: a.taskStack,
+			ID: "getTaskStack", Summary: "Get the current stack trace of a running task",
+			Doc: "It looks like a Python traceback. This works for tasks in Python, and for the Go tasks that are part of " +
+				"pytasks. The task keeps running.",
+			Answer: rest.PlainText,
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, wire.CodeNotRunning, wire.CodeNoStack, wire.CodeBusy, "upgrade_needed"),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/items", Needs: rest.TokenOrSubmit, Handle: a.taskItems,
+			ID: "getTaskItems", Summary: "Get what a task has yielded; ?follow=1 continues until it is finished",
+			Doc: "Each line is a JSON object. A line with `item` is the next item. A line with `attempt` says that the task " +
+				"has started again, so discard the items before it. A line with `status` is the last one. " +
+				"An empty line shows that the connection works.",
+			Params: []openapi.Param{followParam}, Answer: rest.JSONLines,
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, wire.CodeNoItems, "no_blob"),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/files", Needs: rest.TokenOrSubmit, Handle: a.taskFiles,
+			ID: "listTaskFiles", Summary: "List the files that a task takes and returns",
+			Answer: wire.TaskFileList{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/files/:name", Needs: rest.TokenOrSubmit, Handle: a.taskFile,
+			ID: "getTaskFile", Summary: "Download a file of a task, by its name or its SHA-256",
+			Answer: rest.AnyFile, OtherAnswers: partOfFile,
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
+		},
+		{
+			Method: "POST", Pattern: "/files", Needs: rest.TokenOrSubmit, Handle: a.upload,
+			ID: "uploadFile", Summary: "Upload a file for the args of tasks",
+			Doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +
+				"deleted after an hour. Otherwise, it is kept as long as the task.",
+			Params: []openapi.Param{fileNameParam}, Body: rest.AnyFile, Answer: wire.File{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed"),
+		},
+		{
+			Method: "GET", Pattern: "/files/:sha256", Needs: rest.TokenOrSubmit, Handle: a.file,
+			ID: "getFile", Summary: "Download a file that you have uploaded, or that a task of yours refers to",
+			Answer: rest.AnyFile, OtherAnswers: partOfFile,
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
+		},
+		{
+			Method: "GET", Pattern: "/tasks", Needs: rest.TokenOrSubmit, Handle: a.listTypes,
+			ID: "listTypes", Summary: "List the task types that the cluster can run, with their args",
+			Answer: wire.TaskTypes{},
+		},
+		{
+			Method: "POST", Pattern: RunPattern, Needs: rest.TokenOrSubmit, Handle: a.run,
+			ID: "runTask", Summary: "Submit a task of this type: the body has its args, the query its options",
+			Params: runParams, Body: wire.Object{}, Answer: wire.Task{}, Or202: true, Errors: SubmitErrors,
+		},
+		{
+			Method: "POST", Pattern: "/tasks/batch", Needs: rest.TokenOrSubmit, Handle: a.submitBatch,
+			ID: "submitBatch", Summary: "Submit up to 10,000 tasks, all or none",
+			Params: []openapi.Param{IdempotencyParam}, Body: wire.Batch{}, Answer: wire.BatchQueued{},
+			Errors: SubmitErrors,
+		},
+		{
+			Method: "POST", Pattern: "/tasks/retry", Needs: rest.TokenOrSubmit, Handle: a.retryMany,
+			ID: "retryTasks", Summary: "Retry all finished tasks that match a filter, newest first",
+			Doc: "Without `status`, this also retries tasks that succeeded. " + bulkDoc +
+				" A task has one retry, so repeating a request runs nothing twice.",
+			Params: append(slices.Clip(bulkParams), retryReleaseParam), Answer: wire.Retried{},
+			Errors: rest.Codes(SubmitErrors, rest.ReadErrors, wire.CodeNotFound, "bad_cursor"),
+		},
+		{
+			Method: "POST", Pattern: "/tasks/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelMany,
+			ID: "cancelTasks", Summary: "Cancel all unfinished tasks that match a filter, newest first",
+			Doc: bulkDoc, Params: bulkParams, Answer: wire.Cancelled{},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, "bad_cursor"),
+		},
+		{
+			Method: "POST", Pattern: "/tasks/delete", Needs: rest.TokenOrSubmit, Handle: a.deleteMany,
+			ID: "deleteTasks", Summary: "Delete all finished tasks that match a filter, newest first",
+			Doc:    "Without `status`, this also deletes tasks that succeeded. " + bulkDoc,
+			Params: bulkParams, Answer: wire.DeletedMany{},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, "bad_cursor", "upgrade_needed"),
+		},
+		{
+			Method: "POST", Pattern: "/tasks/wait", Needs: rest.TokenOrSubmit, Handle: a.waitTasks, Reads: true,
+			ID: "waitTasks", Summary: "Wait for up to 10,000 tasks, and get each one as soon as it is finished",
+			Doc: "Each line of the answer is a Task in JSON, as `GET /task/{id}` returns it, but without the args. " +
+				"If there is no such task, the line has its `id`, a `code` and a `message`. " +
+				"While nothing happens, an empty line every few seconds shows that the connection works. " +
+				"The answer ends after the last task. If it ends earlier, its last line has a `code` but no `id`: " +
+				"`unfinished` means that the time in `?timeout=` is over, and `no_leader` that you should send the " +
+				"remaining ids again, to another node if possible.",
+			Params: []openapi.Param{waitTimeoutParam}, Body: wire.Wait{}, Answer: rest.JSONLines,
+			Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors, wire.CodeBusy),
+		},
+		{
+			Method: "GET", Pattern: "/limits", Needs: auth.TasksRead, Handle: a.limits, CatchUp: true,
+			ID: "listLimits", Summary: "List the limits of task types, and how much of them is in use",
+			Answer: wire.LimitList{},
+		},
+		{
+			Method: "PUT", Pattern: "/limits/:type", Needs: auth.NodesWrite, Handle: a.setLimit,
+			ID: "setLimit", Summary: "Limit how many tasks of a type run at once or start in a period, or pause the type",
+			Body: wire.LimitChange{}, Answer: wire.Done{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, "upgrade_needed"),
+		},
+		{
+			Method: "DELETE", Pattern: "/limits/:type", Needs: auth.NodesWrite, Handle: a.removeLimit,
+			ID: "removeLimit", Summary: "Remove the limit of a task type",
+			Answer: wire.Done{}, Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "upgrade_needed"),
+		},
+	}
+}

@@ -1,0 +1,263 @@
+package tasks
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/rawjson"
+)
+
+const (
+	// idempotencyTTL is how long the cluster remembers an Idempotency-Key, unless too many newer
+	// keys push it out.
+	idempotencyTTL = 24 * time.Hour
+	// maxIdempotencyKey is the longest Idempotency-Key, in characters.
+	maxIdempotencyKey = 255
+)
+
+// submit is POST /task.
+func (a *API) submit(c *rest.Call) (any, error) {
+	body, object, err := c.ReadObject("type", admit.NeedType, admit.MaxDepth+1) // the args are inside the object
+	if err != nil {
+		return nil, err
+	}
+	request := admit.ReadTask(object)
+	return a.submitOne(c, &request, body)
+}
+
+// RunPattern is the route that runs a task of any type.
+const RunPattern = "/run/:type"
+
+// run is POST /run/:type. It does the same as POST /task, for generated clients, which have one
+// function for each task type: the body has only the args, and options are query parameters.
+func (a *API) run(c *rest.Call) (any, error) {
+	body, args, p := c.ReadJSON("args", admit.NeedArgs, admit.MaxDepth)
+	if p != nil {
+		return nil, p
+	}
+	request := admit.ReadQueryTask(c.Query)
+	request.TaskType, request.Args = jsonbuf.Quoted(c.Params.ByName("type")), args
+	options := maps.Clone(c.Query)
+	delete(options, "wait") // does not change what is queued
+	return a.submitOne(c, &request, body, []byte("\n?"+options.Encode()))
+}
+
+// submitOne checks and queues one task, and answers. content is what must be the same when the
+// client repeats an Idempotency-Key.
+func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte) (any, error) {
+	wait, err := rest.ParseWait(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	k, err := ReadIdempotencyKey(c, content...)
+	if err != nil {
+		return nil, err
+	}
+	n := new(fsm.NewTask)
+	if p := a.Rules.For(&c.Sender).NewTask(c.Request.Context(), request, n); p != nil {
+		out, err := a.Repeated(c, k, p)
+		if err != nil {
+			return nil, err
+		}
+		name, _ := rawjson.Text(request.TaskType)
+		return a.SendQueued(c, out, string(name), wait)
+	}
+	key := fsm.NewKey(c.Server.Now())
+	n.Key = key[:]
+	out, err := a.enqueue(c, []*fsm.NewTask{n}, k)
+	if err != nil {
+		return nil, err
+	}
+	return a.SendQueued(c, out, n.Type, wait)
+}
+
+// submitBatch is POST /tasks/batch.
+func (a *API) submitBatch(c *rest.Call) (any, error) {
+	const depth = admit.MaxDepth + 3 // the args are inside a task, a list and the object
+	body, object, err := c.ReadObject("tasks", admit.NeedTasks, depth)
+	if err != nil {
+		return nil, err
+	}
+	by := a.Rules.For(&c.Sender)
+	list, count, p := by.CheckBatch(object)
+	if p != nil {
+		return nil, p
+	}
+	k, err := ReadIdempotencyKey(c, body)
+	if err != nil {
+		return nil, err
+	}
+
+	var out *fsm.Outcome
+	if tasks, p := by.NewBatch(c.Request.Context(), list, count, c.Server.Now); p == nil {
+		out, err = a.enqueue(c, tasks, k)
+	} else {
+		out, err = a.Repeated(c, k, p)
+	}
+	if err != nil {
+		return nil, err
+	}
+	b := jsonbuf.Strings(append(c.Buf[:0], `{"ids":`...), out.Ids)
+	return c.JSON(http.StatusOK, c.AppendWarnings(append(b, '}'))), nil
+}
+
+// enqueue queues tasks, all or none.
+func (a *API) enqueue(c *rest.Call, tasks []*fsm.NewTask, k idempotencyKey) (*fsm.Outcome, error) {
+	s := &fsm.Submit{Tasks: tasks, IdempotencyKey: k.Key, BodyHash: k.Hash, KeepKeyMs: k.KeepMs}
+	out, err := a.commit(c, s)
+	if err != nil {
+		return nil, a.failSubmit(s, out, err)
+	}
+	return out, nil
+}
+
+// Repeated handles a submission that has the problem p. The client may be repeating a request that was
+// valid when the cluster accepted it, for example because the pack has been removed since. Then
+// repeated returns the first outcome, because after an error, the client would believe that its
+// tasks never ran. If the submission is new, it returns p.
+func (a *API) Repeated(c *rest.Call, k idempotencyKey, p *problem.Problem) (*fsm.Outcome, error) {
+	if k.Key == "" || errors.Is(p.Err, fsm.ErrNoLeader) { // after a 503, the client tries again anyway
+		return nil, p
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	out, err := a.Tasks.Repeated(c.WithActor(ctx), &fsm.Submit{IdempotencyKey: k.Key, BodyHash: k.Hash})
+	if errors.Is(err, fsm.ErrKeyReused) || err == nil && out == nil {
+		return nil, p
+	}
+	return out, err
+}
+
+// idempotencyKey is the Idempotency-Key of a request.
+type idempotencyKey struct {
+	Key    string // "" if there is none
+	Hash   []byte // of the request
+	KeepMs int64
+}
+
+// ReadIdempotencyKey reads the Idempotency-Key header, and hashes what must be the same when the client
+// repeats the request: its method, its path and content.
+func ReadIdempotencyKey(c *rest.Call, content ...[]byte) (k idempotencyKey, err error) {
+	header, ok := c.Request.Header["Idempotency-Key"]
+	if !ok {
+		return k, nil
+	}
+	key := header[0]
+	valid := len(header) == 1 && len(key) >= 1 && len(key) <= maxIdempotencyKey
+	for i := 0; i < len(key); i++ {
+		valid = valid && key[i] >= 0x20 && key[i] < 0x7F
+	}
+	if !valid {
+		return k, &problem.Problem{
+			Code: wire.CodeBadRequest,
+			Message: fmt.Sprintf(
+				"Send one Idempotency-Key header of 1 to %d printable ASCII characters.", maxIdempotencyKey),
+		}
+	}
+	if c.TokenProblem != nil {
+		// Keys belong to users. If the token expired before a client repeats its request, the key
+		// would count as a new one of an anonymous caller, and the task would run twice.
+		return k, c.TokenProblem
+	}
+	h := sha256.New()
+	h.Write([]byte(c.Request.Method + " " + c.Request.URL.Path + "\n"))
+	for _, part := range content {
+		h.Write(part)
+	}
+	return idempotencyKey{key, h.Sum(nil), idempotencyTTL.Milliseconds()}, nil
+}
+
+// commit hands a submission to the queue and waits until the cluster has committed it.
+func (a *API) commit(c *rest.Call, s *fsm.Submit) (*fsm.Outcome, error) {
+	ctx, cancel := c.ContextFor(c.Reserved)
+	defer cancel()
+	defer c.ReleaseBody() // now, because waiting for the result may take long
+	out, err := a.Tasks.Submit(c.WithActor(ctx), s)
+	if err != nil || out.Status.Final() {
+		return out, err
+	}
+	a.WarnIfNoNode(c, s.Tasks)
+	a.WarnOfLimits(c, s.Tasks)
+	return out, nil
+}
+
+// failSubmit returns the error for a submission that failed with err.
+func (a *API) failSubmit(s *fsm.Submit, out *fsm.Outcome, err error) error {
+	switch code := problem.CodeOf(err); {
+	case code == wire.CodeUnknown || code == wire.CodeTimeout:
+		return problem.OfWrite(err, IDsOf(s.Tasks)...)
+	case code == wire.CodeDiskFull && out.GetNode() != 0:
+		return problem.OfWrite(fsm.ErrDiskFull.WithMessage("The disk of node " + a.Tasks.NodeName(out.GetNode()) +
+			" is nearly full. Nothing was queued; free or add some space there, then try again."))
+	default:
+		return problem.OfWrite(err, out.GetIds()...)
+	}
+}
+
+// IDsOf returns the ids that tasks get when they are queued.
+func IDsOf(tasks []*fsm.NewTask) []string {
+	ids := make([]string, len(tasks))
+	for i, n := range tasks {
+		if ids[i] = n.CustomId; n.CustomId == "" {
+			ids[i] = fsm.Key(n.Key).String()
+		}
+	}
+	return ids
+}
+
+// SendQueued answers a submission: with the task and its result if it finishes within wait,
+// otherwise with its id.
+func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string, wait time.Duration) (any, error) {
+	id := out.Ids[0]
+	c.Writer.Header()["Location"] = []string{"/task/" + id}
+	status := http.StatusOK
+	if wait > 0 {
+		if t, err := a.waitFor(c, id, wait); err == nil {
+			if v, err := a.sendTask(c, t, waitStatus(t), true); err == nil || c.Began() {
+				return v, err
+			}
+		}
+		status = http.StatusAccepted // the task is queued, so the caller must get its id even if waiting failed
+	}
+	b := append(c.Buf[:0], `{"id":`...)
+	b = jsonbuf.String(b, id)
+	b = jsonbuf.Text(b, "type", taskType)
+	b = append(b, `,"status":"`...)
+	b = append(b, out.Status.String()...)
+	return c.JSON(status, c.AppendWarnings(append(b, '"', '}'))), nil
+}
+
+// WarnIfNoNode adds a warning for each kind of task that no node can run now, however idle it is.
+func (a *API) WarnIfNoNode(c *rest.Call, tasks []*fsm.NewTask) {
+	type kind struct {
+		where string
+		needs fsm.Amounts
+	}
+	var checked map[kind]bool // the tasks of a batch often need the same
+	for _, n := range tasks {
+		if n.Where == "" && n.Resources == nil {
+			continue
+		}
+		k := kind{n.Where, n.Resources.Needs()}
+		if checked[k] {
+			continue
+		}
+		if checked == nil {
+			checked = map[kind]bool{}
+		}
+		checked[k] = true
+		if reason := a.Cluster.WhyNoNode(k.where, k.needs); reason != "" {
+			c.Warn(reason + ": the task waits until a node can run it")
+		}
+	}
+}

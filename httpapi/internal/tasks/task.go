@@ -1,0 +1,253 @@
+package tasks
+
+import (
+	"context"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
+)
+
+const (
+	DefaultLimit = 50   // of GET /task
+	MaxLimit     = 1000 // of all requests that take the filters of GET /task
+	// maxListBytes is about how many bytes of args and results a page of GET /task has at most.
+	maxListBytes = 8 << 20
+	previewBytes = 200 // length of the preview of args in lists
+)
+
+// getTask is GET /task/:id.
+func (a *API) getTask(c *rest.Call) (any, error) {
+	id := c.Params.ByName("id")
+	wait, err := rest.ParseWait(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	consistency, err := rest.ParseConsistency(c.Query)
+	if err != nil {
+		return nil, err
+	}
+	omitArgs, err := c.QueryFlag("omit_args")
+	if err != nil {
+		return nil, err
+	}
+	var t *fsm.Task
+	status := http.StatusOK
+	if wait > 0 {
+		if t, err = a.waitFor(c, id, wait); err == nil {
+			status = waitStatus(t)
+		}
+	} else {
+		ctx, cancel := c.Context()
+		defer cancel()
+		t, err = a.Tasks.Task(ctx, id, consistency)
+	}
+	if err == nil && !c.MaySee(t) {
+		err = fsm.ErrNotFound
+	}
+	var v any
+	if err == nil {
+		v, err = a.sendTask(c, t, status, !omitArgs)
+	}
+	if err != nil {
+		return nil, failTask(c, err, id)
+	}
+	return v, nil
+}
+
+// waitFor waits until a task is finished and returns it. If that takes longer than wait, it returns
+// the unfinished task.
+func (a *API) waitFor(c *rest.Call, id string, wait time.Duration) (*fsm.Task, error) {
+	return rest.Await(c, wait, func(ctx context.Context) (*fsm.Task, error) { return a.Tasks.Wait(ctx, id) })
+}
+
+// waitStatus is the status of an answer with a task that the caller waited for.
+func waitStatus(t *fsm.Task) int {
+	if t.Status.Final() {
+		return http.StatusOK
+	}
+	return http.StatusAccepted
+}
+
+// TaskReader is the part of Tasks that reads one task.
+type TaskReader interface {
+	Task(ctx context.Context, id string, c rest.Consistency) (*fsm.Task, error)
+}
+
+// Visible returns a task that the caller may see.
+func Visible(c *rest.Call, from TaskReader, id string) (t *fsm.Task, err error) {
+	ctx, cancel := c.Context()
+	defer cancel()
+	t, err = from.Task(ctx, id, rest.Default)
+	if err == nil && !c.MaySee(t) {
+		err = fsm.ErrNotFound
+	}
+	if err != nil {
+		return nil, failTask(c, err, id)
+	}
+	return t, nil
+}
+
+// failTask returns the error for a failed read of one task.
+func failTask(c *rest.Call, err error, id string) error {
+	return c.FailFind(err, noSuchTask(id))
+}
+
+func noSuchTask(id string) *problem.Problem {
+	return &problem.Problem{Code: wire.CodeNotFound, Message: "There is no task with the id " + id + "."}
+}
+
+// cancel is POST /task/:id/cancel. Cancelling a task twice succeeds, so that a caller who got no
+// answer can repeat the request.
+func (a *API) cancel(c *rest.Call) (any, error) {
+	id := c.Params.ByName("id")
+	if err := a.mayCancel(c, id); err != nil {
+		return nil, err
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	out, err := a.Tasks.Cancel(c.WithActor(ctx), id)
+	status := fsm.Status_REVOKED
+	switch code := problem.CodeOf(err); {
+	case code == wire.CodeFinished:
+		if status = out.GetStatus(); !status.Final() {
+			t, err := a.Tasks.Task(ctx, id, rest.Default)
+			if err != nil {
+				return nil, failTask(c, err, id)
+			}
+			status = t.Status
+		}
+	case code == wire.CodeNotFound:
+		return nil, failTask(c, err, id)
+	case err != nil:
+		return nil, problem.OfWrite(err, id)
+	}
+	if status != fsm.Status_REVOKED {
+		return nil, &problem.Problem{
+			Message: "The task has already finished.", Code: wire.CodeFinished, IDs: []string{id}, Status: status.String(),
+		}
+	}
+	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
+}
+
+// mayCancel returns nil if the caller may cancel a task, otherwise the reason.
+func (a *API) mayCancel(c *rest.Call, id string) error {
+	if p := MayChangeAny(c, "cancel"); p != nil {
+		return p
+	}
+	if c.Caller.May(auth.TasksWrite) {
+		return nil
+	}
+	t, err := Visible(c, a.Tasks, id)
+	if err != nil {
+		return err
+	}
+	return mayChangeTask(c, t, "cancel")
+}
+
+// MayChangeAny returns nil if the caller can cancel or delete tasks at all, otherwise the reason.
+// how is "cancel" or "delete".
+func MayChangeAny(c *rest.Call, how string) error {
+	if c.TokenProblem != nil {
+		return c.TokenProblem
+	}
+	if c.Task != nil {
+		return problem.Forbidden("The token of a running task cannot " + how + " tasks.")
+	}
+	return nil
+}
+
+// mayChangeTask returns nil if the caller may cancel or delete this task: their own, or any with
+// the scope tasks:write.
+func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
+	if c.Caller.May(auth.TasksWrite) || c.Caller.Owns(t.Owner) {
+		return nil
+	}
+	return problem.Forbidden("This is another user's task. To " + how + " it, you need the `" + auth.TasksWrite + "` scope.")
+}
+
+// list is GET /task. It returns the caller's tasks, or all tasks if the caller has the scope
+// tasks:read. Args and results may be large, so items include them only with ?fields=, and a page
+// ends early when it has maxListBytes of them.
+func (a *API) list(c *rest.Call) (any, error) {
+	var show shownFields
+	for name := range strings.FieldsFuncSeq(c.Query.Get("fields"), func(r rune) bool { return r == ',' }) {
+		switch name {
+		case "args":
+			show.args = true
+		case "result":
+			show.result = true
+		case "preview":
+			show.preview = true
+		case "retried_as":
+			show.retriedAs = true
+		default:
+			return nil, problem.BadRequest("fields must be any of args, result, preview and retried_as, separated by commas; " +
+				"all other fields are always included")
+		}
+	}
+	f, consistency, err := a.ListFilter(c, DefaultLimit)
+	if err != nil {
+		return nil, err
+	}
+	if show.args || show.result {
+		f.Bytes = maxListBytes
+	}
+	if show.preview {
+		f.Preview = previewBytes
+	}
+	ctx, cancel := c.Context()
+	defer cancel()
+	page, err := a.Tasks.List(ctx, f, consistency)
+	if err != nil {
+		return nil, err
+	}
+	e := a.encoder(c)
+	b := append(c.Buf[:0], `{"items":[`...)
+	for i, t := range page.Tasks {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = e.appendSummary(b, t, show)
+	}
+	b = append(b, ']')
+	if page.Next != "" {
+		b = jsonbuf.Text(b, "next_cursor", page.Next)
+	}
+	return e.sendTasks(http.StatusOK, append(b, '}'))
+}
+
+// listTypes is GET /tasks.
+func (a *API) listTypes(c *rest.Call) (any, error) {
+	b := append(c.Buf[:0], '{')
+	for i, spec := range a.Catalog.Specs() {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = jsonbuf.String(b, spec.Name)
+		b = append(b, `:{"require_authorization":`...)
+		b = strconv.AppendBool(b, spec.Protected)
+		b = append(b, `,"args":{`...)
+		for j := range spec.Params {
+			if j > 0 {
+				b = append(b, ',')
+			}
+			b = jsonbuf.String(b, spec.Params[j].Name)
+			b = append(b, ':')
+			b = jsonbuf.String(b, spec.Params[j].Type.String())
+		}
+		b = append(b, '}')
+		if spec.Returns != nil {
+			b = jsonbuf.String(append(b, `,"returns":`...), spec.Returns.String())
+		}
+		b = append(b, '}')
+	}
+	return c.JSON(http.StatusOK, append(b, '}')), nil
+}

@@ -1,0 +1,405 @@
+package tasks
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/rest"
+)
+
+// This file writes tasks as JSON. Large args and results stay on disk until they are sent:
+// appendHead notes a gap in the buffer, and sendTasks fills it.
+
+// encoder writes the tasks of one answer.
+type encoder struct {
+	*rest.Call
+	tasks *API
+	steps stepFinder
+	gaps  []gap // in order
+}
+
+func (a *API) encoder(c *rest.Call) encoder { return encoder{Call: c, tasks: a, steps: *a.steps()} }
+
+// gap is a place in the answer for a value that may be large, and that is not in memory.
+type gap struct {
+	at   int       // offset in Call.Buf
+	blob *fsm.Blob // nil if it is a list
+	list *fsm.Task // a workflow step with parts: the list of their results belongs here
+}
+
+// appendTask writes a task with all its fields, but the args only on request. It leaves out fields
+// that have no value yet, except for result.
+func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
+	b = e.appendFields(e.appendHead(b, t, args, true), t)
+	if t.Status == fsm.Status_PENDING {
+		reason := t.Explanation.GetReason()
+		if t.Explanation == nil { // the leader did not answer
+			reason = e.tasks.Cluster.WhyNoNode(t.Where, t.Resources.Needs())
+		}
+		if reason != "" {
+			b = jsonbuf.Text(b, "pending_reason", reason)
+		}
+	}
+	if p := t.Progress; p != nil && t.Status == fsm.Status_STARTED {
+		b = append(b, `,"progress":{"fraction":`...)
+		b = strconv.AppendFloat(b, p.Fraction, 'f', -1, 64)
+		b = jsonbuf.Text(b, "text", p.Text)
+		b = append(b, '}')
+	}
+	if t.Error != nil {
+		b = AppendTaskError(b, t.Error)
+		b = jsonbuf.Text(b, "traceback", t.Error.Traceback)
+		if t.Error.Exception != "" {
+			b = append(append(b, `,"exception":`...), t.Error.Exception...)
+		}
+		b = append(b, '}')
+	}
+	if len(t.PastAttempts) > 0 {
+		b = append(b, `,"attempts":[`...)
+		for i, p := range t.PastAttempts {
+			if i > 0 {
+				b = append(b, ',')
+			}
+			b = e.tasks.appendPast(b, p)
+		}
+		b = append(b, ']')
+	}
+	return append(b, '}')
+}
+
+// shownFields are the fields that lists show only on request.
+type shownFields struct {
+	args, result bool
+	preview      bool // the beginning of the args, as text
+	retriedAs    bool
+}
+
+// appendSummary writes a task as lists show it: without the traceback.
+func (e *encoder) appendSummary(b []byte, t *fsm.Task, show shownFields) []byte {
+	b = e.appendHead(b, t, show.args, show.result && t.Parts == nil) // the parts are in the list, with their results
+	if show.preview {
+		text := t.Args[:min(len(t.Args), previewBytes)]
+		b = jsonbuf.Text(b, "preview", strings.ToValidUTF8(string(text), ""))
+	}
+	b = e.appendFields(b, t)
+	if show.retriedAs {
+		b = e.appendRetriedAs(b, t)
+	}
+	if t.Error != nil {
+		b = append(AppendTaskError(b, t.Error), '}')
+	}
+	return append(b, '}')
+}
+
+// appendRetriedAs writes the id of a task's retry. It writes nothing if there is none, or if the
+// caller may not see it: callers can choose ids, so the task with that id may be somebody else's.
+func (e *encoder) appendRetriedAs(b []byte, t *fsm.Task) []byte {
+	if !t.Status.Final() {
+		return b
+	}
+	retry, err := e.tasks.Tasks.Task(e.Request.Context(), fsm.RetryID(t.ID()), rest.Stale)
+	if err != nil || retry.Type != t.Type || !e.MaySee(retry) {
+		return b
+	}
+	return jsonbuf.Text(b, "retried_as", retry.ID())
+}
+
+// appendHead writes the id, status and type of a task, and optionally its args and result. It
+// leaves a gap for large ones.
+func (e *encoder) appendHead(b []byte, t *fsm.Task, args, result bool) []byte {
+	b = append(b, `{"id":`...)
+	b = jsonbuf.String(b, t.ID())
+	b = append(b, `,"status":"`...)
+	b = append(b, t.Status.String()...)
+	b = append(b, '"')
+	if result {
+		b = append(b, `,"result":`...)
+		switch {
+		case t.ResultBlob != nil:
+			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ResultBlob})
+		case t.Status != fsm.Status_SUCCESS:
+			b = append(b, "{}"...)
+		case t.Parts != nil:
+			e.gaps = append(e.gaps, gap{at: len(b), list: t})
+		case len(t.Result) == 0:
+			b = append(b, "null"...)
+		default:
+			b = append(b, t.Result...)
+		}
+	}
+	b = jsonbuf.Text(b, "type", t.Type)
+	if args {
+		b = append(b, `,"args":`...)
+		if t.ArgsBlob != nil {
+			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ArgsBlob})
+		}
+		b = append(b, t.Args...)
+	}
+	return b
+}
+
+// appendFields writes the fields that both lists and single tasks show, beginning with a comma.
+func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
+	if t.Release != "" {
+		b = jsonbuf.Text(b, "release", t.Release)
+	}
+	if newer := e.tasks.NewerScript(t); newer != "" && t.Status.Final() {
+		b = jsonbuf.Text(b, "newer_release", newer)
+	}
+	b = append(b, `,"attempt":`...)
+	b = jsonbuf.Int(b, int64(t.Attempt))
+	if t.Attempt > 0 && t.NodeBoot != nil {
+		b = jsonbuf.Text(b, "node", e.tasks.Tasks.NodeName(t.NodeBoot.Node))
+	}
+	if t.Owner != "" {
+		b = jsonbuf.Text(b, "owner", t.Owner)
+	}
+	if t.Schedule != nil {
+		b = jsonbuf.Text(b, "schedule", t.Schedule.Name)
+	}
+	if t.Cache.GetSource() != nil {
+		b = append(b, `,"cached":true`...)
+		b = jsonbuf.Text(b, "cached_from", fsm.Key(t.Cache.Source).String())
+	}
+	b = jsonbuf.Time(append(b, `,"created_at":`...), t.CreatedMs)
+	b = jsonbuf.TimeField(b, "due_at", t.DueMs)
+	b = jsonbuf.TimeField(b, "expires_at", t.Expires.GetAtMs())
+	b = jsonbuf.TimeField(b, "deadline_at", t.Deadline.GetAtMs())
+	// The record has no started_at until the attempt ends, and none at all if the attempt was
+	// stopped.
+	if t.Status == fsm.Status_STARTED || t.Status.Final() && t.AssignedMs > t.StartedMs {
+		b = jsonbuf.TimeField(b, "assigned_at", t.AssignedMs)
+	}
+	b = jsonbuf.TimeField(b, "started_at", t.StartedMs)
+	b = jsonbuf.TimeField(b, "finished_at", t.FinishedMs)
+	b = e.appendStepOf(b, t)
+	b = append(b, `,"priority":`...)
+	b = jsonbuf.Int(b, int64(t.Priority))
+	b = append(b, `,"tags":`...)
+	b = jsonbuf.Strings(b, t.Tags)
+	if t.Where != "" {
+		b = append(b, `,"where":`...)
+		b = appendWhere(b, t.Where)
+	}
+	b = appendResources(b, t.Resources)
+	if t.Limit != nil {
+		b = jsonbuf.Limit(append(b, `,"limit":`...), t.Limit)
+	}
+	if t.TimeoutMs > 0 {
+		b = append(b, `,"timeout":`...)
+		b = jsonbuf.Seconds(b, t.TimeoutMs)
+	}
+	if t.Retry != nil {
+		b = append(b, `,"retry":`...)
+		b = appendRetry(b, t.Retry)
+	}
+	if t.Reason != "" {
+		b = jsonbuf.Text(b, "reason", t.Reason)
+	}
+	return appendChoices(b, t)
+}
+
+// AppendTaskError writes the error of a task without the closing brace.
+func AppendTaskError(b []byte, e *fsm.Failure) []byte {
+	b = append(b, `,"error":{"type":`...)
+	b = jsonbuf.String(b, e.Type)
+	return jsonbuf.Text(b, "message", e.Message)
+}
+
+// appendWhere writes the labels that a node must have to run a task.
+func appendWhere(b []byte, where string) []byte {
+	b = append(b, '{')
+	for i := 0; where != ""; i++ {
+		var label string
+		label, where, _ = strings.Cut(where, ",")
+		key, value, _ := strings.Cut(label, "=")
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = jsonbuf.String(b, key)
+		b = append(b, ':')
+		b = jsonbuf.String(b, value)
+	}
+	return append(b, '}')
+}
+
+func appendRetry(b []byte, r *fsm.Retry) []byte {
+	b = append(b, `{"max_attempts":`...)
+	b = jsonbuf.Int(b, int64(r.MaxAttempts))
+	b = append(b, `,"initial":`...)
+	b = jsonbuf.Seconds(b, r.InitialMs)
+	b = append(b, `,"factor":`...)
+	b = strconv.AppendFloat(b, r.Factor, 'f', -1, 64)
+	b = append(b, `,"max":`...)
+	b = jsonbuf.Seconds(b, r.MaxMs)
+	b = append(b, `,"jitter":`...)
+	b = strconv.AppendFloat(b, r.Jitter, 'f', -1, 64)
+	if r.On != nil {
+		b = jsonbuf.Strings(append(b, `,"on":`...), r.On.Failures)
+	}
+	return append(b, '}')
+}
+
+// appendPast writes an earlier attempt of a task.
+func (a *API) appendPast(b []byte, p *fsm.PastAttempt) []byte {
+	b = append(b, `{"attempt":`...)
+	b = jsonbuf.Int(b, int64(p.Attempt))
+	b = jsonbuf.Text(b, "node", a.Tasks.NodeName(p.Node))
+	b = jsonbuf.TimeField(b, "started_at", p.StartMs)
+	b = jsonbuf.TimeField(b, "ended_at", p.EndMs)
+	b = jsonbuf.Text(b, "reason", p.Reason)
+	b = jsonbuf.Text(b, "message", p.Message)
+	return append(b, '}')
+}
+
+// sendTask answers with a task, and with its args on request.
+func (a *API) sendTask(c *rest.Call, t *fsm.Task, status int, args bool) (any, error) {
+	e := a.encoder(c)
+	b := e.appendTask(c.Buf[:0], t, args)
+	return e.sendTasks(status, c.AppendWarnings(append(e.appendRetriedAs(b[:len(b)-1], t), '}')))
+}
+
+// minSendTime is how long a client may take to read an answer with large args or results, plus a
+// second per 64 KiB.
+const minSendTime = time.Minute
+
+// sendTasks answers with the tasks in b, and copies large args and results from disk into the
+// gaps.
+func (e *encoder) sendTasks(status int, b []byte) (any, error) {
+	if len(e.gaps) == 0 {
+		return e.JSON(status, b), nil
+	}
+	blobs, closeBlobs, err := e.openBlobs()
+	if err != nil {
+		return nil, err
+	}
+	defer closeBlobs()
+	e.Buf = append(b, '\n')
+	size, known := e.gapBytes()
+	if !known {
+		e.BeginAnswer(status, rest.TypeJSON)
+		out := e.Stream(rest.TypeJSON)
+		out.Buffered = true
+		return nil, e.writeFilled(out, blobs)
+	}
+
+	control := http.NewResponseController(e.Writer)
+	limit := minSendTime + time.Duration(size)*time.Second/(64<<10)
+	if err := control.SetWriteDeadline(time.Now().Add(limit)); err != nil && !errors.Is(err, http.ErrNotSupported) {
+		return nil, err
+	}
+	defer control.SetWriteDeadline(time.Time{}) // for the next request on this connection
+	e.Writer.Header()["Content-Length"] = []string{strconv.FormatInt(int64(len(e.Buf))+size, 10)}
+	e.BeginAnswer(status, rest.TypeJSON)
+	if err := e.writeFilled(e.Writer, blobs); err != nil {
+		// The client has gone, or notices that the answer is shorter than Content-Length.
+		e.Server.Logger.Debug("answer cut off", "path", e.Request.URL.Path, "err", err)
+	}
+	return nil, nil
+}
+
+// gapBytes returns the size of the blobs that belong in the gaps. known is false if there are also
+// lists, whose size is not known before they are sent.
+func (e *encoder) gapBytes() (size int64, known bool) {
+	known = true
+	for _, g := range e.gaps {
+		size += g.blob.GetSize()
+		known = known && g.blob != nil
+	}
+	return size, known
+}
+
+// openBlobs opens the blobs that belong in the gaps. The caller must call closeBlobs.
+func (e *encoder) openBlobs() (blobs []io.Reader, closeBlobs func(), err error) {
+	size, known := e.gapBytes()
+	ctx, cancel := e.ContextFor(size)
+	if !known { // the list is read while it is sent, which may take long
+		ctx, cancel = context.WithCancel(e.Request.Context())
+	}
+	var opened []io.Closer
+	closeBlobs = func() {
+		for _, r := range opened {
+			_ = r.Close() // it was only read
+		}
+		cancel()
+	}
+	for _, g := range e.gaps {
+		open := func() (io.ReadCloser, error) { return e.tasks.Tasks.Blob(ctx, g.blob) }
+		if g.list != nil {
+			open = func() (io.ReadCloser, error) { return e.tasks.Tasks.Result(ctx, g.list) }
+		}
+		r, err := open()
+		if err != nil {
+			closeBlobs()
+			return nil, nil, err
+		}
+		blobs, opened = append(blobs, r), append(opened, r)
+	}
+	return blobs, closeBlobs, nil
+}
+
+// writeFilled writes e.Buf, with the blobs in its gaps.
+func (e *encoder) writeFilled(w io.Writer, blobs []io.Reader) error {
+	at := 0
+	for i, g := range e.gaps {
+		if _, err := w.Write(e.Buf[at:g.at]); err != nil {
+			return err
+		}
+		if _, err := io.Copy(w, blobs[i]); err != nil {
+			return err
+		}
+		at = g.at
+	}
+	_, err := w.Write(e.Buf[at:])
+	return err
+}
+
+// appendResources writes what a task needs, if it needs more or less than one CPU.
+func appendResources(b []byte, r *fsm.Resources) []byte {
+	if r == nil {
+		return b
+	}
+	needs := r.Needs()
+	b = append(b, `,"cpu":`...)
+	b = strconv.AppendFloat(b, float64(needs.CPU)/1000, 'f', -1, 64)
+	if needs.Memory > 0 {
+		b = append(b, `,"memory":`...)
+		b = jsonbuf.Int(b, needs.Memory)
+	}
+	if needs.GPUs > 0 {
+		b = append(b, `,"gpu":`...)
+		b = jsonbuf.Int(b, needs.GPUs)
+	}
+	return b
+}
+
+// appendChoices writes what the caller has chosen for a task, where the other fields show only the effect. A client
+// needs it to submit the same task again, and to tell a chosen id from a generated one.
+func appendChoices(b []byte, t *fsm.Task) []byte {
+	if _, looksGenerated := fsm.ParseKey(t.CustomId); looksGenerated {
+		b = append(b, `,"custom_id":true`...)
+	}
+	if ms := t.Expires.GetAfterMs(); ms > 0 {
+		b = jsonbuf.Seconds(append(b, `,"expires":`...), ms)
+	}
+	if ms := t.Deadline.GetAfterMs(); ms > 0 {
+		b = jsonbuf.Seconds(append(b, `,"deadline":`...), ms)
+	}
+	switch cache := t.Cache.GetOptions(); {
+	case cache == nil:
+	case cache.Renew:
+		b = append(b, `,"cache":false`...)
+	case cache.MaxAgeMs > 0:
+		b = jsonbuf.Seconds(append(b, `,"cache":`...), cache.MaxAgeMs)
+	default:
+		b = append(b, `,"cache":true`...)
+	}
+	return b
+}

@@ -1,0 +1,9 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"pytasks/httpapi/internal/apitest"
+)
+
+func TestMain(m *testing.M) { apitest.Main(m) }
