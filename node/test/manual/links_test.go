@@ -49,8 +49,10 @@ func TestPagesInCode(t *testing.T) {
 		".service", ".conf", ".txt", "Makefile", "Dockerfile", "Caddyfile")
 	found := 0
 	for _, source := range sources {
-		isTest := strings.HasSuffix(source, "_test.go") || strings.Contains(source, "/tests/") ||
-			strings.HasSuffix(source, "/python_page.py") // TestLinks checks what it prints
+		if name := path.Base(source); name == "python_page.py" || name == "task-options.md.tmpl" {
+			continue // TestLinks checks the pages that are made from these
+		}
+		isTest := strings.HasSuffix(source, "_test.go") || strings.Contains(source, "/tests/")
 		for line := range strings.Lines(read(t, source)) {
 			if text := strings.TrimSpace(line); isTest && !strings.HasPrefix(text, "//") && !strings.HasPrefix(text, "#") {
 				continue // tests make up files, and fail by themselves if they read a page that is gone

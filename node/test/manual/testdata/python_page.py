@@ -73,7 +73,7 @@ def markdown(docstring: str, lists: bool = True) -> str:
             text = "```python\n%s\n```" % text
         elif lists and len(lines) > 4 and text[0].islower() and "(" not in lines[0].split()[0]:
             starts = [before.endswith(".") and line[0].islower() for before, line in zip([".", *lines], lines)]
-            text = "\n".join(("- " if start else "  ") + line for start, line in zip(starts, lines))
+            text = "\n".join(("- " if start else "  ") + line.strip() for start, line in zip(starts, lines))
         paragraphs.append(text)
     return "\n\n".join(paragraphs)
 
