@@ -14,6 +14,9 @@ import (
 )
 
 func TestMemory(t *testing.T) {
+	if testing.Short() { // it fills gigabytes; TestAskedMemory also reaches the limit
+		t.Skip("runs in make test-all")
+	}
 	if raceDetector() {
 		t.Skip("the race detector's own memory is beyond the limit")
 	}

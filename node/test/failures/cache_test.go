@@ -11,6 +11,7 @@ import (
 // TestCacheAfterLeaderLost kills the leader while one task runs and equal tasks wait for its result. All
 // of them must get the result, and so must an equal task that is submitted later.
 func TestCacheAfterLeaderLost(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	body := harness.SleepTask(3*time.Second, `"cache":true`)

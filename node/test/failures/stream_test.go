@@ -12,6 +12,7 @@ import (
 // streams of the other nodes go on and contain each task once. Then another node is shut down, and
 // its stream ends with a line that says so. The last node is cut off, and its stream ends, too.
 func TestWaitDuringFailures(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--slots", "8", "--drain-timeout", "1s")
 	ps.WaitAllRunTasks()
 	leader := ps.Leader()

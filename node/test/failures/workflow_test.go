@@ -15,10 +15,8 @@ import (
 // TestWorkflowLosesLeaders kills two leaders while a step with 10,000 parts runs. The next step must get
 // the result of each part once, in order.
 func TestWorkflowLosesLeaders(t *testing.T) {
+	harness.SkipIfShort(t)
 	parts, slowest := 10_000, 20 // ms that the slowest part takes
-	if testing.Short() {
-		parts, slowest = 2000, 100
-	}
 	ps := harness.StartCluster(t, 3, "--cpus", "4")
 	ps.WaitAllRunTasks()
 	seconds := make([]string, parts)

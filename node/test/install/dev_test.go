@@ -245,6 +245,7 @@ func (u *user) withClient() *user {
 
 // TestLocal runs the tests of pytasks.local() with pytest.
 func TestLocal(t *testing.T) {
+	harness.SkipIfShort(t)
 	t.Parallel()
 	u := newUser(t).withClient().withOtherCluster()
 	u.copy("work.py", "test_local.py")

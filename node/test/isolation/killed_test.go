@@ -16,10 +16,8 @@ import (
 // TestNodeIsKilled checks that the programs that a task has started end after kill -9 of their node.
 // Otherwise they would do the same work as the next attempt, which soon runs on another node.
 func TestNodeIsKilled(t *testing.T) {
+	harness.SkipIfShort(t)
 	modes := []string{"default", "off"}
-	if testing.Short() {
-		modes = modes[:1]
-	}
 	for _, platform := range []platform{rootNode, userNode, accountNode} { // in a container, the kernel ends all processes with the first
 		for _, mode := range modes {
 			if platform.account && mode == "off" {

@@ -120,6 +120,7 @@ func TestPackKinds(t *testing.T) {
 
 // TestBenchInstall checks that "bench --local" can install a pack and measure its tasks.
 func TestBenchInstall(t *testing.T) {
+	harness.SkipIfShort(t)
 	dir := programDir(t, "one", "#!/bin/sh\necho 1\n")
 	text := `{"name":"tiny","version":"1.0","kind":"command","tasks":{"one":{"argv":["./one"]}}}`
 	if err := os.WriteFile(filepath.Join(dir, "package.json"), []byte(text), 0o600); err != nil {

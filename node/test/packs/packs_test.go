@@ -332,12 +332,10 @@ func TestPackBroken(t *testing.T) {
 // TestInstallWhileLeaderDies kills the leader during an install. The pack must end up on all nodes
 // or on none, and match what the command reported.
 func TestInstallWhileLeaderDies(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3)
 	rounds := 3
-	if testing.Short() {
-		rounds = 1
-	}
 	for round := range rounds {
 		leader := ps.Leader()
 		at := ps.Without(leader)[0]

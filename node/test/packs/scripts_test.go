@@ -181,6 +181,7 @@ func TestScriptErrors(t *testing.T) {
 // TestScriptLosesLeader kills the leader while it opens a new script. The client sends the script to
 // another node.
 func TestScriptLosesLeader(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3)
 	ps.WaitAllRunTasks()

@@ -20,8 +20,7 @@ import (
 	"pytasks/node/test/harness"
 )
 
-var rotations = flag.Int("rotations", 0,
-	"how often TestKillDuringRotation changes the secret; 0 means 8, or 3 with -short")
+var rotations = flag.Int("rotations", 8, "how often TestKillDuringRotation changes the secret")
 
 // TestKillDuringRotation changes the cluster secret again and again while tasks run. Each time, it
 // kills and restarts a random node at a random moment. The node must come back, the change must
@@ -29,12 +28,6 @@ var rotations = flag.Int("rotations", 0,
 func TestKillDuringRotation(t *testing.T) {
 	harness.SkipIfShort(t)
 	rounds := *rotations
-	switch {
-	case rounds == 0 && testing.Short():
-		rounds = 3
-	case rounds == 0:
-		rounds = 8
-	}
 	ps := harness.StartCluster(t, 3)
 	password := ps.AdminPassword()
 	done := steadyTasks(t, ps)

@@ -23,6 +23,7 @@ import (
 // Afterwards a node with the new secret can join and one with the old secret cannot. The nodes can
 // still restart with the secret file that they were started with.
 func TestSecretRotation(t *testing.T) {
+	harness.SkipIfShort(t)
 	old := secret.New()
 	file := harness.WriteSecretFile(t, old)
 	ps := harness.StartCluster(t, 3, "--secret-file", file)

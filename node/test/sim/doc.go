@@ -5,7 +5,7 @@
 // with package history. With every fifth seed, the clients are several users with workflows, cached calls,
 // limits and webhooks, and package stories checks what they see. The other tests each simulate one situation.
 //
-//	go test ./node/test/sim -short                                      3 seeds and all other tests
+//	go test ./node/test/sim -short                                      2 seeds and all other tests
 //	go test ./node/test/sim                                             60 seeds and all other tests
 //	go test ./node/test/sim -run 'TestSim$' -sim.seed=17 -sim.seeds=1   one seed
 //	go test ./node/test/sim -run 'TestSim$' -sim.users                  60 seeds, all with users

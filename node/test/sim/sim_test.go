@@ -19,8 +19,8 @@ import (
 
 // Flags of TestSim, see doc.go.
 var (
-	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 3 with -short, or 5 with the race detector")
-	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1, or 4 with -short")
+	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 2 with -short, or 5 with the race detector")
+	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1, or 5 with -short")
 	allUsers  = flag.Bool("sim.users", false, "run the stories of several users with all seeds, not every fifth")
 )
 
@@ -46,7 +46,7 @@ func TestSim(t *testing.T) {
 	case seeds == 0 && raceEnabled():
 		seeds = 5
 	case seeds == 0 && testing.Short():
-		first, seeds = cmp.Or(*firstSeed, 4), 3 // between them, the seeds 4 to 6 have all settings of varySettings
+		first, seeds = cmp.Or(*firstSeed, 5), 2 // between them, the seeds 5 and 6 have all settings of varySettings
 	case seeds == 0:
 		seeds = 60
 	}

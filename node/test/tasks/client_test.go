@@ -34,11 +34,9 @@ func clientProgram(t *testing.T, program, packs string, nodes ...*harness.Proces
 
 // TestMapSurvivesLeader kills the leader while a program takes the results of many tasks from it.
 func TestMapSurvivesLeader(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	count := 10_000
-	if testing.Short() {
-		count = 2000
-	}
 	ps := harness.StartCluster(t, 3, "--slots", "4")
 	leader := ps.Leader()
 	others := ps.Without(leader)

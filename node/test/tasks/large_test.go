@@ -142,9 +142,6 @@ func TestLargeValuesSurviveKills(t *testing.T) {
 	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	rounds := 3
-	if testing.Short() {
-		rounds = 1
-	}
 	for round := range rounds {
 		p := ps[round]
 		args := harness.EchoArgs(uint64(round), 2<<20)
