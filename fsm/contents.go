@@ -51,12 +51,14 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 	c := &contents{db: db, mem: mem, index: newIndex(ready.New(mem.rates.put)), uploads: newUploads()}
 	var level uint32
 	err = db.View(func(tx store.Tx) error {
-		level = storedLevel(tx)
+		m := readMeta(tx)
+		c.applied, c.storedIndex, c.lastOrder = m.applied, m.applied, m.lastOrder
+		c.now, c.clockOffset, c.events.gone, level = m.now, m.clockOffset, m.eventsGone, m.level
 		if err := checkLevel(level); err != nil {
 			return err
 		}
 		for _, load := range []func(store.Tx) error{
-			c.loadMeta, c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished,
+			c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished,
 			c.loadRecords, c.loadAuth, c.loadAudits, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
@@ -72,18 +74,6 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 		s.contents = *c
 		s.level.Store(level)
 	}, nil
-}
-
-func (c *contents) loadMeta(tx store.Tx) error {
-	values := map[string]uint64{} // empty in a new store
-	err := tx.Bucket(bucketMeta).Each(func(k, v []byte) error {
-		values[string(k)] = readU64(v)
-		return nil
-	})
-	c.applied, c.lastOrder = values[string(metaApplied)], values[string(metaLastOrder)]
-	c.now, c.clockOffset = int64(values[string(metaNow)]), int64(values[string(metaClockOffset)])
-	c.storedIndex = c.applied
-	return err
 }
 
 // loadTasks adds the unfinished tasks to the index.

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"slices"
 	"strconv"
 	"strings"
@@ -282,11 +281,8 @@ func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error)
 	return deleted, nil
 }
 
-// loadEvents reads what the state keeps in memory about events.
+// loadEvents counts the size of the events.
 func (c *contents) loadEvents(tx store.Tx) error {
-	if gone, _ := tx.Bucket(bucketMeta).Get(metaEventsGone); len(gone) == 12 {
-		c.events.gone = EventID{binary.BigEndian.Uint64(gone), binary.BigEndian.Uint32(gone[8:])}
-	}
 	return tx.Bucket(bucketEvents).Each(func(k, val []byte) error {
 		if len(k) != 8 {
 			return store.Damaged("the events have a record with the key %x", k)

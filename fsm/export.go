@@ -32,11 +32,8 @@ func (s *State) Export(w io.Writer) (*Export, error) {
 
 // describe sets the fields of e from the store.
 func (e *Export) describe(tx store.Tx) error {
-	meta := tx.Bucket(bucketMeta)
-	applied, _ := meta.Get(metaApplied) // missing in a new state
-	now, _ := meta.Get(metaNow)
-	offset, _ := meta.Get(metaClockOffset)
-	e.Index, e.TimeMs = readU64(applied), int64(readU64(now)-readU64(offset))
+	m := readMeta(tx)
+	e.Index, e.TimeMs = m.applied, m.now-m.clockOffset
 	err := tx.Bucket(bucketBlobs).Each(func(key, val []byte) error {
 		r, size, err := parseBlobRef(key, val)
 		e.Blobs[r.digest] = size
@@ -155,8 +152,7 @@ func (s *State) Digest() (index uint64, sum [sha256.Size]byte, err error) {
 		return 0, sum, err
 	}
 	err = snap.View(func(tx store.Tx) error {
-		applied, _ := tx.Bucket(bucketMeta).Get(metaApplied) // missing in a new state
-		index = readU64(applied)
+		index = readMeta(tx).applied
 		return nil
 	})
 	return index, [sha256.Size]byte(hash.Sum(nil)), err

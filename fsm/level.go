@@ -8,8 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-
-	"pytasks/fsm/store"
 )
 
 // The cluster level decides which commands and fields the log may contain: those that every member
@@ -41,12 +39,6 @@ func checkLevel(level uint32) error {
 			level, MaxLevel, errNewer)
 	}
 	return nil
-}
-
-// storedLevel returns the cluster level of a store.
-func storedLevel(tx store.Tx) uint32 {
-	level, _ := tx.Bucket(bucketMeta).Get(metaLevel)
-	return max(Level1, uint32(readU64(level)))
 }
 
 // Level returns the cluster level. It never falls, so a command that it allows stays allowed.

@@ -135,7 +135,7 @@ func (c *LimitPut) auditText() string {
 // loadLimits adds the stored limits and rates to an index that has no tasks yet.
 func (c *contents) loadLimits(tx store.Tx) (err error) {
 	c.index.ready.Advance(c.now)
-	if storedLevel(tx) >= Level3 {
+	if readMeta(tx).level >= Level3 {
 		c.index.ready.SeparateOwners()
 	}
 	if c.limits, err = c.mem.limits.load(tx, nameOf); err != nil {

@@ -176,6 +176,22 @@ type meta struct {
 	eventsGone         EventID
 }
 
+// readMeta returns the values of a store. A new one has none.
+func readMeta(tx store.Tx) meta {
+	number := func(key []byte) uint64 {
+		val, _ := tx.Bucket(bucketMeta).Get(key)
+		return readU64(val)
+	}
+	m := meta{
+		applied: number(metaApplied), lastOrder: number(metaLastOrder), level: max(Level1, uint32(number(metaLevel))),
+		now: int64(number(metaNow)), clockOffset: int64(number(metaClockOffset)),
+	}
+	if gone, _ := tx.Bucket(bucketMeta).Get(metaEventsGone); len(gone) == 12 {
+		m.eventsGone = EventID{binary.BigEndian.Uint64(gone), binary.BigEndian.Uint32(gone[8:])}
+	}
+	return m
+}
+
 func (m *meta) write(tx store.Tx) error {
 	w := tx.Writer(bucketMeta)
 	if m.level > Level1 { // at Level1, the store must be the same as in the previous release

@@ -161,7 +161,7 @@ func (s *snapshot) writeTo(w io.Writer) error {
 func (s *snapshot) format() (newest format, err error) {
 	err = s.View(func(tx store.Tx) error {
 		for _, f := range formats {
-			if f.level <= storedLevel(tx) {
+			if f.level <= readMeta(tx).level {
 				newest = f
 			}
 		}

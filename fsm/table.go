@@ -63,21 +63,17 @@ func (t *table[K, V]) get(s *State, k K) (v V, err error) {
 		return v, nil
 	}
 	err = s.view(func(tx store.Tx) (err error) {
-		v, err = t.stored(tx, k)
+		v, err = t.read(tx, k)
 		return err
 	})
 	return v, err
 }
 
 // read is get for a caller that has a transaction.
-func (t *table[K, V]) read(tx store.Tx, k K) (V, error) {
+func (t *table[K, V]) read(tx store.Tx, k K) (none V, err error) {
 	if v, ok := t.changed(k); ok {
 		return v, nil
 	}
-	return t.stored(tx, k)
-}
-
-func (t *table[K, V]) stored(tx store.Tx, k K) (none V, err error) {
 	if val, ok := tx.Bucket(t.bucket).Get(t.key(k)); ok {
 		return t.parse(val)
 	}

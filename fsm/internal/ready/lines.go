@@ -52,8 +52,16 @@ func (x *Queue) lineFor(t *Kind) *Line {
 		x.newestLine = line
 		return line
 	}
-	q := x.queueFor(QueueKey{ty.pack.key, key.where, key.needs}, ty.pack)
-	line := &Line{Queue: q.key, Type: ty.Name, Priority: key.priority, Owner: key.owner, key: key, queue: q}
+	needs := QueueKey{ty.pack.key, key.where, key.needs}
+	q := x.queues[needs]
+	if q == nil {
+		q = &taskQueue{pack: ty.pack}
+		x.queues[needs] = q
+		if !needs.isPlain() {
+			x.special++
+		}
+	}
+	line := &Line{Queue: needs, Type: ty.Name, Priority: key.priority, Owner: key.owner, key: key, queue: q}
 	x.lines[key], x.newestLine = line, line
 	q.count++
 	if line.owner = x.owners[key.owner]; line.owner == nil {

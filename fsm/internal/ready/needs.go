@@ -44,21 +44,7 @@ func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == OneCPU }
 
 // taskQueue is the queue of tasks with the same needs. It consists of lines.
 type taskQueue struct {
-	key   QueueKey
 	pack  *packTasks
 	count int     // of its lines, including those without a pending task
 	lines []*Line // those with a task that no limit key holds back
-}
-
-// queueFor returns the queue for certain needs, and adds it if necessary.
-func (x *Queue) queueFor(key QueueKey, pack *packTasks) *taskQueue {
-	q := x.queues[key]
-	if q == nil {
-		q = &taskQueue{key: key, pack: pack}
-		x.queues[key] = q
-		if !key.isPlain() {
-			x.special++
-		}
-	}
-	return q
 }

@@ -143,7 +143,7 @@ func check(t *rapid.T, x *Queue, tasks []*Task) {
 		t.Fatalf("the lines have %v, want %v", found, want)
 	}
 	for key, q := range x.queues {
-		if q.key != key || x.packs[key.Pack] != q.pack || q.count == 0 && !key.isPlain() {
+		if x.packs[key.Pack] != q.pack || q.count == 0 && !key.isPlain() {
 			t.Fatalf("the queue of %+v is %+v", key, q)
 		}
 	}
