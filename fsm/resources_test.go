@@ -29,8 +29,8 @@ func TestCapacity(t *testing.T) {
 		node *Node
 		want Amounts
 	}{
-		{&Node{Slots: 4}, Amounts{4000, UnknownMemory, 0}},
-		{&Node{Slots: 4, Resources: &Resources{CpuMilli: 1500, Memory: 8, Gpus: 2}}, Amounts{1500, 8, 2}},
+		{&Node{Slots: 4}, Amounts{CPU: 4000, Memory: UnknownMemory}},
+		{&Node{Slots: 4, Resources: &Resources{CpuMilli: 1500, Memory: 8, Gpus: 2}}, Amounts{CPU: 1500, Memory: 8, GPUs: 2}},
 	} {
 		if got := tt.node.Capacity(); got != tt.want {
 			t.Errorf("%v has %+v, want %+v", tt.node, got, tt.want)
