@@ -95,7 +95,5 @@ func (s *Sender) MaySee(t *fsm.Task) bool {
 	return s.Caller.Owns(t.Owner) || s.Caller.May(auth.TasksRead) || s.Caller.Submits && t.CustomId == ""
 }
 
-const (
-	// maxWarnings is how many warnings an answer has at most.
-	maxWarnings = 10
-)
+// maxWarnings is how many warnings an answer has at most.
+const maxWarnings = 10

@@ -51,20 +51,14 @@ func (a *API) keys(c *rest.Call) (any, error) {
 
 // rotateKeys is POST /keys/rotate.
 func (a *API) rotateKeys(c *rest.Call) (any, error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Keys.Rotate(c.WithActor(ctx)); err != nil {
+	if err := a.Keys.Rotate(c.WriteContext()); err != nil {
 		return nil, problem.OfWrite(err)
 	}
 	return a.keys(c)
 }
 
 // secret is GET /cluster/secret.
-func (a *API) secret(c *rest.Call) (any, error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	return a.Secrets.Rotation(ctx), nil
-}
+func (a *API) secret(c *rest.Call) (any, error) { return a.Secrets.Rotation(c.Context()), nil }
 
 // secretChange has a name of its own, because errors about the body mention it.
 type secretChange wire.SecretChange
@@ -75,8 +69,7 @@ func (a *API) rotateSecret(c *rest.Call) (any, error) {
 	if err := c.ReadStruct(&body); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	if err := a.Secrets.Rotate(c.WithActor(ctx), body.Secret); err != nil {
 		return nil, problem.OfWrite(err)
 	}

@@ -19,7 +19,7 @@ import (
 // token is GET and POST /token. The Python implementation reads the body of a GET request, so
 // this does too. POST also accepts HTTP Basic, or a token to renew.
 func (a *API) token(c *rest.Call) (any, error) {
-	c.Writer.Header()["Cache-Control"] = []string{"no-store"}
+	c.Header()["Cache-Control"] = []string{"no-store"}
 	if renews(c.Request) {
 		return a.renew(c)
 	}

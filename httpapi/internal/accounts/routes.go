@@ -134,9 +134,10 @@ var (
 		rest.LimitParam(maxAudit, defaultAudit),
 		rest.InQuery("last", "Only the newest lines, at most this many.",
 			fmt.Sprintf(`{"type":"integer","minimum":1,"maximum":%d}`, maxAudit)),
-		rest.InQuery("since", "Only lines since this time: RFC 3339, or how long ago it was (`10m`).", rest.AnyString),
-		rest.InQuery("changes", "Leave out everything about tasks and workflows, and uploaded files.", rest.Flag),
+		rest.Text("since", "Only lines since this time: RFC 3339, or how long ago it was (`10m`)."),
+		rest.Flag("changes", "Leave out everything about tasks and workflows, and uploaded files."),
 	}
-	codeLifetimeParam = rest.InQuery("lifetime", "How long the code works: seconds, or with a unit (`10m`); at most an hour. "+
-		"The default is a minute.", rest.AnyString)
+	codeLifetimeParam = rest.Text("lifetime",
+		"How long the code works: seconds, or with a unit (`10m`); at most an hour. "+
+			"The default is a minute.")
 )

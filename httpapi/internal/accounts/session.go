@@ -92,9 +92,9 @@ func (a *API) makeLoginCode(c *rest.Call) (any, error) {
 	now := c.Server.Now()
 	code := a.codes.add(loginCode{c.Caller, c.Claims, now.Add(lifetime)}, now)
 	if code == "" {
-		return nil, &problem.Problem{Code: wire.CodeTooMany, Message: "You have too many unused login codes. Try again later."}
+		return nil, problem.New(wire.CodeTooMany, "You have too many unused login codes. Try again later.")
 	}
-	c.Writer.Header()["Cache-Control"] = []string{"no-store"}
+	c.Header()["Cache-Control"] = []string{"no-store"}
 	return wire.Code{Code: code}, nil
 }
 
@@ -103,7 +103,7 @@ func (a *API) makeLoginCode(c *rest.Call) (any, error) {
 func (a *API) getLoginCode(c *rest.Call) (any, error) {
 	code := rest.Bearer(c.Request)
 	if !a.codes.valid(code, c.Server.Now()) {
-		return nil, &problem.Problem{Code: wire.CodeNotFound, Message: "This code was already used, or has expired."}
+		return nil, problem.New(wire.CodeNotFound, "This code was already used, or has expired.")
 	}
 	return wire.Code{Code: code}, nil
 }

@@ -47,7 +47,7 @@ func (a *API) users(c *rest.Call) (any, error) {
 
 // user is GET /users/:name.
 func (a *API) user(c *rest.Call) (any, error) {
-	u := a.Users.User(c.Params.ByName("name"))
+	u := a.Users.User(c.Param("name"))
 	if u == nil {
 		return nil, noSuchUser(c)
 	}
@@ -55,10 +55,8 @@ func (a *API) user(c *rest.Call) (any, error) {
 }
 
 func noSuchUser(c *rest.Call) error {
-	return &problem.Problem{
-		Code:    wire.CodeNotFound,
-		Message: "There is no user " + c.Params.ByName("name") + ". GET /users lists the users.",
-	}
+	return problem.New(wire.CodeNotFound,
+		"There is no user "+c.Param("name")+". GET /users lists the users.")
 }
 
 // userChange has a name of its own, because errors about the body mention it.
@@ -70,8 +68,7 @@ func (a *API) putUser(c *rest.Call) (any, error) {
 	if err := c.ReadStruct(&change); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	old, err := a.Users.Find(ctx, change.Name)
 	if err != nil {
 		return nil, err
@@ -137,10 +134,10 @@ func (u *userChange) command(old *fsm.User) (*fsm.UserPut, *problem.Problem) {
 		}
 	}
 	if faults != nil {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: strings.Join(faults, "; ")}
+		return nil, problem.New(wire.CodeInvalid, strings.Join(faults, "; "))
 	}
 	if u.Create && old != nil {
-		return nil, &problem.Problem{Code: "conflict", Message: "The user " + u.Name + " already exists."}
+		return nil, problem.New("conflict", "The user "+u.Name+" already exists.")
 	}
 	return put, nil
 }
@@ -187,9 +184,8 @@ func (a *API) mayChange(c *rest.Call, ctx context.Context, name string) error {
 
 // removeUser is DELETE /users/:name.
 func (a *API) removeUser(c *rest.Call) (any, error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	name := c.Params.ByName("name")
+	ctx := c.Context()
+	name := c.Param("name")
 	if err := a.mayChange(c, ctx, name); err != nil {
 		return nil, err
 	}
@@ -218,7 +214,7 @@ func (a *API) changePassword(c *rest.Call) (any, error) {
 	if err := c.ReadStruct(&change); err != nil {
 		return nil, err
 	}
-	name := c.Params.ByName("name")
+	name := c.Param("name")
 	own := name == c.Caller.Sub
 	switch {
 	case change.New == nil, own && change.Old == nil:
@@ -227,10 +223,9 @@ func (a *API) changePassword(c *rest.Call) (any, error) {
 		return nil, problem.Forbidden("To change another user's password, you need the `" + auth.UsersWrite + "` scope.")
 	}
 	if err := auth.CheckPassword(*change.New); err != nil {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
+		return nil, problem.New(wire.CodeInvalid, err.Error())
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	if own {
 		if _, p := c.Login(name, *change.Old, rest.BasicChallenge); p != nil {
 			return nil, p

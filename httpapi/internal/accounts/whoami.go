@@ -30,8 +30,7 @@ func (a *API) whoami(c *rest.Call) (any, error) {
 		}
 	}
 	if c.Claims != nil && c.Claims.Expires != nil {
-		expires := c.Claims.Expires.UTC()
-		v.ExpiresAt = &expires
+		v.ExpiresAt = new(c.Claims.Expires.UTC())
 	}
 	if until := renewUntil(c); !until.IsZero() {
 		until = until.UTC()

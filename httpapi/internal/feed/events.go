@@ -143,9 +143,7 @@ func (a *API) eventPosition(c *rest.Call) (after fsm.EventID, err error) {
 	default:
 		after = a.Events.End()
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Events.Check(ctx, after); err != nil {
+	if err := a.Events.Check(c.Context(), after); err != nil {
 		return after, failEvents(err)
 	}
 	return after, nil
@@ -169,7 +167,7 @@ func eventsGone() *problem.Problem {
 
 // taskEvents is GET /task/:id/events: the history of a task, then its changes until it is finished.
 func (a *API) taskEvents(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	last, hasLast := event.Step{}, lastEventID(c) != ""
 	if hasLast {
 		var ok bool
@@ -185,8 +183,7 @@ func (a *API) taskEvents(c *rest.Call) (any, error) {
 	if hasLast && t.Status.Final() && last.Status.Final() && !c.Query.Has("wait") {
 		return c.Raw(http.StatusNoContent, nil, nil), nil // after any other answer, a browser would connect again
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	if err := a.Events.Check(ctx, after); err != nil {
 		return nil, failEvents(err)
 	}
@@ -271,7 +268,7 @@ func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string
 	if asLines {
 		contentType = rest.TypeLines
 	}
-	c.Writer.Header()["Cache-Control"] = []string{"no-store"}
+	c.Header()["Cache-Control"] = []string{"no-store"}
 	out := c.Stream(contentType)
 	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
 	if asLines {

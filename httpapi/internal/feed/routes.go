@@ -53,7 +53,8 @@ func (a *API) Routes() []rest.Route {
 			Doc: "Creates the webhook, or replaces it. Each event is sent again until the webhook answers with a status from " +
 				"200 to 299, for up to a day. By default, a webhook gets an event when a task or a workflow finishes.",
 			Body: webhookChange{}, Answer: wire.Webhook{},
-			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, wire.CodeNotFound, "conflict", "upgrade_needed"),
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeInvalid, wire.CodeNotFound, "conflict",
+				"upgrade_needed"),
 		},
 		{
 			Method: "DELETE", Pattern: "/webhooks/:name", Needs: auth.Admin, Handle: a.removeWebhook,
@@ -70,11 +71,9 @@ func (a *API) Routes() []rest.Route {
 }
 
 // Answers that are neither a success nor a wire.Error.
-var (
-	noMoreEvents = []openapi.Answer{{
-		Status: 204, Doc: "You have all events, and there will be no more. After this answer, browsers do not connect again.",
-	}}
-)
+var noMoreEvents = []openapi.Answer{{
+	Status: 204, Doc: "You have all events, and there will be no more. After this answer, browsers do not connect again.",
+}}
 
 // eventsDoc describes the three formats in which clients can get events.
 const eventsDoc = "The answer is a stream of server-sent events. With `Accept: application/x-ndjson`, it is a " +
@@ -86,23 +85,24 @@ var (
 		Name: "Last-Event-ID", In: openapi.InHeader, Schema: rest.StringSchema,
 		Doc: "The id of your last event. Browsers send it when they connect again.",
 	})
-	afterParam = rest.Shared(rest.InQuery("after",
-		"The same as Last-Event-ID, for clients that cannot send headers.", rest.AnyString))
-	eventWaitParam = rest.InQuery("wait",
+	afterParam = rest.Shared(rest.Text("after",
+		"The same as Last-Event-ID, for clients that cannot send headers."))
+	eventWaitParam = rest.Text("wait",
 		"Answer with a JSON object instead of a stream, and wait up to this time for events: "+
-			"seconds, or with a unit (`30s`).", rest.AnyString)
+			"seconds, or with a unit (`30s`).")
 	eventParams = []openapi.Param{
 		lastEventParam, afterParam, eventWaitParam,
-		rest.InQuery("since", "Start with the events since this time: RFC 3339, or how long ago it was (`1h`). "+
-			"The default is now.", rest.AnyString),
+		rest.Text("since", "Start with the events since this time: RFC 3339, or how long ago it was (`1h`). "+
+			"The default is now."),
 		{
 			Name: "status", In: openapi.InQuery, Doc: "Only changes to one of these statuses.", Many: true,
 			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
 		},
-		rest.InQuery("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack.", rest.AnyString),
-		rest.InQuery("tag", "Only tasks with this tag.", rest.AnyString),
-		rest.InQuery("owner", "Only tasks and workflows of this user.", rest.AnyString),
-		rest.InQuery("workflow", "Only the workflow with this id, and its tasks.", rest.AnyString),
-		rest.InQuery("kind", "Only events of tasks, or only those of workflows.", `{"type":"string","enum":["task","workflow"]}`),
+		rest.Text("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack."),
+		rest.Text("tag", "Only tasks with this tag."),
+		rest.Text("owner", "Only tasks and workflows of this user."),
+		rest.Text("workflow", "Only the workflow with this id, and its tasks."),
+		rest.InQuery("kind", "Only events of tasks, or only those of workflows.",
+			`{"type":"string","enum":["task","workflow"]}`),
 	}
 )

@@ -91,8 +91,7 @@ func (a *API) viewWebhook(w *fsm.Webhook) wire.Webhook {
 	_ = json.Unmarshal(w.Filter, &v.Filter) // nodes with a newer release may have written other fields
 	for field, ms := range map[**time.Time]int64{&v.FailingAt: FailingMs(a.Webhooks, w), &v.LastAt: p.AcceptedMs} {
 		if ms != 0 {
-			at := time.UnixMilli(ms).UTC()
-			*field = &at
+			*field = new(time.UnixMilli(ms).UTC())
 		}
 	}
 	return v
@@ -128,7 +127,7 @@ func (a *API) webhook(c *rest.Call) (any, error) {
 
 // findWebhook returns the webhook in the path.
 func (a *API) findWebhook(c *rest.Call) (w *fsm.Webhook, err error) {
-	name := c.Params.ByName("name")
+	name := c.Param("name")
 	if w = a.Webhooks.Webhook(name); w == nil {
 		return nil, noSuchWebhook(name)
 	}
@@ -136,7 +135,7 @@ func (a *API) findWebhook(c *rest.Call) (w *fsm.Webhook, err error) {
 }
 
 func noSuchWebhook(name string) *problem.Problem {
-	return &problem.Problem{Code: wire.CodeNotFound, Message: "There is no webhook " + name + ". GET /webhooks lists them."}
+	return problem.New(wire.CodeNotFound, "There is no webhook "+name+". GET /webhooks lists them.")
 }
 
 // webhookChange has a name of its own, because errors about the body mention it.
@@ -185,12 +184,10 @@ func namesIn(statuses []fsm.Status) []string { return strings.Split(tasks.NamesO
 
 // putWebhook is PUT /webhooks/:name.
 func (a *API) putWebhook(c *rest.Call) (any, error) {
-	name := c.Params.ByName("name")
+	name := c.Param("name")
 	if !webhookName.MatchString(name) {
-		return nil, &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: "The name of a webhook can have up to 64 letters, digits, dots, hyphens and underscores.",
-		}
+		return nil, problem.New(wire.CodeInvalid,
+			"The name of a webhook can have up to 64 letters, digits, dots, hyphens and underscores.")
 	}
 	var change webhookChange
 	if err := c.ReadStruct(&change); err != nil {
@@ -202,11 +199,9 @@ func (a *API) putWebhook(c *rest.Call) (any, error) {
 		key, err = change.key(a.Webhooks.Webhook(name) != nil)
 	}
 	if err != nil {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
+		return nil, problem.New(wire.CodeInvalid, err.Error())
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Webhooks.Put(c.WithActor(ctx), name, change.URL, change.Filter, key); err != nil {
+	if err := a.Webhooks.Put(c.WriteContext(), name, change.URL, change.Filter, key); err != nil {
 		return nil, failWebhook(err, name)
 	}
 	w, err := a.findWebhook(c)
@@ -222,10 +217,8 @@ func (a *API) putWebhook(c *rest.Call) (any, error) {
 
 // removeWebhook is DELETE /webhooks/:name.
 func (a *API) removeWebhook(c *rest.Call) (any, error) {
-	name := c.Params.ByName("name")
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Webhooks.Remove(c.WithActor(ctx), name); err != nil {
+	name := c.Param("name")
+	if err := a.Webhooks.Remove(c.WriteContext(), name); err != nil {
 		return nil, failWebhook(err, name)
 	}
 	return wire.Done{Name: name, Status: "removed"}, nil
@@ -236,10 +229,8 @@ func failWebhook(err error, name string) error {
 	case wire.CodeNotFound:
 		return noSuchWebhook(name)
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: fmt.Sprintf("There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks),
-		}
+		return problem.Newf(wire.CodeInvalid,
+			"There are already %d webhooks. Remove one that nobody needs.", fsm.MaxWebhooks)
 	default:
 		return problem.OfChange(err, "Repeating the request is safe.")
 	}

@@ -2,7 +2,6 @@ package flows
 
 import (
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 
@@ -50,10 +49,8 @@ func (a *API) rerunWorkflow(c *rest.Call) (any, error) {
 		return nil, refuseUnfinished(w.Workflow)
 	}
 	if w.Reruns >= maxReruns {
-		return nil, &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: fmt.Sprintf("This workflow was already run again %d times. Start a new one.", w.Reruns),
-		}
+		return nil, problem.Newf(wire.CodeInvalid,
+			"This workflow was already run again %d times. Start a new one.", w.Reruns)
 	}
 	r := rerun{Call: c, flows: a, by: a.Rules.For(&c.Sender), w: w, body: body}
 	if p := r.choose(); p != nil {
@@ -66,9 +63,7 @@ func (a *API) rerunWorkflow(c *rest.Call) (any, error) {
 	case len(command.Steps) == 0:
 		return sendRerun(c, id, w.Status, nil)
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if _, err := a.Workflows.RerunWorkflow(c.WithActor(ctx), command); err != nil {
+	if _, err := a.Workflows.RerunWorkflow(c.WriteContext(), command); err != nil {
 		return nil, failWorkflowWrite(err, id)
 	}
 	return sendRerun(c, id, fsm.Status_STARTED, r.names())
@@ -100,10 +95,7 @@ func (r *rerun) choose() *problem.Problem {
 	if body.From != "" {
 		i := slices.IndexFunc(r.w.Steps, func(s *fsm.Step) bool { return s.Name == body.From })
 		if i < 0 {
-			return &problem.Problem{
-				Code:    wire.CodeInvalid,
-				Message: refs.UnknownStep(body.From, tasks.StepNames(r.w.Workflow)).Error(),
-			}
+			return problem.New(wire.CodeInvalid, refs.UnknownStep(body.From, tasks.StepNames(r.w.Workflow)).Error())
 		}
 		r.again[i] = true
 	}
@@ -130,7 +122,7 @@ func (r *rerun) choose() *problem.Problem {
 	}
 	text := "the step " + unknown[0] + " is no longer kept, so it cannot run again even if it needs to"
 	if !slices.Contains(r.again, true) {
-		return &problem.Problem{Code: wire.CodeInvalid, Message: text + "; start a new workflow"}
+		return problem.New(wire.CodeInvalid, text+"; start a new workflow")
 	}
 	r.Warn(text)
 	return nil
@@ -203,7 +195,7 @@ func (r *rerun) command() (*fsm.WorkflowRerun, *problem.Problem) {
 
 // checkStep checks that a step can run again, and sets its release and its cache.
 func (r *rerun) checkStep(step *fsm.RerunStep) *problem.Problem {
-	refuse := func(text string) *problem.Problem { return &problem.Problem{Code: wire.CodeInvalid, Message: text} }
+	refuse := func(text string) *problem.Problem { return problem.New(wire.CodeInvalid, text) }
 	i := step.Step
 	t := r.w.States[i].Task
 	if t == nil {
@@ -242,10 +234,7 @@ func (r *rerun) checkStep(step *fsm.RerunStep) *problem.Problem {
 	}
 	if p == nil {
 		if err := spec.CheckOpen(args, refs.IsRef); err != nil {
-			p = &problem.Problem{
-				Code:    wire.CodeInvalid,
-				Message: "its args do not fit the current release of its pack: " + err.Error(),
-			}
+			p = problem.New(wire.CodeInvalid, "its args do not fit the current release of its pack: "+err.Error())
 		}
 	}
 	return p
@@ -295,7 +284,7 @@ func (r *rerun) keepParts(step *fsm.RerunStep) *problem.Problem {
 	for _, run := range append(slices.Clip(s.Reuse), t.Key) {
 		switch err := results.EachSucceeded(r.flows.State, fsm.Key(run), nil); {
 		case errors.Is(err, results.ErrPartsGone):
-			return &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
+			return problem.New(wire.CodeInvalid, err.Error())
 		case err != nil:
 			return &problem.Problem{Err: err}
 		}

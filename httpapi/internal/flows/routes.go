@@ -47,7 +47,8 @@ func (a *API) Routes() []rest.Route {
 			Method: "DELETE", Pattern: "/workflows/:id", Needs: rest.TokenOrSubmit, Handle: a.deleteWorkflow,
 			ID: "deleteWorkflow", Summary: "Delete a finished workflow with the results, logs and files of its tasks",
 			Answer: wire.Deleted{},
-			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "upgrade_needed"),
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict",
+				"upgrade_needed"),
 		},
 		{
 			Method: "POST", Pattern: "/workflows/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelWorkflow,
@@ -61,7 +62,8 @@ func (a *API) Routes() []rest.Route {
 				"The steps run on the current release of their pack. For a script, that is the newest version that the owner " +
 				"of the workflow has run. All other steps keep their results.",
 			Body: rerunRequest{}, OptionalBody: true, Answer: wire.Rerun{},
-			Errors: rest.Codes(tasks.SubmitErrors, rest.ReadErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
+			Errors: rest.Codes(tasks.SubmitErrors, rest.ReadErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict",
+				"no_blob"),
 		},
 	}
 }
@@ -79,9 +81,9 @@ var (
 			Name: "status", In: openapi.InQuery, Doc: "Only workflows with one of these statuses.", Many: true,
 			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
 		},
-		rest.InQuery("id", "Only workflows whose id begins with this.", rest.AnyString),
-		rest.InQuery("name", "Only workflows with this name.", rest.AnyString),
-		rest.InQuery("owner", "Only workflows of this user.", rest.AnyString),
+		rest.Text("id", "Only workflows whose id begins with this."),
+		rest.Text("name", "Only workflows with this name."),
+		rest.Text("owner", "Only workflows of this user."),
 		rest.LimitParam(tasks.MaxLimit, tasks.DefaultLimit), rest.CursorParam, rest.ConsistencyParam,
 	}
 )

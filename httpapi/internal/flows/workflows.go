@@ -43,7 +43,7 @@ type Workflows interface {
 
 // getWorkflow is GET /workflows/:id.
 func (a *API) getWorkflow(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	wait, err := rest.ParseWait(c.Query)
 	if err != nil {
 		return nil, err
@@ -54,7 +54,6 @@ func (a *API) getWorkflow(c *rest.Call) (any, error) {
 	}
 	results := true
 	if c.Query.Get("results") != "" {
-
 		if results, err = c.QueryFlag("results"); err != nil {
 			return nil, err
 		}
@@ -63,9 +62,7 @@ func (a *API) getWorkflow(c *rest.Call) (any, error) {
 	if wait > 0 {
 		w, err = a.waitForWorkflow(c, id, wait)
 	} else {
-		ctx, cancel := c.Context()
-		defer cancel()
-		w, err = a.Workflows.ReadWorkflow(ctx, id, consistency)
+		w, err = a.Workflows.ReadWorkflow(c.Context(), id, consistency)
 	}
 	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
 		err = fsm.ErrNotFound
@@ -88,20 +85,6 @@ func (a *API) waitForWorkflow(c *rest.Call, id string, wait time.Duration) (*fsm
 	})
 }
 
-// visibleWorkflow returns a workflow that the caller may see.
-func (a *API) visibleWorkflow(c *rest.Call, id string, consistency rest.Consistency) (w *fsm.WorkflowState, err error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	w, err = a.Workflows.ReadWorkflow(ctx, id, consistency)
-	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
-		err = fsm.ErrNotFound
-	}
-	if err != nil {
-		return nil, failWorkflow(c, err, id)
-	}
-	return w, nil
-}
-
 // failWorkflow returns the error for a failed read of one workflow.
 func failWorkflow(c *rest.Call, err error, id string) error {
 	return c.FailFind(err, tasks.NoSuchWorkflow(id))
@@ -114,9 +97,7 @@ func (a *API) listWorkflows(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	page, err := a.Workflows.ListWorkflows(ctx, fsm.WorkflowFilter{
+	page, err := a.Workflows.ListWorkflows(c.Context(), fsm.WorkflowFilter{
 		Statuses: f.Statuses, Prefix: f.Prefix, Name: c.Query.Get("name"), Owner: f.Owner, Owned: f.Owned,
 		Limit: f.Limit, Cursor: f.Cursor,
 	}, consistency)
@@ -130,8 +111,7 @@ func (a *API) listWorkflows(c *rest.Call) (any, error) {
 			CreatedAt: time.UnixMilli(w.CreatedMs).UTC(), Reruns: int(w.Reruns), Steps: len(w.Steps),
 		}
 		if w.FinishedMs > 0 {
-			t := time.UnixMilli(w.FinishedMs).UTC()
-			s.FinishedAt = &t
+			s.FinishedAt = new(time.UnixMilli(w.FinishedMs).UTC())
 		}
 		v.Workflows = append(v.Workflows, s)
 	}
@@ -146,9 +126,7 @@ func (a *API) cancelWorkflow(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
-	ctx, cancel := c.Context()
-	defer cancel()
-	out, err := a.Workflows.CancelWorkflow(c.WithActor(ctx), id)
+	out, err := a.Workflows.CancelWorkflow(c.WriteContext(), id)
 	status := fsm.Status_REVOKED
 	switch code := problem.CodeOf(err); {
 	case code == wire.CodeFinished:
@@ -159,24 +137,28 @@ func (a *API) cancelWorkflow(c *rest.Call) (any, error) {
 		return nil, failWorkflowWrite(err, id)
 	}
 	if status != fsm.Status_REVOKED {
-		return nil, &problem.Problem{
-			Message: "The workflow has already finished.", Code: wire.CodeFinished, IDs: []string{id}, Status: status.String(),
-		}
+		return nil, problem.OfStatus(wire.CodeFinished, id, status, "The workflow has already finished.")
 	}
 	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
 }
 
 // changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
 // or "delete".
-func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Consistency) (w *fsm.WorkflowState, err error) {
+func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Consistency) (*fsm.WorkflowState, error) {
 	if p := tasks.MayChangeAny(c, how); p != nil {
 		return nil, p
 	}
-	if w, err = a.visibleWorkflow(c, c.Params.ByName("id"), consistency); err != nil {
-		return nil, err
+	id := c.Param("id")
+	w, err := a.Workflows.ReadWorkflow(c.Context(), id, consistency)
+	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
+		err = fsm.ErrNotFound
+	}
+	if err != nil {
+		return nil, failWorkflow(c, err, id)
 	}
 	if !c.Caller.May(auth.TasksWrite) && !c.Caller.Owns(w.Owner) {
-		return nil, problem.Forbidden("This is another user's workflow. To change it, you need the `" + auth.TasksWrite + "` scope.")
+		return nil, problem.Forbidden("This is another user's workflow. To change it, you need the `" +
+			auth.TasksWrite + "` scope.")
 	}
 	return w, nil
 }
@@ -184,11 +166,9 @@ func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Cons
 // refuseUnfinished returns the error for a request that needs a finished workflow.
 func refuseUnfinished(w *fsm.Workflow) error {
 	id := fsm.Key(w.Key).String()
-	return &problem.Problem{
-		Message: "The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/" + id +
-			"/cancel or `pytasks workflow cancel`.",
-		Code: wire.CodeUnfinished, IDs: []string{id}, Status: w.Status.String(),
-	}
+	return problem.OfStatus(wire.CodeUnfinished, id, w.Status,
+		"The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/"+id+
+			"/cancel or `pytasks workflow cancel`.")
 }
 
 // failWorkflowWrite returns the error for a change of a workflow that failed with err.
@@ -213,15 +193,13 @@ func (a *API) deleteWorkflow(c *rest.Call) (any, error) {
 	err = a.State.DeleteWorkflow(c.Request.Context(), w.Workflow,
 		func(_ context.Context, command *fsm.Command) (*fsm.Outcome, error) {
 			c.ExtendDeadline(c.Server.WriteTimeout)
-			ctx, cancel := c.Context()
-			defer cancel()
-			return a.Do(c.WithActor(ctx), command)
+			return a.Do(c.WriteContext(), command)
 		})
 	switch code := problem.CodeOf(err); {
 	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
 		return wire.Deleted{ID: id, Status: "DELETED"}, nil
 	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
-		return nil, &problem.Problem{Code: "conflict", Message: "The workflow was run again during this request."}
+		return nil, problem.New("conflict", "The workflow was run again during this request.")
 	default:
 		return nil, problem.OfChange(err, "Some of its tasks may be gone. Send the request again to delete the rest.")
 	}
@@ -264,7 +242,7 @@ func (a *API) startWorkflow(c *rest.Call) (any, error) {
 			"GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
 	}
 	id := out.Ids[0]
-	c.Writer.Header()["Location"] = []string{"/workflows/" + id}
+	c.Header()["Location"] = []string{"/workflows/" + id}
 	a.WarnIfNoNode(c, tasksOf(w))
 	a.WarnOfLimits(c, tasksOf(w))
 	return a.SendStarted(c, id, out.Status, wait)

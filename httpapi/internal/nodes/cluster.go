@@ -135,7 +135,8 @@ func (a *API) drainNode(c *rest.Call) (any, error) {
 	if text := c.Query.Get("timeout"); text != "" {
 		var ok bool
 		if timeout, ok = rest.ParseDuration(text); !ok || timeout < 0 || timeout > admit.MaxDuration {
-			return nil, problem.BadRequest("timeout must be a length of time up to " + admit.MaxDuration.String() + ", such as 30s")
+			return nil, problem.BadRequest("timeout must be a length of time up to " + admit.MaxDuration.String() +
+				", such as 30s")
 		}
 		timeout = max(timeout, time.Millisecond) // 0 would mean the node's own timeout
 	}
@@ -174,9 +175,9 @@ func (a *API) labelNode(c *rest.Call) (any, error) {
 		}
 	}
 	if invalid != "" || len(labels) == 0 && !forget {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: fmt.Sprintf(
+		return nil, problem.Newf(wire.CodeInvalid,
 			`write labels as {"zone": "eu"}: keys and values have 1 to 63 characters of A-Z a-z 0-9 . _ / -, `+
-				`and null removes a label; got %.100q`, invalid)}
+				`and null removes a label; got %.100q`, invalid)
 	}
 	return changeNode(c, "labelled", func(ctx context.Context, name string) error {
 		return a.Cluster.Label(ctx, name, labels, forget)
@@ -185,17 +186,13 @@ func (a *API) labelNode(c *rest.Call) (any, error) {
 
 // changeNode changes the node in the path and answers. status is the result of a successful change.
 func changeNode(c *rest.Call, status string, change func(ctx context.Context, name string) error) (any, error) {
-	name := c.Params.ByName("name")
-	ctx, cancel := c.Context()
-	defer cancel()
-	err := change(c.WithActor(ctx), name)
+	name := c.Param("name")
+	err := change(c.WriteContext(), name)
 	switch problem.CodeOf(err) {
 	case wire.CodeNotFound:
-		return nil, &problem.Problem{Code: wire.CodeNotFound, Message: "No node has the name or id " + name + "."}
+		return nil, problem.New(wire.CodeNotFound, "No node has the name or id "+name+".")
 	case "misfit":
-		return nil, &problem.Problem{
-			Code: wire.CodeInvalid, Message: fmt.Sprintf("A node can have at most %d labels.", fsm.MaxLabels),
-		}
+		return nil, problem.Newf(wire.CodeInvalid, "A node can have at most %d labels.", fsm.MaxLabels)
 	default:
 		if err != nil {
 			return nil, failCluster(err)
@@ -204,7 +201,7 @@ func changeNode(c *rest.Call, status string, change func(ctx context.Context, na
 	}
 }
 
-// OnStepDown is POST /cluster/stepdown.
+// stepDown is POST /cluster/stepdown.
 func (a *API) stepDown(c *rest.Call) (any, error) {
 	// The request to the leader and the election each take some time.
 	ctx, cancel := context.WithTimeout(c.Request.Context(), 2*c.Server.WriteTimeout)
@@ -219,16 +216,14 @@ func (a *API) stepDown(c *rest.Call) (any, error) {
 // failCluster returns the error for a failed change of the cluster or a node.
 func failCluster(err error) error { return problem.OfChange(err, "Ask GET /nodes, or try again.") }
 
-const (
-	// snapshotPrepareTimeout is how long a node may take before it sends the first byte of a
-	// snapshot. It writes its state to disk first.
-	snapshotPrepareTimeout = 10 * time.Minute
-)
+// snapshotPrepareTimeout is how long a node may take before it sends the first byte of a
+// snapshot. It writes its state to disk first.
+const snapshotPrepareTimeout = 10 * time.Minute
 
 // snapshot is GET /snapshot. It answers with the same file that `pytasks snapshot save` writes. The
 // end of the file shows whether it is complete.
 func (a *API) snapshot(c *rest.Call) (any, error) {
-	c.Writer.Header()["Content-Disposition"] = []string{`attachment; filename="pytasks.snapshot"`}
+	c.Header()["Content-Disposition"] = []string{`attachment; filename="pytasks.snapshot"`}
 	if c.Request.Method == http.MethodHead {
 		return c.Raw(http.StatusOK, rest.TypeBinary, nil), nil
 	}
@@ -239,15 +234,13 @@ func (a *API) snapshot(c *rest.Call) (any, error) {
 	if err != nil && c.Began() {
 		c.Server.Logger.Warn("snapshot cut off", "err", err, "request", c.RequestID())
 	} else if err != nil {
-		c.Writer.Header().Del("Content-Disposition")
+		c.Header().Del("Content-Disposition")
 	}
 	return nil, err
 }
 
 // ping is GET /ping. It does not check the cluster: see readyz.
-func ping(c *rest.Call) (any, error) {
-	return wire.Ping{Status: "online"}, nil
-}
+func ping(c *rest.Call) (any, error) { return wire.Ping{Status: "online"}, nil }
 
 // livez is GET /livez.
 func livez(c *rest.Call) (any, error) {

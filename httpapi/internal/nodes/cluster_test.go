@@ -13,7 +13,6 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/apitest"
-	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
 )
 
@@ -84,8 +83,8 @@ func TestCatchUp(t *testing.T) {
 			asked = 0
 			w := s.Local("GET", path, "", "")
 			apitest.WantStatus(t, w, 200)
-			if got := w.Header().Get(rest.StaleHeader); asked != 1 || (got == "true") != (behind != nil) {
-				t.Errorf("GET %s after %v: caught up %d times, %s is %q", path, behind, asked, rest.StaleHeader, got)
+			if got := w.Header().Get(wire.StaleHeader); asked != 1 || (got == "true") != (behind != nil) {
+				t.Errorf("GET %s after %v: caught up %d times, %s is %q", path, behind, asked, wire.StaleHeader, got)
 			}
 		}
 	}

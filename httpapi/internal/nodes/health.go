@@ -61,7 +61,8 @@ func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
 		if len(down) == 1 {
 			them = "it"
 		}
-		start = fmt.Sprintf("Start %s. If you have lost %s for good, see: pytasks cluster recover --help", listNodes(down), them)
+		start = fmt.Sprintf("Start %s. If you have lost %s for good, see: pytasks cluster recover --help", listNodes(
+			down), them)
 	}
 	restored := withOlderDisk(s.Nodes)
 	switch {

@@ -13,9 +13,6 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// maxScrapes is how many requests for /metrics are served at once.
-const maxScrapes = 4
-
 // API serves the cluster: its nodes, health, statistics and snapshots.
 type API struct {
 	Cluster   Cluster
@@ -105,25 +102,27 @@ func (a *API) Routes() []rest.Route {
 	}
 }
 
+// maxScrapes is how many requests for /metrics are served at once.
+const maxScrapes = 4
+
 // Answers that are neither a success nor a wire.Error.
-var (
-	notReady = []openapi.Answer{{
-		Status: 503, Doc: "A check failed.",
-		Content: []openapi.Content{{Type: string(rest.PlainText), Schema: rest.StringSchema}},
-	}}
-)
+var notReady = []openapi.Answer{{
+	Status: 503, Doc: "A check failed.",
+	Content: []openapi.Content{{Type: string(rest.PlainText), Schema: rest.StringSchema}},
+}}
 
 // The parameters of the routes.
 var (
 	drainParams = []openapi.Param{
-		rest.InQuery("timeout", "How long running tasks may take to finish: seconds, or with a unit (`10s`). "+
-			"The default is the node's --drain-timeout.", rest.AnyString),
-		rest.InQuery("force", "Drain the node even if no other node takes tasks.", rest.Flag),
+		rest.Text("timeout", "How long running tasks may take to finish: seconds, or with a unit (`10s`). "+
+			"The default is the node's --drain-timeout."),
+		rest.Flag("force", "Drain the node even if no other node takes tasks."),
 	}
-	evictParam = rest.InQuery("force",
-		"Remove the node even if it is running. It stops, and its data directory cannot be used again.", rest.Flag)
+	evictParam = rest.Flag("force",
+		"Remove the node even if it is running. It stops, and its data directory cannot be used again.")
 	metricsParams = []openapi.Param{rest.Repeatable("name[]", "Only metrics with this name.")}
-	forgetParam   = rest.InQuery("forget", "First restore the labels that the node was started with.", rest.Flag)
-	stepParam     = rest.InQuery("step", "How much time each point covers, such as `30s` or `10m`: a multiple of 10 s that "+
-		"divides an hour evenly. The default is a minute.", rest.AnyString)
+	forgetParam   = rest.Flag("forget", "First restore the labels that the node was started with.")
+	stepParam     = rest.Text("step",
+		"How much time each point covers, such as `30s` or `10m`: a multiple of 10 s that "+
+			"divides an hour evenly. The default is a minute.")
 )

@@ -64,11 +64,9 @@ func (a *API) setEnv(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	if err := change.check(); err != nil {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
+		return nil, problem.New(wire.CodeInvalid, err.Error())
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Env.Set(c.WithActor(ctx), change.Name, change.Pack, change.Value); err != nil {
+	if err := a.Env.Set(c.WriteContext(), change.Name, change.Pack, change.Value); err != nil {
 		return nil, failEnv(err, change.Name, change.Pack)
 	}
 	return wire.Done{Name: change.Name, Status: "changed"}, nil
@@ -76,10 +74,8 @@ func (a *API) setEnv(c *rest.Call) (any, error) {
 
 // removeEnv is DELETE /env/:name.
 func (a *API) removeEnv(c *rest.Call) (any, error) {
-	name, pack := c.Params.ByName("name"), c.Query.Get("pack")
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Env.Remove(c.WithActor(ctx), name, pack); err != nil {
+	name, pack := c.Param("name"), c.Query.Get("pack")
+	if err := a.Env.Remove(c.WriteContext(), name, pack); err != nil {
 		return nil, failEnv(err, name, pack)
 	}
 	return wire.Done{Name: name, Status: "removed"}, nil
@@ -92,15 +88,10 @@ func failEnv(err error, name, pack string) error {
 		if pack != "" {
 			of = " for the pack " + pack
 		}
-		return &problem.Problem{
-			Code:    wire.CodeNotFound,
-			Message: "There is no variable " + name + of + ". GET /env lists the variables.",
-		}
+		return problem.New(wire.CodeNotFound, "There is no variable "+name+of+". GET /env lists the variables.")
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: fmt.Sprintf("There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables),
-		}
+		return problem.Newf(wire.CodeInvalid,
+			"There are already %d variables. Remove one that no task needs.", fsm.MaxEnvVariables)
 	default:
 		return problem.OfChange(err, "Repeating the request is safe.")
 	}

@@ -97,7 +97,7 @@ func (a *API) packs(c *rest.Call) (any, error) {
 // pack is GET /packs/:name. Callers who may submit tasks see the task types. Only callers who may
 // read everything see the rest.
 func (a *API) pack(c *rest.Call) (any, error) {
-	name, release := c.Params.ByName("name"), c.Query.Get("release")
+	name, release := c.Param("name"), c.Query.Get("release")
 	p, ok := a.findPack(name, release)
 	if !ok && release != "" { // it may have been installed through another node a moment ago
 		c.CatchUp()
@@ -144,7 +144,7 @@ func (a *API) noSuchPack(name, release string) error {
 				"Its releases are " + strings.Join(names, ", ") + "."
 		}
 	}
-	return &problem.Problem{Code: wire.CodeNotFound, Message: message}
+	return problem.New(wire.CodeNotFound, message)
 }
 
 // installPack is POST /packs.
@@ -220,10 +220,8 @@ func isArchive(contentType string) bool {
 
 // rollBackPack is POST /packs/:name/rollback.
 func (a *API) rollBackPack(c *rest.Call) (any, error) {
-	name, release := c.Params.ByName("name"), c.Query.Get("release")
-	ctx, cancel := c.Context()
-	defer cancel()
-	p, err := a.Packs.Use(c.WithActor(ctx), name, release)
+	name, release := c.Param("name"), c.Query.Get("release")
+	p, err := a.Packs.Use(c.WriteContext(), name, release)
 	if err != nil {
 		return nil, a.failPack(err, name, release)
 	}
@@ -232,7 +230,7 @@ func (a *API) rollBackPack(c *rest.Call) (any, error) {
 
 // removePack is DELETE /packs/:name.
 func (a *API) removePack(c *rest.Call) (any, error) {
-	name, release := c.Params.ByName("name"), c.Query.Get("release")
+	name, release := c.Param("name"), c.Query.Get("release")
 	force, err := c.QueryFlag("force")
 	if err != nil {
 		return nil, err
@@ -247,11 +245,8 @@ func (a *API) removePack(c *rest.Call) (any, error) {
 // failPack returns the error for a failed request about a pack.
 func (a *API) failPack(err error, name, release string) error {
 	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return &problem.Problem{
-			Code: wire.CodeTooLarge,
-			Message: fmt.Sprintf(
-				"The archive is larger than %d bytes, the limit of this node (--max-pack).", large.Limit),
-		}
+		return problem.Newf(wire.CodeTooLarge,
+			"The archive is larger than %d bytes, the limit of this node (--max-pack).", large.Limit)
 	}
 	if broken, ok := errors.AsType[*PackError](err); ok {
 		return &problem.Problem{Code: wire.CodeBadPack, Message: broken.Message, Detail: broken.Traceback}

@@ -71,22 +71,20 @@ func (a *API) Routes() []rest.Route {
 }
 
 // Error codes that several routes share.
-var (
-	packErrors = slices.Concat(rest.BodyErrors, rest.ReadErrors, rest.WriteErrors, []string{
-		wire.CodeNotFound, wire.CodeBadPack, "pack_busy", wire.CodeDiskFull, "conflict", "upgrade_needed",
-	})
-)
+var packErrors = slices.Concat(rest.BodyErrors, rest.ReadErrors, rest.WriteErrors, []string{
+	wire.CodeNotFound, wire.CodeBadPack, "pack_busy", wire.CodeDiskFull, "conflict", "upgrade_needed",
+})
 
 // The parameters of the routes.
 var (
-	releaseParam  = rest.InQuery("release", "One of the pack's releases.", rest.AnyString)
+	releaseParam  = rest.Text("release", "One of the pack's releases.")
 	installParams = []openapi.Param{
-		rest.InQuery("name", "The name to give the pack in an archive.", rest.AnyString),
+		rest.Text("name", "The name to give the pack in an archive."),
 		rest.InQuery("sha256", "Expected hash of the archive.", `{"type":"string","pattern":"^[0-9a-fA-F]{64}$"}`),
 	}
-	envPackParam = rest.InQuery("pack", "Remove the variable only for this pack.", rest.AnyString)
+	envPackParam = rest.Text("pack", "Remove the variable only for this pack.")
 	removeParams = []openapi.Param{
 		releaseParam,
-		rest.InQuery("force", "Remove the pack even if unfinished tasks need it. These tasks fail.", rest.Flag),
+		rest.Flag("force", "Remove the pack even if unfinished tasks need it. These tasks fail."),
 	}
 )

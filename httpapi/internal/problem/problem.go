@@ -5,14 +5,68 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )
 
-func Forbidden(message string) *Problem {
-	return &Problem{Code: wire.CodeForbidden, Message: message}
+// Problem is an error that says how the API answers.
+type Problem struct {
+	Code    string // determines the status
+	Message string
+	Detail  string // more about the reason, or how to fix it
+
+	// For a 400, the wrong field of the body, and the Python implementation's message about it.
+	Field, Text string
+	Challenge   string            // for a 401, the WWW-Authenticate header
+	Faults      []taskpacks.Fault // for a 422, everything that is wrong with the task
+	PartFaults  any               // the faults of the steps of a workflow, or of the tasks of a batch
+
+	IDs    []string // of the tasks that it is about: the answer has one as "id", several as "ids"
+	Status string   // of the task with that id
+
+	Err error // why this node could not handle the request; nil if the request itself is wrong
+}
+
+// Error returns the problem as one text, for callers who do not see the fields of the answer.
+func (p *Problem) Error() string {
+	switch {
+	case p.Err != nil:
+		return TextOf(p.Err)
+	case p.Field != "":
+		return p.Text
+	}
+	return p.Message
+}
+
+// AsFaults returns the problem as a list of faults, for the answer to a batch.
+func (p *Problem) AsFaults() []taskpacks.Fault {
+	switch {
+	case p.Faults != nil:
+		return p.Faults
+	case p.Field != "":
+		return []taskpacks.Fault{{Param: p.Field, Code: p.Code, Message: p.Text}}
+	}
+	return []taskpacks.Fault{{Code: p.Code, Message: p.Message}}
+}
+
+// New returns a problem with a code of package wire.
+func New(code, message string) *Problem { return &Problem{Code: code, Message: message} }
+
+// Newf is New with a format for the message.
+func Newf(code, format string, args ...any) *Problem { return New(code, fmt.Sprintf(format, args...)) }
+
+// BadRequest returns the problem for a request that cannot be read.
+func BadRequest(message string) *Problem { return New(wire.CodeBadRequest, message) }
+
+// Forbidden returns the problem for a caller who may not do something.
+func Forbidden(message string) *Problem { return New(wire.CodeForbidden, message) }
+
+// OfStatus returns the problem for a task or a workflow whose status does not allow something.
+func OfStatus(code, id string, status fmt.Stringer, message string) *Problem {
+	return &Problem{Code: code, Message: message, IDs: []string{id}, Status: status.String()}
 }
 
 // Missing returns the problem for a body without a required field.
@@ -90,9 +144,7 @@ func OfChange(err error, advice string) *Problem {
 
 // Unconfirmed returns the problem for a change that may or may not have happened. advice tells the
 // caller how to go on.
-func Unconfirmed(advice string) *Problem {
-	return &Problem{Code: wire.CodeUnknown, Message: MaybeDone + advice}
-}
+func Unconfirmed(advice string) *Problem { return New(wire.CodeUnknown, MaybeDone+advice) }
 
 // TextOf returns the text of the error that has the code. It leaves out the errors that wrap it,
 // because they may contain addresses.
@@ -101,50 +153,6 @@ func TextOf(err error) string {
 		return coded.Error()
 	}
 	return err.Error()
-}
-
-// Problem is an error that says how the API answers.
-type Problem struct {
-	Code    string // determines the status
-	Message string
-	Detail  string // more about the reason, or how to fix it
-
-	// For a 400, the wrong field of the body, and the Python implementation's message about it.
-	Field, Text string
-	Challenge   string            // for a 401, the WWW-Authenticate header
-	Faults      []taskpacks.Fault // for a 422, everything that is wrong with the task
-	PartFaults  any               // a list of everything that is wrong with the steps of a workflow, or the tasks of a batch
-
-	IDs    []string // of the tasks that it is about: the answer has one as "id", several as "ids"
-	Status string   // of the task with that id
-
-	Err error // why this node could not handle the request; nil if the request itself is wrong
-}
-
-// Error returns the problem as one text, for callers who do not see the fields of the answer.
-func (p *Problem) Error() string {
-	switch {
-	case p.Err != nil:
-		return TextOf(p.Err)
-	case p.Field != "":
-		return p.Text
-	}
-	return p.Message
-}
-
-// AsFaults returns the problem as a list of faults, for the answer to a batch.
-func (p *Problem) AsFaults() []taskpacks.Fault {
-	switch {
-	case p.Faults != nil:
-		return p.Faults
-	case p.Field != "":
-		return []taskpacks.Fault{{Param: p.Field, Code: p.Code, Message: p.Text}}
-	}
-	return []taskpacks.Fault{{Code: p.Code, Message: p.Message}}
-}
-
-func BadRequest(message string) *Problem {
-	return &Problem{Code: wire.CodeBadRequest, Message: message}
 }
 
 // Clipped shortens a long value for a message.

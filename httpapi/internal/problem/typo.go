@@ -4,7 +4,7 @@ import (
 	"pytasks/taskpacks"
 )
 
-// MaxTypoLen is the longest name that closest compares, in bytes.
+// MaxTypoLen is the longest name that Closest compares, in bytes.
 const MaxTypoLen = 16
 
 // Closest returns the known name that an unknown name is probably a typo of, or "" if there is
@@ -13,7 +13,7 @@ const MaxTypoLen = 16
 // It accepts two typos in names of six or more letters, and one in names of five. Shorter names
 // look like many other words. So names of four letters may have a missing, extra or swapped letter,
 // but no changed one, and even shorter names must match. A body may contain any number of unknown
-// names, so closest allocates nothing.
+// names, so Closest allocates nothing.
 func Closest(name []byte, known ...string) string {
 	if len(name) > MaxTypoLen {
 		return ""
@@ -74,6 +74,7 @@ func Lower(c byte) byte {
 	return c
 }
 
+// DidYouMean returns the message about an unknown field that is a typo.
 func DidYouMean(name []byte, meant string) string {
 	return "unknown field " + Clipped(name) + ": did you mean " + meant + "?"
 }

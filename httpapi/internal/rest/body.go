@@ -153,7 +153,7 @@ func (c *Call) readBody() ([]byte, *problem.Problem) {
 	return c.readLargeBody(buf, limit)
 }
 
-var bodyIncomplete = &problem.Problem{Code: wire.CodeBadRequest, Message: "The connection ended before the whole body arrived."}
+var bodyIncomplete = problem.New(wire.CodeBadRequest, "The connection ended before the whole body arrived.")
 
 // readLargeBody receives a body in a file, waits for free memory, and then reads the file. first is
 // the part that has been read already.
@@ -236,9 +236,7 @@ func (c *Call) cannotStore(err error) *problem.Problem {
 // ReserveMemory waits until size bytes of the memory for large bodies are free, and reserves them
 // until ReleaseBody.
 func (c *Call) ReserveMemory(size int64) *problem.Problem {
-	ctx, cancel := c.Context()
-	defer cancel()
-	if c.Server.largeBodies.Acquire(ctx, size) != nil {
+	if c.Server.largeBodies.Acquire(c.Context(), size) != nil {
 		return c.tooManyLarge()
 	}
 	c.Reserved = size
@@ -254,17 +252,12 @@ func (c *Call) ReleaseBody() {
 }
 
 func (c *Call) tooManyLarge() *problem.Problem {
-	return &problem.Problem{
-		Code:    wire.CodeBusy,
-		Message: "This node is handling too many large requests. Nothing was queued; try again, or send smaller parts.",
-	}
+	return problem.New(wire.CodeBusy,
+		"This node is handling too many large requests. Nothing was queued; try again, or send smaller parts.")
 }
 
 func bodyTooLarge(limit int64) *problem.Problem {
-	return &problem.Problem{
-		Code:    wire.CodeTooLarge,
-		Message: fmt.Sprintf("The body is too large. The limit is %d bytes.", limit),
-	}
+	return problem.Newf(wire.CodeTooLarge, "The body is too large. The limit is %d bytes.", limit)
 }
 
 // errTooDeep means that arrays and objects in a body are nested more deeply than allowed.

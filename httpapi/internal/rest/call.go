@@ -15,10 +15,8 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-const (
-	// maxReusedBuffer is the largest answer buffer that the next request reuses, in bytes.
-	maxReusedBuffer = 64 << 10
-)
+// maxReusedBuffer is the largest answer buffer that the next request reuses, in bytes.
+const maxReusedBuffer = 64 << 10
 
 // Call is the state of one request. Calls are pooled, to reuse the buffer for the answer. The
 // buffer for the request's body is not reused, because the queue may need parts of it after the
@@ -27,7 +25,6 @@ type Call struct {
 	Server  *Server
 	Writer  http.ResponseWriter
 	Request *http.Request
-	Params  httprouter.Params
 	Query   url.Values // nil if there are no query parameters
 
 	BodyLimit int64 // the largest body that readBody accepts; 0 means Options.MaxBody
@@ -39,7 +36,9 @@ type Call struct {
 	Buf     []byte // the body of the answer
 	encoded reply  // see Raw
 
-	status int // of the answer; 0 until it is sent
+	params  httprouter.Params
+	cancels []context.CancelFunc // of the contexts from Context
+	status  int                  // of the answer; 0 until it is sent
 }
 
 func (c *Call) handle(rt *Route) {
@@ -96,31 +95,36 @@ func (c *Call) respond(rt *Route) {
 	}
 }
 
+// Param returns a parameter in the path.
+func (c *Call) Param(name string) string { return c.params.ByName(name) }
+
 // Began reports whether the status of the answer was sent.
 func (c *Call) Began() bool { return c.status != 0 }
 
-const (
-	// StaleHeader marks answers that may be out of date because the node could not reach a majority
-	// of the cluster.
-	StaleHeader = wire.StaleHeader
-	// catchUpTimeout is how long a node tries to catch up before it answers with the data that it
-	// has.
-	catchUpTimeout = time.Second
-)
+// catchUpTimeout is how long a node tries to catch up before it answers with the data that it has.
+const catchUpTimeout = time.Second
 
 // CatchUp waits until this node has every change that any node confirmed before this request.
 func (c *Call) CatchUp() {
 	ctx, cancel := context.WithTimeout(c.Request.Context(), catchUpTimeout)
 	defer cancel()
 	if c.Server.CatchUp(ctx) != nil {
-		c.Writer.Header()[StaleHeader] = []string{"true"}
+		c.Writer.Header()[wire.StaleHeader] = []string{"true"}
 	}
 }
 
-// Context returns the context for a request to the leader. It ends after Options.WriteTimeout.
-func (c *Call) Context() (context.Context, context.CancelFunc) { return c.ContextFor(0) }
+// Context returns the context for a request to the leader. It ends after Options.WriteTimeout, or with
+// the request.
+func (c *Call) Context() context.Context {
+	ctx, cancel := c.ContextFor(0)
+	c.cancels = append(c.cancels, cancel)
+	return ctx
+}
 
-// ContextFor is context with enough extra time to transfer a number of bytes.
+// WriteContext is Context for a command, which the audit log attributes to the caller.
+func (c *Call) WriteContext() context.Context { return c.WithActor(c.Context()) }
+
+// ContextFor is Context with enough extra time to transfer a number of bytes. The caller cancels it.
 func (c *Call) ContextFor(bytes int64) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(c.Request.Context(), c.Server.WriteTimeout+time.Duration(bytes>>20)*time.Second/4)
 }
@@ -176,7 +180,7 @@ func (c *Call) Raw(status int, contentType []string, body []byte) *reply {
 	return &c.encoded
 }
 
-// JSON returns an answer with a JSON text. If text was appended to c.buf, later requests reuse its memory.
+// JSON returns an answer with a JSON text. If text was appended to c.Buf, later requests reuse its memory.
 func (c *Call) JSON(status int, text []byte) *reply {
 	c.Buf = append(text, '\n')
 	return c.Raw(status, TypeJSON, c.Buf)

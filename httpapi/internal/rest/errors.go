@@ -110,11 +110,10 @@ func (c *Call) RequestID() string {
 	return id
 }
 
-var ErrNoPath = &problem.Problem{
-	Code: wire.CodeNoPath, Message: "There is nothing at this path. GET /docs shows the documentation of the API.",
-}
+var ErrNoPath = problem.New(wire.CodeNoPath,
+	"There is nothing at this path. GET /docs shows the documentation of the API.")
 
-var errWrongMethod = &problem.Problem{Code: wire.CodeMethod, Message: "The method is not allowed for the requested URL."}
+var errWrongMethod = problem.New(wire.CodeMethod, "The method is not allowed for the requested URL.")
 
 // FailFind returns the error for a failed read of one record. notFound is the answer if there is no such record.
 func (c *Call) FailFind(err error, notFound *problem.Problem) error {

@@ -130,10 +130,7 @@ func (c *Call) identify(needed Permission) *problem.Problem {
 	}
 	if err != nil {
 		c.Server.Logger.Warn("could not look up the user of a token", "request", c.RequestID(), "err", err)
-		return &problem.Problem{
-			Code:    wire.CodeTimeout,
-			Message: "This node cannot look up the user of the token right now. Try again.",
-		}
+		return problem.New(wire.CodeTimeout, "This node cannot look up the user of the token right now. Try again.")
 	}
 	c.Claims, c.Caller = claims, who
 	return nil
@@ -152,9 +149,7 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	keys := c.Server.Keys.Set()
 	claims, err := keys.Verify(token, c.Server.Now())
 	if errors.Is(err, auth.ErrKey) { // this node may not have the newest key yet
-		ctx, cancel := c.Context()
-		defer cancel()
-		if c.Server.CatchUp(ctx) == nil {
+		if c.Server.CatchUp(c.Context()) == nil {
 			keys = c.Server.Keys.Set()
 			claims, err = keys.Verify(token, c.Server.Now())
 		}
@@ -198,8 +193,7 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 func (c *Call) currentUser(name string, epoch uint64) (*fsm.User, error) {
 	u := c.Server.Users.User(name)
 	if u.GetEpoch() != epoch { // this node may not have the latest change of the user yet
-		ctx, cancel := c.Context()
-		defer cancel()
+		ctx := c.Context()
 		var err error
 		if u, err = c.Server.Users.Find(ctx, name); err != nil {
 			return nil, fmt.Errorf("find user %s: %w", name, err)
@@ -242,11 +236,9 @@ func (needed Permission) Allows(anonymous *auth.Principal) bool {
 	return anonymous.May(string(needed))
 }
 
-const (
-	// LocalPrefix is the beginning of all tokens that only one node accepts, and only from programs
-	// on its machine.
-	LocalPrefix = "local-"
-)
+// LocalPrefix is the beginning of all tokens that only one node accepts, and only from programs
+// on its machine.
+const LocalPrefix = "local-"
 
 // Bearer returns the token in the Authorization header, or "".
 func Bearer(r *http.Request) string {

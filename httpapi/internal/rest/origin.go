@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"pytasks/httpapi/wire"
+
 	"pytasks/httpapi/internal/problem"
 )
 
@@ -181,7 +183,7 @@ func (c *cors) setOrigin(h http.Header, origin string) bool {
 		}
 		h["Access-Control-Allow-Origin"] = []string{origin}
 	}
-	h["Access-Control-Expose-Headers"] = []string{"Location, Retry-After, " + StaleHeader}
+	h["Access-Control-Expose-Headers"] = []string{"Location, Retry-After, " + wire.StaleHeader}
 	return true
 }
 

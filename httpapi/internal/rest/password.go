@@ -21,8 +21,7 @@ func (c *Call) Login(name, password, challenge string) (*fsm.User, *problem.Prob
 	if p := c.countLogin(name); p != nil {
 		return nil, p
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	u, err := c.Server.Users.Find(ctx, name)
 	if err != nil {
 		return nil, &problem.Problem{Err: err}
@@ -36,7 +35,8 @@ func (c *Call) Login(name, password, challenge string) (*fsm.User, *problem.Prob
 		return nil, HashProblem(err)
 	case !right:
 		c.Server.Metrics.logins.WithLabelValues(LoginWrong).Inc()
-		return nil, &problem.Problem{Code: wire.CodeCredentials, Message: "Your credentials are invalid.", Challenge: challenge}
+		return nil, &problem.Problem{Code: wire.CodeCredentials, Message: "Your credentials are invalid.",
+			Challenge: challenge}
 	}
 	c.Server.Metrics.logins.WithLabelValues(LoginOK).Inc()
 	c.Server.throttle.Succeeded(name, clientIP(c.Request))
@@ -52,10 +52,8 @@ func (c *Call) countLogin(name string) *problem.Problem {
 	c.Server.Metrics.logins.WithLabelValues(loginThrottled).Inc()
 	seconds := int(math.Ceil(wait.Seconds()))
 	c.retryAfter(seconds)
-	return &problem.Problem{
-		Code:    wire.CodeTooMany,
-		Message: "There were too many login attempts. Try again in " + strconv.Itoa(seconds) + " seconds.",
-	}
+	return problem.New(wire.CodeTooMany,
+		"There were too many login attempts. Try again in "+strconv.Itoa(seconds)+" seconds.")
 }
 
 // AcceptsPassword reports whether a route accepts HTTP Basic instead of a token. Only /metrics
@@ -92,7 +90,7 @@ func (c *Call) identifyByPassword() *problem.Problem {
 // HashProblem says why a password could not be hashed.
 func HashProblem(err error) *problem.Problem {
 	if errors.Is(err, auth.ErrBusy) {
-		return &problem.Problem{Code: wire.CodeTooMany, Message: err.Error()}
+		return problem.New(wire.CodeTooMany, err.Error())
 	}
 	return &problem.Problem{Err: err}
 }

@@ -3,7 +3,6 @@ package rest
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"net/url"
 	"slices"
 	"strings"
@@ -30,10 +29,8 @@ const (
 	Linearizable Consistency = "linearizable"
 )
 
-const (
-	// maxWait is the longest ?wait=.
-	maxWait = 10 * time.Minute
-)
+// maxWait is the longest ?wait=.
+const maxWait = 10 * time.Minute
 
 // cacheBuster is the query parameter that browser libraries add to avoid caches. It is ignored.
 const cacheBuster = "_"
@@ -46,7 +43,7 @@ func (c *Call) readQuery(rt *Route) *problem.Problem {
 		return nil
 	}
 	bad := func(format string, args ...any) *problem.Problem {
-		return &problem.Problem{Code: wire.CodeBadRequest, Message: fmt.Sprintf(format, args...)}
+		return problem.Newf(wire.CodeBadRequest, format, args...)
 	}
 	query, err := url.ParseQuery(c.Request.URL.RawQuery)
 	if err != nil {

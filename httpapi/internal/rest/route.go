@@ -9,28 +9,6 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// MediaType is the type of an answer that is not a JSON value.
-type MediaType string
-
-const (
-	PlainText MediaType = "text/plain"
-	HTML      MediaType = "text/html"
-	JSONLines MediaType = "application/x-ndjson"
-	AnyFile   MediaType = "*/*"
-)
-
-// OpenAPIPath converts a pattern of the router to the syntax of OpenAPI: /task/:id becomes
-// /task/{id}.
-func OpenAPIPath(pattern string) string {
-	parts := strings.Split(pattern, "/")
-	for i, part := range parts {
-		if name := strings.TrimLeft(part, ":*"); name != part {
-			parts[i] = "{" + name + "}"
-		}
-	}
-	return strings.Join(parts, "/")
-}
-
 // Route is one operation of the API: how to serve it, and how to describe it in the OpenAPI
 // document. Routes for GET also answer HEAD. httprouter does not allow a fixed path segment next to
 // a parameter for the same method.
@@ -38,8 +16,9 @@ type Route struct {
 	Method  string
 	Pattern string // in the syntax of httprouter
 	Needs   Permission
-	// Handle returns an error, a *reply, or a value that is sent as JSON with the status 200. It returns
-	// nil if it has written the answer itself. An error after the answer has begun closes the connection.
+	// Handle returns an error, the result of Call.Raw or Call.JSON, or a value that is sent as JSON with the
+	// status 200. It returns nil if it has written the answer itself. An error after the answer has begun
+	// closes the connection.
 	Handle func(*Call) (any, error)
 	// Reads means that the route changes nothing, although its method is not GET.
 	Reads bool
@@ -62,6 +41,28 @@ type Route struct {
 	OrLines      bool             // the answer can also be JSON lines
 	OtherAnswers []openapi.Answer // neither the normal answer nor errors, such as 304
 	Errors       []string         // error codes, except for those that every route can return
+}
+
+// MediaType is the type of an answer that is not a JSON value.
+type MediaType string
+
+const (
+	PlainText MediaType = "text/plain"
+	HTML      MediaType = "text/html"
+	JSONLines MediaType = "application/x-ndjson"
+	AnyFile   MediaType = "*/*"
+)
+
+// OpenAPIPath converts a pattern of the router to the syntax of OpenAPI: /task/:id becomes
+// /task/{id}.
+func OpenAPIPath(pattern string) string {
+	parts := strings.Split(pattern, "/")
+	for i, part := range parts {
+		if name := strings.TrimLeft(part, ":*"); name != part {
+			parts[i] = "{" + name + "}"
+		}
+	}
+	return strings.Join(parts, "/")
 }
 
 // Error codes that several routes share.
@@ -94,10 +95,20 @@ func (rt *Route) AllErrors() []string {
 	return slices.Compact(all)
 }
 
+// StringSchema is the schema of any text.
 var StringSchema = openapi.Object{{Name: "type", Value: "string"}}
 
+// InQuery returns a query parameter with a JSON Schema.
 func InQuery(name, doc, schema string) openapi.Param {
 	return openapi.Param{Name: name, In: openapi.InQuery, Doc: doc, Schema: openapi.MustParse(schema)}
+}
+
+// Text returns a query parameter that is any text.
+func Text(name, doc string) openapi.Param { return InQuery(name, doc, `{"type":"string"}`) }
+
+// Flag returns a query parameter for Call.QueryFlag.
+func Flag(name, doc string) openapi.Param {
+	return InQuery(name, doc, `{"type":"boolean","default":false}`)
 }
 
 // Repeatable returns a query parameter that can occur several times.
@@ -126,19 +137,14 @@ func OptionParams() (params []openapi.Param) {
 	return params
 }
 
-const (
-	AnyString = `{"type":"string"}`
-	Flag      = `{"type":"boolean","default":false}`
-)
-
 // The parameters of the routes.
 var (
-	WaitParam = Shared(InQuery("wait",
+	WaitParam = Shared(Text("wait",
 		"Wait up to this time for the result: seconds, or with a unit (`10s`). "+
-			"The status is 202 if the task is not finished by then.", AnyString))
+			"The status is 202 if the task is not finished by then."))
 	ConsistencyParam = InQuery("consistency",
 		"`stale` returns the data of this node. "+
 			"`linearizable` includes every change that was confirmed before the request.",
 		`{"type":"string","enum":["default","stale","linearizable"]}`)
-	CursorParam = InQuery("cursor", "The `next_cursor` of the previous page.", AnyString)
+	CursorParam = Text("cursor", "The `next_cursor` of the previous page.")
 )

@@ -4,7 +4,6 @@ package rest
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -143,11 +142,8 @@ func (a *Server) limitRate(next http.Handler) http.Handler {
 			if wait := limiter.Take(auth.ClientKey(addr)); wait > 0 {
 				c := &Call{Server: a, Writer: w, Request: r}
 				c.retryAfter(int(wait/time.Second) + 1)
-				c.Refuse(&problem.Problem{
-					Code: wire.CodeTooMany,
-					Message: fmt.Sprintf("Your address sends more than %d requests per second, "+
-						"the limit of this node (--rate-limit).", a.RateLimit),
-				})
+				c.Refuse(problem.Newf(wire.CodeTooMany, "Your address sends more than %d requests per second, "+
+					"the limit of this node (--rate-limit).", a.RateLimit))
 				return
 			}
 		}
@@ -160,7 +156,7 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 	return func(w http.ResponseWriter, r *http.Request, ps httprouter.Params) {
 		start := a.Now()
 		c := a.calls.Get().(*Call)
-		c.Writer, c.Request, c.Params = w, r, ps
+		c.Writer, c.Request, c.params = w, r, ps
 		finished := false
 		defer func() {
 			if !finished { // the handler panicked, so the call does not go back to the pool
@@ -176,7 +172,11 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 		if cap(buf) > maxReusedBuffer {
 			buf = nil
 		}
-		*c = Call{Server: a, Buf: buf}
+		for _, cancel := range c.cancels {
+			cancel()
+		}
+		clear(c.cancels)
+		*c = Call{Server: a, Buf: buf, cancels: c.cancels[:0]}
 		a.calls.Put(c)
 	}
 }
@@ -195,5 +195,5 @@ func (a *Server) handlePanic(w http.ResponseWriter, r *http.Request, v any) {
 	c := &Call{Server: a, Writer: w, Request: r}
 	a.Logger.Error("request handler panicked",
 		"method", r.Method, "path", r.URL.Path, "request", c.RequestID(), "panic", v, "stack", string(debug.Stack()))
-	c.Refuse(&problem.Problem{Code: wire.CodeInternal, Message: "Internal Server Error"})
+	c.Refuse(problem.New(wire.CodeInternal, "Internal Server Error"))
 }

@@ -123,7 +123,5 @@ func (w *lastLineWriter) Write(object []byte) (int, error) {
 	return len(object), err
 }
 
-const (
-	// SendLinesAt is how many bytes of finished tasks are collected before they are sent.
-	SendLinesAt = 32 << 10
-)
+// SendLinesAt is how many bytes of finished tasks are collected before they are sent.
+const SendLinesAt = 32 << 10

@@ -10,11 +10,6 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// Error codes that several routes share.
-var (
-	scheduleErrors = rest.Codes(rest.WriteErrors, wire.CodeNotFound, wire.CodeInvalid, "conflict", "upgrade_needed")
-)
-
 // API serves schedules.
 type API struct {
 	*flows.API // a schedule runs a task or a workflow
@@ -64,3 +59,6 @@ func (a *API) Routes() []rest.Route {
 		},
 	}
 }
+
+// Error codes that several routes share.
+var scheduleErrors = rest.Codes(rest.WriteErrors, wire.CodeNotFound, wire.CodeInvalid, "conflict", "upgrade_needed")

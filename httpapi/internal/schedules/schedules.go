@@ -3,7 +3,6 @@ package schedules
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"pytasks/fsm"
@@ -45,8 +44,7 @@ func (a *API) view(c *rest.Call, s *fsm.Schedule, maxNext, maxLast int) wire.Sch
 		Problem: s.Problem(), NextRuns: []time.Time{}, LastRuns: []wire.ScheduleRun{},
 	}
 	if s.Plan.AtMs != 0 {
-		at := time.UnixMilli(s.Plan.AtMs).UTC()
-		v.At = &at
+		v.At = new(time.UnixMilli(s.Plan.AtMs).UTC())
 	}
 	if s.NextMs != 0 && !s.Paused {
 		for next := time.UnixMilli(s.NextMs); err == nil && !next.IsZero() && len(v.NextRuns) < maxNext; {
@@ -63,8 +61,7 @@ func (a *API) view(c *rest.Call, s *fsm.Schedule, maxNext, maxLast int) wire.Sch
 func (a *API) viewRun(c *rest.Call, r *fsm.ScheduleRun, zone *time.Location) wire.ScheduleRun {
 	v := wire.ScheduleRun{At: time.UnixMilli(r.TickMs).In(zone), Reason: r.Reason, Error: r.Error}
 	if r.SinceMs != 0 {
-		since := time.UnixMilli(r.SinceMs).In(zone)
-		v.Since = &since
+		v.Since = new(time.UnixMilli(r.SinceMs).In(zone))
 	}
 	if r.Task != nil {
 		v.Task = fsm.Key(r.Task).String()
@@ -108,13 +105,12 @@ func (a *API) schedule(c *rest.Call) (any, error) {
 
 // findSchedule returns the schedule in the path if the caller may see it.
 func (a *API) findSchedule(c *rest.Call) (s *fsm.Schedule, err error) {
-	name := c.Params.ByName("name")
+	name := c.Param("name")
 	if s = a.Schedules.Schedule(name); s != nil && maySeeSchedule(c, s) {
 		return s, nil
 	}
-	return nil, c.FailFind(fsm.ErrNotFound, &problem.Problem{
-		Code: wire.CodeNotFound, Message: "There is no schedule " + name + ". GET /schedules lists the schedules.",
-	})
+	return nil, c.FailFind(fsm.ErrNotFound, problem.New(wire.CodeNotFound,
+		"There is no schedule "+name+". GET /schedules lists the schedules."))
 }
 
 // scheduleToChange is findSchedule for a caller who wants to change the schedule. It first catches
@@ -131,7 +127,8 @@ func (a *API) scheduleToChange(c *rest.Call) (s *fsm.Schedule, err error) {
 		return nil, c.TokenProblem
 	}
 	if !mayChangeSchedule(c, s) {
-		return nil, problem.Forbidden("This is another user's schedule. To change it, you need the `" + auth.TasksWrite + "` scope.")
+		return nil, problem.Forbidden("This is another user's schedule. To change it, you need the `" +
+			auth.TasksWrite + "` scope.")
 	}
 	return s, nil
 }
@@ -171,16 +168,14 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 	c.CatchUp()
 	if old := a.Schedules.Schedule(change.Name); old != nil {
 		if !mayChangeSchedule(c, old) {
-			return nil, &problem.Problem{
-				Code:    "conflict",
-				Message: "Another user has a schedule with the name " + change.Name + ". Choose another name.",
-			}
+			return nil, problem.New("conflict",
+				"Another user has a schedule with the name "+change.Name+". Choose another name.")
 		}
 		put.Version, put.Paused = old.Version, old.Paused
 	} else if !c.Caller.May(auth.TasksWrite) && a.ownSchedules(c) >= maxOwnSchedules {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: fmt.Sprintf(
+		return nil, problem.Newf(wire.CodeInvalid,
 			"You already have %d schedules. Remove those that you do not need. With the scope `%s`, you can have more.",
-			maxOwnSchedules, auth.TasksWrite)}
+			maxOwnSchedules, auth.TasksWrite)
 	}
 	return a.sendSchedulePut(c, put)
 }
@@ -198,8 +193,7 @@ func (a *API) ownSchedules(c *rest.Call) (n int) {
 // hasAccount checks that the caller can own a schedule: each run checks what its owner may do
 // at that time, so the owner must be a user of the cluster, or anonymous.
 func hasAccount(c *rest.Call) error {
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	if c.Caller.Sub == "" {
 		return nil // each run checks what anonymous callers may do
 	}
@@ -225,9 +219,7 @@ func (a *API) sendSchedulePut(c *rest.Call, put *fsm.SchedulePut) (any, error) {
 
 // doSchedule sends a command about a schedule.
 func (a *API) doSchedule(c *rest.Call, name string, cmd *fsm.Command) error {
-	ctx, cancel := c.Context()
-	defer cancel()
-	_, err := a.Schedules.Do(c.WithActor(ctx), cmd)
+	_, err := a.Schedules.Do(c.WriteContext(), cmd)
 	if err != nil {
 		return failSchedule(err, name)
 	}
@@ -237,14 +229,11 @@ func (a *API) doSchedule(c *rest.Call, name string, cmd *fsm.Command) error {
 func failSchedule(err error, name string) error {
 	switch code := problem.CodeOf(err); code {
 	case wire.CodeNotFound:
-		return &problem.Problem{Code: wire.CodeNotFound, Message: "There is no schedule " + name + " any more."}
+		return problem.New(wire.CodeNotFound, "There is no schedule "+name+" any more.")
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: fmt.Sprintf("There are already %d schedules.", fsm.MaxSchedules),
-		}
+		return problem.Newf(wire.CodeInvalid, "There are already %d schedules.", fsm.MaxSchedules)
 	case "conflict", fsm.ErrStale.Code():
-		return &problem.Problem{Code: "conflict", Message: "The schedule " + name + " was changed during this request. Try again."}
+		return problem.New("conflict", "The schedule "+name+" was changed during this request. Try again.")
 	default:
 		return problem.OfChange(err, "GET /schedules/"+name+" shows the schedule.")
 	}
@@ -257,8 +246,8 @@ func (a *API) removeSchedule(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	if s.Plan.Pack != "" {
-		return nil, &problem.Problem{Code: "conflict", Message: "This schedule is part of the code of the pack " + s.Plan.Pack +
-			". You can pause it, or remove it from the code and install the pack again."}
+		return nil, problem.New("conflict", "This schedule is part of the code of the pack "+s.Plan.Pack+
+			". You can pause it, or remove it from the code and install the pack again.")
 	}
 	remove := &fsm.ScheduleRemove{Name: s.Name, Version: s.Version}
 	if err := a.doSchedule(c, s.Name, &fsm.Command{Kind: &fsm.Command_ScheduleRemove{ScheduleRemove: remove}}); err != nil {
@@ -268,14 +257,10 @@ func (a *API) removeSchedule(c *rest.Call) (any, error) {
 }
 
 // pauseSchedule is POST /schedules/:name/pause.
-func (a *API) pauseSchedule(c *rest.Call) (any, error) {
-	return a.setPaused(c, true)
-}
+func (a *API) pauseSchedule(c *rest.Call) (any, error) { return a.setPaused(c, true) }
 
 // resumeSchedule is POST /schedules/:name/resume.
-func (a *API) resumeSchedule(c *rest.Call) (any, error) {
-	return a.setPaused(c, false)
-}
+func (a *API) resumeSchedule(c *rest.Call) (any, error) { return a.setPaused(c, false) }
 
 func (a *API) setPaused(c *rest.Call, paused bool) (any, error) {
 	s, err := a.scheduleToChange(c)
@@ -299,7 +284,7 @@ func (a *API) runSchedule(c *rest.Call) (any, error) {
 	}
 	fire := &fsm.ScheduleFire{Name: s.Name, Version: s.Version}
 	if err := a.Planner.Start(s, fire, c.Server.Now()); err != nil {
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: "The schedule cannot run: " + err.Error()}
+		return nil, problem.New(wire.CodeInvalid, "The schedule cannot run: "+err.Error())
 	}
 	// The owner may run these tasks, but perhaps not the caller: another user, or a token with
 	// fewer rights.
@@ -313,9 +298,7 @@ func (a *API) runSchedule(c *rest.Call) (any, error) {
 			return nil, p
 		}
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	out, err := a.Schedules.Do(c.WithActor(ctx), &fsm.Command{Kind: &fsm.Command_ScheduleFire{ScheduleFire: fire}})
+	out, err := a.Schedules.Do(c.WriteContext(), &fsm.Command{Kind: &fsm.Command_ScheduleFire{ScheduleFire: fire}})
 	switch {
 	case errors.Is(err, fsm.ErrConflict) && len(out.GetIds()) > 0:
 		return nil, &problem.Problem{

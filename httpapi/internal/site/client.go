@@ -160,13 +160,13 @@ func (a *siteAPI) packageIndex(c *rest.Call) (any, error) {
 	for i, v := range versions {
 		links[i] = v.link
 	}
-	c.Writer.Header().Add("Vary", "Authorization")
+	c.Header().Add("Vary", "Authorization")
 	return sendFile(c, indexPage(strings.Join(links, "<br>\n")))
 }
 
 // packageFile is GET /simple/pytasks/:file.
 func (a *siteAPI) packageFile(c *rest.Call) (any, error) {
-	name := c.Params.ByName("file")
+	name := c.Param("file")
 	refused := authorizeInstaller(c)
 	types := refused == nil
 	isLatest := name == latestWheel || name == latestStubs
@@ -182,15 +182,13 @@ func (a *siteAPI) packageFile(c *rest.Call) (any, error) {
 	case err != nil:
 		return nil, err
 	case f != nil:
-		c.Writer.Header().Add("Vary", "Authorization")
+		c.Header().Add("Vary", "Authorization")
 		return sendFile(c, f)
 	case !types && (name == latestStubs || typedWheel.MatchString(name)):
 		return nil, refused
 	default:
-		return nil, &problem.Problem{
-			Code:    wire.CodeNotFound,
-			Message: "There is no file " + problem.Clipped([]byte(name)) + ". GET /simple/pytasks/ has a link to the current one.",
-		}
+		return nil, problem.New(wire.CodeNotFound,
+			"There is no file "+problem.Clipped([]byte(name))+". GET /simple/pytasks/ has a link to the current one.")
 	}
 }
 

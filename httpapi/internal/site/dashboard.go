@@ -60,7 +60,8 @@ var loadDashboard = sync.OnceValue(func() *dashboardFiles {
 	page = bytes.ReplaceAll(page, []byte("VERSION"), []byte(d.Version))
 	d.files["index.html"] = newFile(page, rest.TypeHTML)
 	hash := sha256.Sum256(inlineScript.FindSubmatch(page)[1])
-	d.policy = strings.Replace(pagePolicy, "script-src 'self'", "script-src 'self' 'sha256-"+base64.StdEncoding.EncodeToString(hash[:])+"'", 1)
+	d.policy = strings.Replace(pagePolicy, "script-src 'self'",
+		"script-src 'self' 'sha256-"+base64.StdEncoding.EncodeToString(hash[:])+"'", 1)
 	return d
 })
 
@@ -82,12 +83,12 @@ var forever = []string{"public, max-age=31536000, immutable"}
 // files from another node with a different version. Browsers must not cache those forever.
 func dashboardFile(c *rest.Call) (any, error) {
 	d := loadDashboard()
-	f := d.files[strings.TrimPrefix(c.Params.ByName("file"), "/")]
+	f := d.files[strings.TrimPrefix(c.Param("file"), "/")]
 	if f == nil {
 		return nil, rest.ErrNoPath
 	}
-	if c.Params.ByName("version") == d.Version {
-		c.Writer.Header()["Cache-Control"] = forever
+	if c.Param("version") == d.Version {
+		c.Header()["Cache-Control"] = forever
 	}
 	return sendFile(c, f)
 }

@@ -40,23 +40,20 @@ type documentKind struct {
 }
 
 // openAPI is GET /openapi.json.
-func (a *siteAPI) openAPI(c *rest.Call) (any, error) {
-	return a.sendDocument(c, false)
-}
+func (a *siteAPI) openAPI(c *rest.Call) (any, error) { return a.sendDocument(c, false) }
 
 // swagger is GET /swagger.json.
-func (a *siteAPI) swagger(c *rest.Call) (any, error) {
-	return a.sendDocument(c, true)
-}
+func (a *siteAPI) swagger(c *rest.Call) (any, error) { return a.sendDocument(c, true) }
 
 // sendDocument answers with the document. It includes the task types if the caller may use GET
 // /tasks.
 func (a *siteAPI) sendDocument(c *rest.Call, swagger bool) (any, error) {
-	f, err := a.describer.document(c.Server, a.catalog, documentKind{types: c.Authorize(rest.TokenOrSubmit) == nil, swagger: swagger})
+	f, err := a.describer.document(c.Server, a.catalog, documentKind{types: c.Authorize(rest.TokenOrSubmit) == nil,
+		swagger: swagger})
 	if err != nil {
 		return nil, err
 	}
-	h := c.Writer.Header()
+	h := c.Header()
 	h.Add("Vary", "Authorization")
 	return sendFile(c, f)
 }
@@ -207,7 +204,7 @@ func operation(rt *rest.Route, schemas *openapi.Schemas, anonymous *auth.Princip
 	if rt.CatchUp {
 		op.Doc = strings.TrimSpace(op.Doc + " The answer includes every change that any node has confirmed. " +
 			"A node that cannot reach a majority of the cluster answers with the data it has " +
-			"and the header `" + rest.StaleHeader + ": true`.")
+			"and the header `" + wire.StaleHeader + ": true`.")
 	}
 	if slices.Contains(auth.Scopes(), string(rt.Needs)) {
 		op.Scopes = []string{string(rt.Needs)}
@@ -254,7 +251,8 @@ func answers(rt *rest.Route, schemas *openapi.Schemas) []openapi.Answer {
 		ok.Content = jsonContent(schema)
 	}
 	if rt.Streams {
-		ok.Content = append(ok.Content, openapi.Content{Type: rest.TypeEvents[0]}, openapi.Content{Type: string(rest.JSONLines)})
+		ok.Content = append(ok.Content, openapi.Content{Type: rest.TypeEvents[0]}, openapi.Content{Type: string(
+			rest.JSONLines)})
 	}
 	if rt.OrLines {
 		ok.Name, ok.Content = "", append(ok.Content, openapi.Content{Type: string(rest.JSONLines)})
@@ -307,7 +305,8 @@ func jsonContent(schema any) []openapi.Content {
 
 // tags are the groups of operations on the documentation page.
 var tags = []openapi.Tag{
-	{Name: "Tasks"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"}, {Name: "Users and tokens"},
+	{Name: "Tasks"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"},
+	{Name: "Users and tokens"},
 	{Name: "Cluster"}, {Name: "Health"}, {Name: "Python client"}, {Name: "Documentation"},
 }
 

@@ -23,13 +23,11 @@ const pagePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // docsPage is GET /docs.
-func docsPage(c *rest.Call) (any, error) {
-	return sendPage(c, docsFiles()["index.html"], pagePolicy)
-}
+func docsPage(c *rest.Call) (any, error) { return sendPage(c, docsFiles()["index.html"], pagePolicy) }
 
 // sendPage answers with an HTML page. policy is its Content-Security-Policy.
 func sendPage(c *rest.Call, f *file, policy string) (any, error) {
-	h := c.Writer.Header()
+	h := c.Header()
 	h.Set("Content-Security-Policy", policy)
 	h.Set("Referrer-Policy", "no-referrer")
 	return sendFile(c, f)
@@ -37,7 +35,7 @@ func sendPage(c *rest.Call, f *file, policy string) (any, error) {
 
 // docsFile is GET /docs/:file.
 func docsFile(c *rest.Call) (any, error) {
-	f := docsFiles()[c.Params.ByName("file")]
+	f := docsFiles()[c.Param("file")]
 	if f == nil {
 		return nil, rest.ErrNoPath
 	}
@@ -144,7 +142,7 @@ var (
 // sendFile answers with a file, or with 304 if the client has it already. Unless the handler has
 // set another Cache-Control, browsers ask each time whether the file has changed.
 func sendFile(c *rest.Call, f *file) (any, error) {
-	h := c.Writer.Header()
+	h := c.Header()
 	if h["Cache-Control"] == nil {
 		h["Cache-Control"] = noCache
 	}

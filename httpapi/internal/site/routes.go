@@ -9,11 +9,9 @@ import (
 )
 
 // Answers that are neither a success nor a wire.Error.
-var (
-	notModified = []openapi.Answer{{
-		Status: 304, Doc: "The content has not changed since the ETag in If-None-Match.",
-	}}
-)
+var notModified = []openapi.Answer{{
+	Status: 304, Doc: "The content has not changed since the ETag in If-None-Match.",
+}}
 
 // siteAPI serves the dashboard, the OpenAPI document and the Python client.
 type siteAPI struct {

@@ -115,9 +115,7 @@ func (a *API) changeMany(
 		return r, err
 	}
 	r.skipped, r.next = []wire.SkippedTask{}, page.Next
-	ctx, cancel := c.Context()
-	defer cancel()
-	ctx = c.WithActor(ctx)
+	ctx := c.WriteContext()
 	var tasks []*fsm.Task
 	for _, t := range page.Tasks {
 		if p := mayChangeTask(c, t, how); p != nil {
@@ -183,9 +181,7 @@ func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (pa
 		return fsm.Page{}, p
 	}
 	f.Bytes = bytes
-	ctx, cancel := c.Context()
-	defer cancel()
-	if page, err = a.Tasks.List(ctx, f, rest.Linearizable); err != nil {
+	if page, err = a.Tasks.List(c.Context(), f, rest.Linearizable); err != nil {
 		return fsm.Page{}, err
 	}
 	return page, nil

@@ -12,7 +12,7 @@ import (
 
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.
 func (a *API) deleteTask(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	if p := MayChangeAny(c, "delete"); p != nil {
 		return nil, p
 	}
@@ -23,9 +23,7 @@ func (a *API) deleteTask(c *rest.Call) (any, error) {
 	if p := mayChangeTask(c, t, "delete"); p != nil {
 		return nil, p
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.deleteOne(c.WithActor(ctx), id); err != nil {
+	if err := a.deleteOne(c.WriteContext(), id); err != nil {
 		return nil, problem.OfWrite(err, id)
 	}
 	return wire.Deleted{ID: id, Status: "DELETED"}, nil

@@ -13,7 +13,7 @@ import (
 
 // explain is GET /task/:id/explain.
 func (a *API) explain(c *rest.Call) (any, error) {
-	t, err := Visible(c, a.Tasks, c.Params.ByName("id"))
+	t, err := Visible(c, a.Tasks, c.Param("id"))
 	if err != nil {
 		return nil, err
 	}
@@ -60,27 +60,21 @@ func (a *API) explainStep(c *rest.Call, t *fsm.Task) string {
 
 // taskStack is GET /task/:id/stack. It answers with the current stack trace of a running task.
 func (a *API) taskStack(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	if _, err := Visible(c, a.Tasks, id); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	stack, t, err := a.Tasks.Stack(ctx, id)
+	stack, t, err := a.Tasks.Stack(c.Context(), id)
 	switch {
 	case err != nil:
 		return nil, failTask(c, err, id)
 	case t.Parts != nil:
-		return nil, &problem.Problem{
-			Message: "This is a step with parts, which are tasks of their own. GET /task?workflow=" +
-				fsm.Key(t.Step.Workflow).String() + "&step=" + a.steps().name(t.Step) + " lists them.",
-			Code: wire.CodeNotRunning, IDs: []string{id}, Status: t.Status.String(),
-		}
+		return nil, problem.OfStatus(wire.CodeNotRunning, id, t.Status,
+			"This is a step with parts, which are tasks of their own. GET /task?workflow="+
+				fsm.Key(t.Step.Workflow).String()+"&step="+a.steps().name(t.Step)+" lists them.")
 	case t.Status != fsm.Status_STARTED:
-		return nil, &problem.Problem{
-			Message: fmt.Sprintf("This task is not running: it is %s.", t.Status),
-			Code:    wire.CodeNotRunning, IDs: []string{id}, Status: t.Status.String(),
-		}
+		return nil, problem.OfStatus(wire.CodeNotRunning, id, t.Status,
+			fmt.Sprintf("This task is not running: it is %s.", t.Status))
 	default:
 		return c.Raw(http.StatusOK, rest.TypeText, stack), nil
 	}

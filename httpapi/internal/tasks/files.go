@@ -62,7 +62,7 @@ func newFileView(f *fsm.File) wire.File {
 
 // file is GET /files/:sha256.
 func (a *API) file(c *rest.Call) (any, error) {
-	ref := taskpacks.File{Digest: c.Params.ByName("sha256")}
+	ref := taskpacks.File{Digest: c.Param("sha256")}
 	digest, _ := ref.SHA256()
 	size, p := a.Rules.For(&c.Sender).FindFile(c.Request.Context(), digest)
 	if p != nil {
@@ -76,7 +76,7 @@ func (a *API) file(c *rest.Call) (any, error) {
 
 // taskFiles is GET /task/:id/files.
 func (a *API) taskFiles(c *rest.Call) (any, error) {
-	t, err := Visible(c, a.Tasks, c.Params.ByName("id"))
+	t, err := Visible(c, a.Tasks, c.Param("id"))
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +105,7 @@ func (a *API) taskFiles(c *rest.Call) (any, error) {
 
 // taskFile is GET /task/:id/files/:name. The name may also be the SHA-256 of the file.
 func (a *API) taskFile(c *rest.Call) (any, error) {
-	t, err := Visible(c, a.Tasks, c.Params.ByName("id"))
+	t, err := Visible(c, a.Tasks, c.Param("id"))
 	if err != nil {
 		return nil, err
 	}
@@ -113,11 +113,11 @@ func (a *API) taskFile(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	name := c.Params.ByName("name")
+	name := c.Param("name")
 	f := findFile(slices.Concat(result, t.Files), name)
 	if f == nil {
-		return nil, &problem.Problem{Code: wire.CodeNotFound, Message: "The task has no file " + name + ". GET /task/" + t.ID() +
-			"/files lists its files."}
+		return nil, problem.New(wire.CodeNotFound, "The task has no file "+name+". GET /task/"+t.ID()+
+			"/files lists its files.")
 	}
 	return a.serveFile(c, f)
 }
@@ -139,7 +139,7 @@ func (a *API) resultFiles(t *fsm.Task) ([]*fsm.File, error) {
 	return files, nil
 }
 
-// FindFile returns the first file with a name or a SHA-256, nil if there is none.
+// findFile returns the first file with a name or a SHA-256, nil if there is none.
 func findFile(files []*fsm.File, name string) *fsm.File {
 	for _, f := range files {
 		if f.Name == name || hex.EncodeToString(f.Blob.Digest) == name {
@@ -184,7 +184,7 @@ func (a *API) serveFile(c *rest.Call, f *fsm.File) (any, error) {
 	if strings.HasPrefix(contentType, "text/") {
 		contentType += "; charset=utf-8"
 	}
-	h := c.Writer.Header()
+	h := c.Header()
 	h["Content-Type"] = []string{contentType}
 	h["Content-Disposition"] = []string{mime.FormatMediaType(disposition, map[string]string{"filename": f.Name})}
 	h["X-Content-Type-Options"] = rest.NoSniff

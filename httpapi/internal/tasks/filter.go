@@ -12,7 +12,6 @@ import (
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
-	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
 )
 
@@ -105,27 +104,4 @@ func NamesOf(statuses []fsm.Status) string {
 		names = append(names, s.String())
 	}
 	return strings.Join(names, ", ")
-}
-
-// count is GET /tasks/count.
-func (a *API) count(c *rest.Call) (any, error) {
-	f, consistency, err := a.ListFilter(c, 0)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	cursor := fsm.CursorAt(c.Server.Now())
-	counts, err := a.Tasks.Count(ctx, f, consistency)
-	if err != nil {
-		return nil, err
-	}
-	v := wire.Count{Tasks: map[string]int{}, More: counts.More, Cursor: cursor}
-	for status, n := range counts.Tasks {
-		if n > 0 {
-			v.Tasks[fsm.Status(status).String()] = n
-			v.Total += n
-		}
-	}
-	return v, nil
 }

@@ -103,9 +103,7 @@ func (a *API) taskItems(c *rest.Call) (any, error) {
 			return err
 		})
 		if errors.Is(err, ErrNoItems) {
-			p := &problem.Problem{
-				Code: wire.CodeNoItems, Message: "This task did not return a list. GET /task/" + id + " has its result.",
-			}
+			p := problem.New(wire.CodeNoItems, "This task did not return a list. GET /task/"+id+" has its result.")
 			if !c.Began() {
 				return p
 			}
@@ -131,7 +129,7 @@ func (a *API) taskItems(c *rest.Call) (any, error) {
 func (a *API) followTask(
 	c *rest.Call, contentType []string, read func(ctx context.Context, id string, follow bool, out *rest.Stream) error,
 ) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	follow, err := c.QueryFlag("follow")
 	if err != nil {
 		return nil, err
@@ -146,9 +144,7 @@ func (a *API) followTask(
 	}
 	ctx := c.Request.Context()
 	if !follow {
-		var cancel context.CancelFunc
-		ctx, cancel = c.Context()
-		defer cancel()
+		ctx = c.Context()
 	}
 	err = read(ctx, id, follow, c.Stream(contentType))
 	switch {

@@ -70,7 +70,7 @@ func (a *API) limits(c *rest.Call) (any, error) {
 
 // setLimit is PUT /limits/:type.
 func (a *API) setLimit(c *rest.Call) (any, error) {
-	taskType := c.Params.ByName("type")
+	taskType := c.Param("type")
 	var change admit.LimitChange
 	if err := c.ReadStruct(&change); err != nil {
 		return nil, err
@@ -78,19 +78,15 @@ func (a *API) setLimit(c *rest.Call) (any, error) {
 	put, faults := change.Command(taskType)
 	switch {
 	case auth.CheckAllowed([]string{taskType}) != nil:
-		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: taskType + " is not a task type. " +
-			"Limit a type such as pack.main.task, pack.* for all tasks of a pack together, or * for all tasks."}
+		return nil, problem.New(wire.CodeInvalid, taskType+" is not a task type. "+
+			"Limit a type such as pack.main.task, pack.* for all tasks of a pack together, or * for all tasks.")
 	case faults != nil:
 		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: faults[0].Message, Faults: faults}
 	case put.KeepRunning && put.KeepRate && put.KeepPaused:
-		return nil, &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: `The body changes nothing. Send {"running": 5}, {"rate": "100/m"} or {"paused": true}.`,
-		}
+		return nil, problem.New(wire.CodeInvalid,
+			`The body changes nothing. Send {"running": 5}, {"rate": "100/m"} or {"paused": true}.`)
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Limits.PutLimit(c.WithActor(ctx), put); err != nil {
+	if err := a.Limits.PutLimit(c.WriteContext(), put); err != nil {
 		return nil, failLimit(err, taskType)
 	}
 	return wire.Done{Name: taskType, Status: "changed"}, nil
@@ -98,10 +94,8 @@ func (a *API) setLimit(c *rest.Call) (any, error) {
 
 // removeLimit is DELETE /limits/:type.
 func (a *API) removeLimit(c *rest.Call) (any, error) {
-	taskType := c.Params.ByName("type")
-	ctx, cancel := c.Context()
-	defer cancel()
-	if err := a.Limits.RemoveLimit(c.WithActor(ctx), taskType); err != nil {
+	taskType := c.Param("type")
+	if err := a.Limits.RemoveLimit(c.WriteContext(), taskType); err != nil {
 		return nil, failLimit(err, taskType)
 	}
 	return wire.Done{Name: taskType, Status: "removed"}, nil
@@ -110,14 +104,10 @@ func (a *API) removeLimit(c *rest.Call) (any, error) {
 func failLimit(err error, taskType string) error {
 	switch problem.CodeOf(err) {
 	case wire.CodeNotFound:
-		return &problem.Problem{
-			Code: wire.CodeNotFound, Message: "There is no limit for " + taskType + ". GET /limits lists the limits.",
-		}
+		return problem.New(wire.CodeNotFound, "There is no limit for "+taskType+". GET /limits lists the limits.")
 	case fsm.ErrInvalid.Code(): // everything else was checked before
-		return &problem.Problem{
-			Code:    wire.CodeInvalid,
-			Message: fmt.Sprintf("There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits),
-		}
+		return problem.Newf(wire.CodeInvalid,
+			"There are already %d limits. Remove one, or limit a whole pack: pack.*", fsm.MaxTypeLimits)
 	default:
 		return problem.OfChange(err, "Repeating the request is safe.")
 	}

@@ -29,7 +29,7 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	if c.TokenProblem != nil {
 		return nil, c.TokenProblem
 	}
-	old, err := a.finishedTask(c, c.Params.ByName("id"), "retried")
+	old, err := a.finishedTask(c, c.Param("id"), "retried")
 	if err != nil {
 		return nil, err
 	}
@@ -138,9 +138,7 @@ const retriedByOther = "Another user has already retried this task. To run it ag
 // sendEarlierRetry answers if there already is a task with the id of the retry n. Callers can
 // choose ids, so that task is not necessarily a retry.
 func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask, wait time.Duration) (any, error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	t, err := a.Tasks.Task(ctx, n.CustomId, rest.Default)
+	t, err := a.Tasks.Task(c.Context(), n.CustomId, rest.Default)
 	same := err == nil && t.Type == n.Type && bytes.Equal(t.Args, n.Args) &&
 		bytes.Equal(t.ArgsBlob.GetDigest(), n.ArgsBlob.GetDigest())
 	switch {
@@ -149,7 +147,7 @@ func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask, wait time.Duration)
 	case same && c.MaySee(t):
 		return a.sendRetry(c, &fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n, wait)
 	default:
-		return nil, &problem.Problem{Code: "id_taken", Message: retriedByOther}
+		return nil, problem.New("id_taken", retriedByOther)
 	}
 }
 
@@ -175,20 +173,16 @@ func (a *API) finishedTask(c *rest.Call, id, purpose string) (t *fsm.Task, err e
 		return t, err
 	}
 	// This node may be behind, so ask the leader before refusing.
-	ctx, cancel := c.Context()
-	defer cancel()
-	t, err = a.Tasks.Task(ctx, id, rest.Linearizable)
+	t, err = a.Tasks.Task(c.Context(), id, rest.Linearizable)
 	if err != nil {
 		return nil, failTask(c, err, id)
 	}
 	if t.Status.Final() {
 		return t, nil
 	}
-	return nil, &problem.Problem{
-		Message: fmt.Sprintf("This task is %s. Only finished tasks can be %s; cancel it first with "+
-			"POST /task/%s/cancel or `pytasks task cancel`.", t.Status, purpose, id),
-		Code: wire.CodeUnfinished, IDs: []string{id}, Status: t.Status.String(),
-	}
+	return nil, problem.OfStatus(wire.CodeUnfinished, id, t.Status,
+		fmt.Sprintf("This task is %s. Only finished tasks can be %s; cancel it first with "+
+			"POST /task/%s/cancel or `pytasks task cancel`.", t.Status, purpose, id))
 }
 
 // ReserveArgs reserves memory for the large args of tasks until ReleaseBody.

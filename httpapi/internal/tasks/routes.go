@@ -16,86 +16,6 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// Error codes that several routes share.
-var (
-	SubmitErrors = slices.Concat(rest.BodyErrors, rest.WriteErrors, []string{
-		wire.CodeUnknownType, wire.CodeUnknownRelease, wire.CodeInvalid, wire.CodeNoFile,
-		"id_taken", "key_reused", "queue_full", wire.CodeDiskFull,
-		"no_pack", wire.CodeBusy, "upgrade_needed",
-	})
-)
-
-// Answers that are neither a success nor a wire.Error.
-var (
-	partOfFile = []openapi.Answer{
-		{Status: 206, Doc: "The part of the file that the Range header asks for."},
-		{Status: 304, Doc: "The content has not changed since the ETag in If-None-Match."},
-		{Status: 416, Doc: "The file does not have the part that the Range header asks for."},
-	}
-)
-
-// bulkDoc describes how to change all tasks that match a filter.
-const bulkDoc = "Each request changes up to `limit` tasks. " +
-	"Repeat it with `?cursor=` until the answer has no `next_cursor`."
-
-// The parameters of the routes.
-var (
-	waitTimeoutParam = rest.InQuery("timeout",
-		"End the answer after this time: seconds, or with a unit (`10m`). The default is to wait for all tasks.", rest.AnyString)
-	retryReleaseParam = rest.InQuery("release",
-		"The release to run the tasks on. By default, tasks of scripts run the same version again, and other tasks run "+
-			"on the current release of their pack. `latest` is the newest version of a script that the owner of the task "+
-			"has run.", rest.AnyString)
-	IdempotencyParam = rest.Shared(openapi.Param{
-		Name: "Idempotency-Key", In: openapi.InHeader,
-		Doc: "Makes it safe to repeat the request: the same request with the same key gets the first answer again. " +
-			"The cluster remembers a key for 24 h, unless there are too many newer ones (1,000,000 by default).",
-		Schema: openapi.MustParse(fmt.Sprintf(`{"type":"string","minLength":1,"maxLength":%d}`, maxIdempotencyKey)),
-	})
-	runParams = slices.Concat([]openapi.Param{rest.WaitParam}, rest.OptionParams(), []openapi.Param{IdempotencyParam})
-	// filterParams select tasks.
-	filterParams = []openapi.Param{
-		rest.InQuery("id", "Only tasks whose id begins with this.", rest.AnyString),
-		{
-			Name: "status", In: openapi.InQuery, Doc: "Only tasks with one of these statuses.", Many: true,
-			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
-		},
-		rest.InQuery("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack.", rest.AnyString),
-		rest.InQuery("tag", "Only tasks with this tag.", rest.AnyString),
-		rest.InQuery("owner", "Only tasks of this user.", rest.AnyString),
-		rest.InQuery("node", "Only tasks whose last attempt was on this node.", rest.AnyString),
-		rest.InQuery("error", "Only failed tasks with this text in the type or the message of their error. "+
-			"Upper and lower case make no difference.", rest.AnyString),
-		rest.InQuery("cause", "Only failed tasks of one group: the `cause` from `GET /tasks/failures`.", rest.AnyString),
-		rest.InQuery("since", "Only tasks that were created since this time: RFC 3339, or how long ago it was (`1h`).", rest.AnyString),
-		rest.InQuery("until", "Only tasks that were created before this time.", rest.AnyString),
-		rest.InQuery("retried", "Only tasks that have a retry, or with `false`, only those that have none.", `{"type":"boolean"}`),
-		rest.InQuery("workflow", "Only tasks of the workflow with this id.", rest.AnyString),
-		rest.InQuery("step", "Only the task of this step, and those of its parts. Requires `workflow`.", rest.AnyString),
-	}
-	failuresParams = append(
-		slices.DeleteFunc(slices.Clone(filterParams), func(p openapi.Param) bool { return p.Name == "status" }),
-		rest.LimitParam(MaxLimit, DefaultLimit), rest.ConsistencyParam,
-	)
-	listParams = append(slices.Clip(filterParams),
-		rest.LimitParam(MaxLimit, DefaultLimit),
-		rest.CursorParam,
-		rest.ConsistencyParam,
-		rest.InQuery("fields", "Also return these fields, separated by commas: `args`, `result`, `preview` (the beginning of the "+
-			"args) and `retried_as`. A page ends early after 8 MiB of them.", rest.AnyString),
-	)
-	bulkParams = append(slices.Clip(filterParams),
-		rest.InQuery("all", "Change all tasks. Required if there is no filter.", rest.Flag),
-		rest.LimitParam(MaxLimit, MaxLimit),
-		rest.CursorParam,
-	)
-	fileNameParam = rest.InQuery("name", "The name of the file. Without a Content-Type header, the type follows from its "+
-		"extension.", rest.AnyString)
-	omitArgsParam = rest.InQuery("omit_args", "Leave out the `args`, which may be large.", rest.Flag)
-	followParam   = rest.InQuery("follow", "Continue until the task is finished.",
-		`{"type":"string","enum":["1","0","true","false"]}`)
-)
-
 // API serves tasks, their files and the limits of task types.
 type API struct {
 	Tasks     Tasks
@@ -151,7 +71,8 @@ func (a *API) Routes() []rest.Route {
 			Method: "DELETE", Pattern: "/task/:id", Needs: rest.TokenOrSubmit, Handle: a.deleteTask,
 			ID: "deleteTask", Summary: "Delete a finished task with its result, its log and its files",
 			Answer: wire.Deleted{},
-			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "upgrade_needed"),
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict",
+				"upgrade_needed"),
 		},
 		{
 			Method: "POST", Pattern: "/task/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel,
@@ -177,7 +98,7 @@ func (a *API) Routes() []rest.Route {
 			Doc: "With `Accept: application/x-ndjson`, each line is `{\"after\", \"text\"}`, or has `base64` instead " +
 				"of `text`. Empty lines keep the connection open. The last line is `{\"end\": true}`.",
 			Params: []openapi.Param{
-				followParam, rest.InQuery("after", "For JSON lines: continue after the line that had this `after`.", rest.AnyString),
+				followParam, rest.Text("after", "For JSON lines: continue after the line that had this `after`."),
 			},
 			Answer: rest.PlainText, OrLines: true, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
 		},
@@ -187,7 +108,8 @@ func (a *API) Routes() []rest.Route {
 			Doc: "It looks like a Python traceback. This works for tasks in Python, and for the Go tasks that are part of " +
 				"pytasks. The task keeps running.",
 			Answer: rest.PlainText,
-			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, wire.CodeNotRunning, wire.CodeNoStack, wire.CodeBusy, "upgrade_needed"),
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, wire.CodeNotRunning, wire.CodeNoStack, wire.CodeBusy,
+				"upgrade_needed"),
 		},
 		{
 			Method: "GET", Pattern: "/task/:id/items", Needs: rest.TokenOrSubmit, Handle: a.taskItems,
@@ -290,3 +212,80 @@ func (a *API) Routes() []rest.Route {
 		},
 	}
 }
+
+// SubmitErrors are the error codes of routes that queue tasks.
+var SubmitErrors = slices.Concat(rest.BodyErrors, rest.WriteErrors, []string{
+	wire.CodeUnknownType, wire.CodeUnknownRelease, wire.CodeInvalid, wire.CodeNoFile,
+	"id_taken", "key_reused", "queue_full", wire.CodeDiskFull,
+	"no_pack", wire.CodeBusy, "upgrade_needed",
+})
+
+// Answers that are neither a success nor a wire.Error.
+var partOfFile = []openapi.Answer{
+	{Status: 206, Doc: "The part of the file that the Range header asks for."},
+	{Status: 304, Doc: "The content has not changed since the ETag in If-None-Match."},
+	{Status: 416, Doc: "The file does not have the part that the Range header asks for."},
+}
+
+// bulkDoc describes how to change all tasks that match a filter.
+const bulkDoc = "Each request changes up to `limit` tasks. " +
+	"Repeat it with `?cursor=` until the answer has no `next_cursor`."
+
+// The parameters of the routes.
+var (
+	waitTimeoutParam = rest.Text("timeout",
+		"End the answer after this time: seconds, or with a unit (`10m`). The default is to wait for all tasks.")
+	retryReleaseParam = rest.Text("release",
+		"The release to run the tasks on. By default, tasks of scripts run the same version again, and other tasks run "+
+			"on the current release of their pack. `latest` is the newest version of a script that the owner of the task "+
+			"has run.")
+	IdempotencyParam = rest.Shared(openapi.Param{
+		Name: "Idempotency-Key", In: openapi.InHeader,
+		Doc: "Makes it safe to repeat the request: the same request with the same key gets the first answer again. " +
+			"The cluster remembers a key for 24 h, unless there are too many newer ones (1,000,000 by default).",
+		Schema: openapi.MustParse(fmt.Sprintf(`{"type":"string","minLength":1,"maxLength":%d}`, maxIdempotencyKey)),
+	})
+	runParams = slices.Concat([]openapi.Param{rest.WaitParam}, rest.OptionParams(), []openapi.Param{IdempotencyParam})
+	// filterParams select tasks.
+	filterParams = []openapi.Param{
+		rest.Text("id", "Only tasks whose id begins with this."),
+		{
+			Name: "status", In: openapi.InQuery, Doc: "Only tasks with one of these statuses.", Many: true,
+			Schema: openapi.MustParse(wire.Status("").JSONSchema()),
+		},
+		rest.Text("type", "Only tasks of this type. `*` stands for any text: `pack.*` means all tasks of a pack."),
+		rest.Text("tag", "Only tasks with this tag."),
+		rest.Text("owner", "Only tasks of this user."),
+		rest.Text("node", "Only tasks whose last attempt was on this node."),
+		rest.Text("error", "Only failed tasks with this text in the type or the message of their error. "+
+			"Upper and lower case make no difference."),
+		rest.Text("cause", "Only failed tasks of one group: the `cause` from `GET /tasks/failures`."),
+		rest.Text("since", "Only tasks that were created since this time: RFC 3339, or how long ago it was (`1h`)."),
+		rest.Text("until", "Only tasks that were created before this time."),
+		rest.InQuery("retried", "Only tasks that have a retry, or with `false`, only those that have none.",
+			`{"type":"boolean"}`),
+		rest.Text("workflow", "Only tasks of the workflow with this id."),
+		rest.Text("step", "Only the task of this step, and those of its parts. Requires `workflow`."),
+	}
+	failuresParams = append(
+		slices.DeleteFunc(slices.Clone(filterParams), func(p openapi.Param) bool { return p.Name == "status" }),
+		rest.LimitParam(MaxLimit, DefaultLimit), rest.ConsistencyParam,
+	)
+	listParams = append(slices.Clip(filterParams),
+		rest.LimitParam(MaxLimit, DefaultLimit),
+		rest.CursorParam,
+		rest.ConsistencyParam,
+		rest.Text("fields", "Also return these fields, separated by commas: `args`, `result`, `preview` (the beginning of the "+
+			"args) and `retried_as`. A page ends early after 8 MiB of them."),
+	)
+	bulkParams = append(slices.Clip(filterParams),
+		rest.Flag("all", "Change all tasks. Required if there is no filter."),
+		rest.LimitParam(MaxLimit, MaxLimit),
+		rest.CursorParam,
+	)
+	fileNameParam = rest.Text("name", "The name of the file. Without a Content-Type header, the type follows from its "+
+		"extension.")
+	omitArgsParam = rest.Flag("omit_args", "Leave out the `args`, which may be large.")
+	followParam   = rest.InQuery("follow", "Continue until the task is finished.",
+		`{"type":"string","enum":["1","0","true","false"]}`)
+)

@@ -24,7 +24,7 @@ func (f *stepFinder) refuse(t *fsm.Task) *problem.Problem {
 		advice = fmt.Sprintf(` To run it and the steps that need its result again, send {"from": "%s"} to `+
 			"POST /workflows/%s/rerun, or use `pytasks workflow rerun %s --from %s`.", name, id, id, name)
 	}
-	return &problem.Problem{Code: "conflict", Message: "This task is a step of a workflow." + advice}
+	return problem.New("conflict", "This task is a step of a workflow."+advice)
 }
 
 // appendStepOf writes the workflow and the step that a task belongs to, if any.
@@ -82,8 +82,7 @@ func MaySeeWorkflow(c *rest.Call, w *fsm.Workflow) bool { return c.MaySee(&fsm.T
 func (a *API) checkStep(c *rest.Call, id, name string) *problem.Problem {
 	w, err := a.Workflows.Workflow(id)
 	if problem.CodeOf(err) == wire.CodeNotFound { // another node may have started it a moment ago
-		ctx, cancel := c.Context()
-		defer cancel()
+		ctx := c.Context()
 		var state *fsm.WorkflowState
 		if state, err = a.Workflows.ReadWorkflow(ctx, id, rest.Default); err == nil {
 			w = state.Workflow
@@ -101,7 +100,7 @@ func (a *API) checkStep(c *rest.Call, id, name string) *problem.Problem {
 	if slices.Contains(names, name) {
 		return nil
 	}
-	return &problem.Problem{Code: wire.CodeBadRequest, Message: refs.UnknownStep(name, names).Error()}
+	return problem.New(wire.CodeBadRequest, refs.UnknownStep(name, names).Error())
 }
 
 func StepNames(w *fsm.Workflow) []string {
@@ -113,9 +112,6 @@ func StepNames(w *fsm.Workflow) []string {
 }
 
 func NoSuchWorkflow(id string) *problem.Problem {
-	return &problem.Problem{
-		Code: wire.CodeNotFound,
-		Message: "There is no workflow with the id " + id +
-			". To find one by its name, use GET /workflows?name=NAME.",
-	}
+	return problem.New(wire.CodeNotFound, "There is no workflow with the id "+id+
+		". To find one by its name, use GET /workflows?name=NAME.")
 }

@@ -3,7 +3,6 @@ package tasks
 import (
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"maps"
 	"net/http"
 	"time"
@@ -46,7 +45,7 @@ func (a *API) run(c *rest.Call) (any, error) {
 		return nil, p
 	}
 	request := admit.ReadQueryTask(c.Query)
-	request.TaskType, request.Args = jsonbuf.Quoted(c.Params.ByName("type")), args
+	request.TaskType, request.Args = jsonbuf.Quoted(c.Param("type")), args
 	options := maps.Clone(c.Query)
 	delete(options, "wait") // does not change what is queued
 	return a.submitOne(c, &request, body, []byte("\n?"+options.Encode()))
@@ -129,9 +128,7 @@ func (a *API) Repeated(c *rest.Call, k idempotencyKey, p *problem.Problem) (*fsm
 	if k.Key == "" || errors.Is(p.Err, fsm.ErrNoLeader) { // after a 503, the client tries again anyway
 		return nil, p
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	out, err := a.Tasks.Repeated(c.WithActor(ctx), &fsm.Submit{IdempotencyKey: k.Key, BodyHash: k.Hash})
+	out, err := a.Tasks.Repeated(c.WriteContext(), &fsm.Submit{IdempotencyKey: k.Key, BodyHash: k.Hash})
 	if errors.Is(err, fsm.ErrKeyReused) || err == nil && out == nil {
 		return nil, p
 	}
@@ -158,11 +155,8 @@ func ReadIdempotencyKey(c *rest.Call, content ...[]byte) (k idempotencyKey, err 
 		valid = valid && key[i] >= 0x20 && key[i] < 0x7F
 	}
 	if !valid {
-		return k, &problem.Problem{
-			Code: wire.CodeBadRequest,
-			Message: fmt.Sprintf(
-				"Send one Idempotency-Key header of 1 to %d printable ASCII characters.", maxIdempotencyKey),
-		}
+		return k, problem.Newf(wire.CodeBadRequest,
+			"Send one Idempotency-Key header of 1 to %d printable ASCII characters.", maxIdempotencyKey)
 	}
 	if c.TokenProblem != nil {
 		// Keys belong to users. If the token expired before a client repeats its request, the key
@@ -219,7 +213,7 @@ func IDsOf(tasks []*fsm.NewTask) []string {
 // otherwise with its id.
 func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string, wait time.Duration) (any, error) {
 	id := out.Ids[0]
-	c.Writer.Header()["Location"] = []string{"/task/" + id}
+	c.Header()["Location"] = []string{"/task/" + id}
 	status := http.StatusOK
 	if wait > 0 {
 		if t, err := a.waitFor(c, id, wait); err == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -15,17 +14,9 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-const (
-	DefaultLimit = 50   // of GET /task
-	MaxLimit     = 1000 // of all requests that take the filters of GET /task
-	// maxListBytes is about how many bytes of args and results a page of GET /task has at most.
-	maxListBytes = 8 << 20
-	previewBytes = 200 // length of the preview of args in lists
-)
-
 // getTask is GET /task/:id.
 func (a *API) getTask(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	wait, err := rest.ParseWait(c.Query)
 	if err != nil {
 		return nil, err
@@ -45,9 +36,7 @@ func (a *API) getTask(c *rest.Call) (any, error) {
 			status = waitStatus(t)
 		}
 	} else {
-		ctx, cancel := c.Context()
-		defer cancel()
-		t, err = a.Tasks.Task(ctx, id, consistency)
+		t, err = a.Tasks.Task(c.Context(), id, consistency)
 	}
 	if err == nil && !c.MaySee(t) {
 		err = fsm.ErrNotFound
@@ -83,9 +72,7 @@ type TaskReader interface {
 
 // Visible returns a task that the caller may see.
 func Visible(c *rest.Call, from TaskReader, id string) (t *fsm.Task, err error) {
-	ctx, cancel := c.Context()
-	defer cancel()
-	t, err = from.Task(ctx, id, rest.Default)
+	t, err = from.Task(c.Context(), id, rest.Default)
 	if err == nil && !c.MaySee(t) {
 		err = fsm.ErrNotFound
 	}
@@ -96,23 +83,20 @@ func Visible(c *rest.Call, from TaskReader, id string) (t *fsm.Task, err error) 
 }
 
 // failTask returns the error for a failed read of one task.
-func failTask(c *rest.Call, err error, id string) error {
-	return c.FailFind(err, noSuchTask(id))
-}
+func failTask(c *rest.Call, err error, id string) error { return c.FailFind(err, noSuchTask(id)) }
 
 func noSuchTask(id string) *problem.Problem {
-	return &problem.Problem{Code: wire.CodeNotFound, Message: "There is no task with the id " + id + "."}
+	return problem.New(wire.CodeNotFound, "There is no task with the id "+id+".")
 }
 
 // cancel is POST /task/:id/cancel. Cancelling a task twice succeeds, so that a caller who got no
 // answer can repeat the request.
 func (a *API) cancel(c *rest.Call) (any, error) {
-	id := c.Params.ByName("id")
+	id := c.Param("id")
 	if err := a.mayCancel(c, id); err != nil {
 		return nil, err
 	}
-	ctx, cancel := c.Context()
-	defer cancel()
+	ctx := c.Context()
 	out, err := a.Tasks.Cancel(c.WithActor(ctx), id)
 	status := fsm.Status_REVOKED
 	switch code := problem.CodeOf(err); {
@@ -130,9 +114,7 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 		return nil, problem.OfWrite(err, id)
 	}
 	if status != fsm.Status_REVOKED {
-		return nil, &problem.Problem{
-			Message: "The task has already finished.", Code: wire.CodeFinished, IDs: []string{id}, Status: status.String(),
-		}
+		return nil, problem.OfStatus(wire.CodeFinished, id, status, "The task has already finished.")
 	}
 	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
 }
@@ -170,58 +152,8 @@ func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
 	if c.Caller.May(auth.TasksWrite) || c.Caller.Owns(t.Owner) {
 		return nil
 	}
-	return problem.Forbidden("This is another user's task. To " + how + " it, you need the `" + auth.TasksWrite + "` scope.")
-}
-
-// list is GET /task. It returns the caller's tasks, or all tasks if the caller has the scope
-// tasks:read. Args and results may be large, so items include them only with ?fields=, and a page
-// ends early when it has maxListBytes of them.
-func (a *API) list(c *rest.Call) (any, error) {
-	var show shownFields
-	for name := range strings.FieldsFuncSeq(c.Query.Get("fields"), func(r rune) bool { return r == ',' }) {
-		switch name {
-		case "args":
-			show.args = true
-		case "result":
-			show.result = true
-		case "preview":
-			show.preview = true
-		case "retried_as":
-			show.retriedAs = true
-		default:
-			return nil, problem.BadRequest("fields must be any of args, result, preview and retried_as, separated by commas; " +
-				"all other fields are always included")
-		}
-	}
-	f, consistency, err := a.ListFilter(c, DefaultLimit)
-	if err != nil {
-		return nil, err
-	}
-	if show.args || show.result {
-		f.Bytes = maxListBytes
-	}
-	if show.preview {
-		f.Preview = previewBytes
-	}
-	ctx, cancel := c.Context()
-	defer cancel()
-	page, err := a.Tasks.List(ctx, f, consistency)
-	if err != nil {
-		return nil, err
-	}
-	e := a.encoder(c)
-	b := append(c.Buf[:0], `{"items":[`...)
-	for i, t := range page.Tasks {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = e.appendSummary(b, t, show)
-	}
-	b = append(b, ']')
-	if page.Next != "" {
-		b = jsonbuf.Text(b, "next_cursor", page.Next)
-	}
-	return e.sendTasks(http.StatusOK, append(b, '}'))
+	return problem.Forbidden("This is another user's task. To " + how + " it, you need the `" + auth.TasksWrite +
+		"` scope.")
 }
 
 // listTypes is GET /tasks.

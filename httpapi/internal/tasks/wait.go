@@ -3,7 +3,6 @@ package tasks
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 
@@ -33,10 +32,8 @@ func (a *API) waitTasks(c *rest.Call) (any, error) {
 	}
 	c.ReleaseBody() // now, because waiting may take long
 	if len(body.IDs) > maxWaitIDs {
-		return nil, &problem.Problem{
-			Code:    wire.CodeTooLarge,
-			Message: fmt.Sprintf("One request can wait for up to %d tasks. Send several requests.", maxWaitIDs),
-		}
+		return nil, problem.Newf(wire.CodeTooLarge,
+			"One request can wait for up to %d tasks. Send several requests.", maxWaitIDs)
 	}
 	ctx := c.Request.Context()
 	if text := c.Query.Get("timeout"); text != "" {
@@ -50,10 +47,8 @@ func (a *API) waitTasks(c *rest.Call) (any, error) {
 	}
 	defer a.watched.Add(-int64(len(body.IDs)))
 	if a.watched.Add(int64(len(body.IDs))) > maxWatched {
-		return nil, &problem.Problem{
-			Code:    wire.CodeBusy,
-			Message: "Too many clients wait for tasks at this node. Try again later, or use another node.",
-		}
+		return nil, problem.New(wire.CodeBusy,
+			"Too many clients wait for tasks at this node. Try again later, or use another node.")
 	}
 
 	a.Streams.Inc()
@@ -106,7 +101,7 @@ func (l *taskLines) Finished(t *fsm.Task) error {
 	blobs, closeBlobs, err := l.openBlobs()
 	if err != nil {
 		l.Buf = l.Buf[:start]
-		return l.addProblem(t.ID(), &problem.Problem{Code: problem.CodeOf(err), Message: problem.TextOf(err)})
+		return l.addProblem(t.ID(), problem.New(problem.CodeOf(err), problem.TextOf(err)))
 	}
 	defer closeBlobs()
 	for i, b := range blobs {
@@ -160,7 +155,7 @@ func (l *taskLines) Flush() error {
 
 // end adds a last line that says why there are no more tasks.
 func (l *taskLines) end(code, message string) {
-	l.Buf = append(l.Buf, rest.ProblemLine(&problem.Problem{Code: code, Message: message})...)
+	l.Buf = append(l.Buf, rest.ProblemLine(problem.New(code, message))...)
 	_ = l.Flush() // an error means that the client has gone
 }
 
