@@ -131,15 +131,8 @@ func (r *itemReader) readParts(ctx context.Context, step *fsm.Task) error {
 		if result == nil {
 			break
 		}
-		if err := json.Compact(&lines, result); err != nil {
+		if err := r.add(&lines, result); err != nil {
 			return err
-		}
-		lines.WriteByte('\n')
-		if lines.Len() >= itemsChunk {
-			if err := r.pass(lines.Bytes()); err != nil {
-				return err
-			}
-			lines.Reset()
 		}
 	}
 	return r.pass(lines.Bytes())
@@ -147,6 +140,19 @@ func (r *itemReader) readParts(ctx context.Context, step *fsm.Task) error {
 
 // itemsChunk is how many bytes of a result are passed to out together.
 const itemsChunk = 64 << 10
+
+// add adds an item to lines, and passes them to out when they are a chunk.
+func (r *itemReader) add(lines *bytes.Buffer, item []byte) error {
+	if err := json.Compact(lines, item); err != nil {
+		return err
+	}
+	lines.WriteByte('\n')
+	if lines.Len() < itemsChunk {
+		return nil
+	}
+	defer lines.Reset()
+	return r.pass(lines.Bytes())
+}
 
 // readResult passes those items of the result to out that were not read while the task was running.
 func (r *itemReader) readResult(ctx context.Context, task *fsm.Task) error {
@@ -168,15 +174,8 @@ func (r *itemReader) readResult(ctx context.Context, task *fsm.Task) error {
 		if n < r.count {
 			continue
 		}
-		if err := json.Compact(&lines, item); err != nil {
+		if err := r.add(&lines, item); err != nil {
 			return err
-		}
-		lines.WriteByte('\n')
-		if lines.Len() >= itemsChunk {
-			if err := r.pass(lines.Bytes()); err != nil {
-				return err
-			}
-			lines.Reset()
 		}
 	}
 	return r.pass(lines.Bytes())

@@ -110,6 +110,8 @@ var (
 		func(p httpapi.PackView) string { return p.Name + "\t" + p.Kind + " " + p.Version })
 	completeLimits = completeFrom((*client.Client).Limits,
 		func(l httpapi.TypeLimitView) string { return l.Type + "\t" + limitText(l) })
+	completeSchedules = completeFrom((*client.Client).Schedules,
+		func(s httpapi.ScheduleView) string { return s.Name + "\t" + whenOf(&s) })
 	completeWebhooks = completeFrom((*client.Client).Webhooks,
 		func(w httpapi.WebhookView) string { return w.Name + "\t" + w.State })
 )

@@ -148,6 +148,22 @@ func thousands(n int64) string {
 	return sign + digits
 }
 
+// showRun returns the RunE of a command that shows the one thing that its argument names.
+func showRun[T any](
+	c *cli, read func(*client.Client, context.Context, string) (T, json.RawMessage, error), show func(T) error,
+) runFunc {
+	return c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		item, raw, err := read(api, ctx, args[0])
+		if err != nil {
+			return err
+		}
+		if c.json {
+			return c.printJSON(raw)
+		}
+		return show(item)
+	})
+}
+
 // listMethod is a method of the client that returns a list, also as JSON.
 type listMethod[T any] func(*client.Client, context.Context) ([]T, json.RawMessage, error)
 

@@ -82,16 +82,7 @@ func (c *cli) packShowCommand() *cobra.Command {
 		Example: `  pytasks pack show hello`,
 		Args:    exactly("NAME"),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		p, raw, err := api.Pack(ctx, args[0])
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		return c.showPack(p)
-	})
+	cmd.RunE = showRun(c, (*client.Client).Pack, c.showPack)
 	return c.completeFirst(cmd, completePacks)
 }
 

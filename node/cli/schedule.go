@@ -83,7 +83,13 @@ daylight saving.`,
 			return err
 		}
 		set, raw, err := api.SetSchedule(ctx, s)
-		return c.printSchedule(set, raw, err)
+		switch {
+		case err != nil:
+			return err
+		case c.json:
+			return c.printJSON(raw)
+		}
+		return c.printNextRuns(set)
 	})
 	return cmd
 }
@@ -127,13 +133,9 @@ func (c *cli) taskOfSchedule(
 	return task, c.readArgs(ctx, api, task, schema, args[1:])
 }
 
-// printSchedule prints the outcome of a change: the next times of the schedule, or the error.
-func (c *cli) printSchedule(s *httpapi.ScheduleView, raw json.RawMessage, err error) error {
+// printNextRuns prints when a schedule runs next.
+func (c *cli) printNextRuns(s *httpapi.ScheduleView) (err error) {
 	switch {
-	case err != nil:
-		return err
-	case c.json:
-		return c.printJSON(raw)
 	case s.Paused:
 		_, err = fmt.Fprintf(c.out, "%s is paused\n", s.Name)
 	case len(s.NextRuns) == 0:
@@ -220,16 +222,7 @@ func (c *cli) scheduleGetCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{
 		Use: "get NAME", Short: "Show a schedule with its next and its last runs", Args: exactly("NAME"),
 	})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		s, raw, err := api.Schedule(ctx, args[0])
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(raw)
-		}
-		return c.showSchedule(s)
-	})
+	cmd.RunE = showRun(c, (*client.Client).Schedule, c.showSchedule)
 	return c.completeFirst(cmd, completeSchedules)
 }
 
@@ -238,17 +231,12 @@ func (c *cli) showSchedule(s *httpapi.ScheduleView) error {
 	if s.Paused {
 		paused = "yes; to run it again: pytasks schedule resume " + s.Name
 	}
-	table := c.table()
-	for _, line := range [][2]string{
+	table := c.details("", [][2]string{
 		{"name", s.Name}, {"when", whenOf(s)}, {"timezone", s.Timezone},
 		{"type", typeOf(s)}, {"task", string(s.Task)}, {"workflow", string(s.Workflow)},
 		{"missed", s.Missed}, {"overlap", s.Overlap}, {"owner", s.Owner}, {"pack", s.Pack},
 		{"paused", paused}, {"problem", s.Problem},
-	} {
-		if line[1] != "" {
-			table.Row(line[:]...)
-		}
-	}
+	})
 	for _, at := range s.NextRuns {
 		table.Row("next", at.Format(time.DateTime))
 	}
@@ -294,10 +282,7 @@ func (c *cli) scheduleChangeCommand(
 	change func(*client.Client, context.Context, string) (*httpapi.ScheduleView, json.RawMessage, error),
 ) *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{Use: use, Short: short, Args: exactly("NAME")})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		s, raw, err := change(api, ctx, args[0])
-		return c.printSchedule(s, raw, err)
-	})
+	cmd.RunE = showRun(c, change, c.printNextRuns)
 	return c.completeFirst(cmd, completeSchedules)
 }
 
@@ -309,13 +294,4 @@ func (c *cli) scheduleRemoveCommand() *cobra.Command {
 		return api.RemoveSchedule(ctx, args[0])
 	})
 	return c.completeFirst(cmd, completeSchedules)
-}
-
-func completeSchedules(ctx context.Context, api *client.Client) ([]string, error) {
-	schedules, _, err := api.Schedules(ctx)
-	var words []string
-	for _, s := range schedules {
-		words = append(words, s.Name+"\t"+whenOf(&s))
-	}
-	return words, err
 }

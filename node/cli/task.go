@@ -1,9 +1,9 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
@@ -171,13 +171,20 @@ func (c *cli) showTask(t *client.Task, page string) error {
 // taskPrinter returns a function that prints a list of tasks page by page.
 func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error {
 	if c.json {
-		first := true
+		lead := "[" // the pages form one array
 		return func(page []*client.Task, last bool) error {
-			var raws []json.RawMessage
+			var text bytes.Buffer
 			for _, t := range page {
-				raws = append(raws, t.Raw)
+				fmt.Fprintf(&text, "%s%s", lead, t.Raw)
+				lead = ",\n"
 			}
-			return c.printList(raws, &first, last)
+			if last && lead == "[" {
+				text.WriteString("[]\n")
+			} else if last {
+				text.WriteString("]\n")
+			}
+			_, err := text.WriteTo(c.out)
+			return err
 		}
 	}
 	heading := []string{"ID", "TYPE", "STATUS", "ATTEMPT", "NODE", "CREATED", "TOOK"}
@@ -228,29 +235,6 @@ func truncate(text string) string {
 		n++
 	}
 	return text
-}
-
-// printList prints a JSON array in several parts.
-func (c *cli) printList(part []json.RawMessage, first *bool, last bool) error {
-	for _, raw := range part {
-		lead := ",\n"
-		if *first {
-			lead = "["
-		}
-		*first = false
-		if _, err := fmt.Fprintf(c.out, "%s%s", lead, raw); err != nil {
-			return err
-		}
-	}
-	if !last {
-		return nil
-	}
-	end := "]\n"
-	if *first {
-		end = "[]\n"
-	}
-	_, err := fmt.Fprint(c.out, end)
-	return err
 }
 
 // duration returns how long the last attempt of a finished task ran.
