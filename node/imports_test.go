@@ -75,7 +75,21 @@ func TestClientHasNoServer(t *testing.T) {
 	}
 }
 
-// TestTestToolsNotLinked checks that the program contains nothing from node/test.
+// TestAdmissionHasNoHTTP checks that the checks of new tasks work without a request, as schedules need.
+func TestAdmissionHasNoHTTP(t *testing.T) {
+	all := modulePackages(t)
+	for _, path := range []string{"admit", "access", "problem"} {
+		i := slices.IndexFunc(all, func(p goPackage) bool { return p.ImportPath == "pytasks/httpapi/internal/"+path })
+		if i < 0 {
+			t.Fatalf("there is no package %s", path)
+		}
+		if imports := all[i].Imports; slices.Contains(imports, "net/http") || slices.Contains(imports, "pytasks/httpapi/internal/rest") {
+			t.Errorf("%s imports %v, want neither net/http nor rest", path, imports)
+		}
+	}
+}
+
+// TestTestToolsNotLinked checks that the program contains nothing from node/test and apitest.
 func TestTestToolsNotLinked(t *testing.T) {
 	for _, p := range modulePackages(t) {
 		if inTest(p.ImportPath) {
@@ -101,8 +115,10 @@ func TestHistoryIsIndependent(t *testing.T) {
 	}
 }
 
-// inTest reports whether a package belongs to the whole-cluster tests and their tools.
-func inTest(path string) bool { return strings.HasPrefix(path+"/", "pytasks/node/test/") }
+// inTest reports whether a package belongs to the whole-cluster tests, or is a tool of tests.
+func inTest(path string) bool {
+	return strings.HasPrefix(path+"/", "pytasks/node/test/") || path == "pytasks/httpapi/internal/apitest"
+}
 
 type goPackage struct {
 	ImportPath string
