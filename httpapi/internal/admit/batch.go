@@ -13,6 +13,16 @@ import (
 	"pytasks/taskpacks/rawjson"
 )
 
+const (
+	// maxBatch is how many tasks one POST /tasks/batch may contain.
+	maxBatch = 10_000
+	// maxFaults is how many faults the answer to a batch lists at most.
+	maxFaults = 100
+)
+
+// NeedTasks begins like the message of the Python implementation, which clients may compare.
+const NeedTasks = "You need to inform tasks list"
+
 // NewBatch checks each task in a list from CheckBatch, and returns them with their keys.
 func (s *Submitter) NewBatch(
 	ctx context.Context, list []byte, count int, now func() time.Time,
@@ -46,22 +56,8 @@ func (s *Submitter) NewBatch(
 	return tasks, nil
 }
 
-const (
-	// maxBatch is how many tasks one POST /tasks/batch may contain.
-	maxBatch = 10_000
-	// maxFaults is how many faults the answer to a batch lists at most.
-	maxFaults = 100
-)
-
-// The messages about missing fields begin like those of the Python implementation, which clients
-// may compare.
-const (
-	NeedTasks = "You need to inform tasks list"
-)
-
 // CheckBatch checks a batch as a whole and returns its list of tasks, and how many these are.
 func (s *Submitter) CheckBatch(object []byte) (list []byte, count int, p *problem.Problem) {
-
 	var other Request // fields next to "tasks"
 	for name, value := range rawjson.Members(object) {
 		if string(name) == "tasks" {

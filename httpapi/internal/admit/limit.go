@@ -3,7 +3,6 @@ package admit
 import (
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -14,17 +13,13 @@ import (
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
 )
 
-const (
-	// maxKeyPeriod is the longest period of a rate for a key. Every node remembers the key for that
-	// long, and nobody can reset it.
-	maxKeyPeriod = 24 * time.Hour
-
-	wantRunning = "a whole number from 1 to 1000000"
-	wantRate    = `a number of tasks and a period, such as "10/m" or "5/30s"`
-)
+// maxKeyPeriod is the longest period of a rate for a key. Every node remembers the key for that
+// long, and nobody can reset it.
+const maxKeyPeriod = 24 * time.Hour
 
 // limit reads the limit of a task.
 func (p *optionParser) limit(value []byte) *fsm.Limit {
@@ -44,7 +39,7 @@ func (p *optionParser) limit(value []byte) *fsm.Limit {
 				p.refuse("limit.key", v, fmt.Sprintf("a string of 1 to %d characters", wire.MaxLimitKey))
 			}
 		case "running":
-			l.Running = p.running("limit.running", v)
+			l.Running = p.count("limit.running", v, wire.MaxRunning)
 		case "rate":
 			if l.Rate = p.rate("limit.rate", v); l.Rate.GetPerMs() > maxKeyPeriod.Milliseconds() {
 				p.refuse("limit.rate", v, `a rate with a period of at most a day, such as "10/d"`)
@@ -60,19 +55,11 @@ func (p *optionParser) limit(value []byte) *fsm.Limit {
 	return l
 }
 
-func (p *optionParser) running(option string, value []byte) uint32 {
-	n, err := strconv.ParseUint(string(value), 10, 32)
-	if err != nil || n < 1 || n > wire.MaxRunning {
-		p.refuse(option, value, wantRunning)
-	}
-	return uint32(n)
-}
-
 func (p *optionParser) rate(option string, value []byte) *fsm.Rate {
 	text, isText := rawjson.Text(value)
 	r, ok := fsm.ParseRate(string(text))
 	if !isText || !ok {
-		p.refuse(option, value, wantRate)
+		p.refuse(option, value, `a number of tasks and a period, such as "10/m" or "5/30s"`)
 		return nil
 	}
 	return r
@@ -111,13 +98,13 @@ func (l *LimitChange) Command(taskType string) (*fsm.LimitPut, []taskpacks.Fault
 		Type: taskType, KeepRunning: l.Running == nil, KeepRate: l.Rate == nil, KeepPaused: l.Paused == nil,
 	}
 	if jsonbuf.IsSet(l.Running) {
-		put.Running = p.running("running", l.Running)
+		put.Running = p.count("running", l.Running, wire.MaxRunning)
 	}
 	if jsonbuf.IsSet(l.Rate) {
 		put.Rate = p.rate("rate", l.Rate)
 	}
-	var ok bool
-	if put.Paused, ok = parseBool(l.Paused); jsonbuf.IsSet(l.Paused) && !ok {
+	var err error
+	if put.Paused, err = forms.Bool(valueText(l.Paused)); jsonbuf.IsSet(l.Paused) && err != nil {
 		p.refuse("paused", l.Paused, "true or false")
 	}
 	return put, p.faults

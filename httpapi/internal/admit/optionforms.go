@@ -44,12 +44,6 @@ func (p *optionParser) duration(option string, value []byte, least time.Duration
 	return d.Round(time.Millisecond).Milliseconds()
 }
 
-// parseBool reads a JSON value that is a boolean, or a text such as "no".
-func parseBool(value []byte) (on, ok bool) {
-	on, err := forms.Bool(valueText(value))
-	return on, err == nil
-}
-
 // time reads a time or seconds since 1970, and returns milliseconds since 1970.
 func (p *optionParser) time(option string, value []byte) int64 {
 	const lastMs = 253_402_300_799_000 // the end of the year 9999

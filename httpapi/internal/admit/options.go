@@ -2,6 +2,7 @@ package admit
 
 import (
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/typo"
 )
@@ -76,9 +78,10 @@ func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.
 	if v := r.Options[wire.OptionTags]; jsonbuf.IsSet(v) {
 		n.Tags = p.tags(v)
 	}
-	n.Where = formatWhere(spec.Where)
 	if v := r.Options[wire.OptionWhere]; jsonbuf.IsSet(v) {
 		n.Where = p.where(v)
+	} else if len(spec.Where) > 0 { // most have none, and sorting allocates
+		n.Where = fsm.FormatWhere(spec.Where)
 	}
 	n.Resources = p.resources(r, &spec.Resources)
 	r.readCache(&p, spec)
@@ -154,11 +157,7 @@ func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
 		}
 		switch string(key) {
 		case "max_attempts":
-			n, err := strconv.ParseUint(string(v), 10, 32)
-			if err != nil || n < 1 || n > wire.MaxAttempts {
-				p.refuse("retry.max_attempts", v, fmt.Sprintf("a whole number from 1 to %d", wire.MaxAttempts))
-			}
-			r.MaxAttempts, attemptsGiven = uint32(n), true
+			r.MaxAttempts, attemptsGiven = p.count("retry.max_attempts", v, wire.MaxAttempts), true
 		case "on":
 			r.On = p.retryOn(v)
 		case "initial":
@@ -226,12 +225,57 @@ func retryOn(names []string) *fsm.RetryOn {
 	return &fsm.RetryOn{Failures: names}
 }
 
+// count reads a whole number from 1 to most.
+func (p *optionParser) count(option string, value []byte, most uint64) uint32 {
+	n, err := strconv.ParseUint(string(value), 10, 32)
+	if err != nil || n < 1 || n > most {
+		p.refuse(option, value, fmt.Sprintf("a whole number from 1 to %d", most))
+	}
+	return uint32(n)
+}
+
 func (p *optionParser) number(option string, value []byte, least, most float64) float64 {
 	v, err := strconv.ParseFloat(string(value), 64)
 	if err != nil || v < least || v > most {
 		p.refuse(option, value, fmt.Sprintf("a number from %v to %v", least, most))
 	}
 	return v
+}
+
+// resources reads how many CPUs, GPUs and how much memory a task needs. The defaults come from the
+// task type. It returns nil for a task that needs only one CPU.
+func (p *optionParser) resources(r *Request, defaults *taskpacks.Resources) *fsm.Resources {
+	cpus, size, gpus := r.Options[wire.OptionCPU], r.Options[wire.OptionMemory], r.Options[wire.OptionGPU]
+	if defaults.CPU == 0 && defaults.Memory == 0 && defaults.GPU == 0 && cpus == nil && size == nil && gpus == nil {
+		return nil // most tasks
+	}
+	cpu, memory, gpu := int64(math.Round(1000*defaults.CPU)), int64(defaults.Memory), int64(defaults.GPU)
+	if jsonbuf.IsSet(cpus) {
+		n, err := forms.CPU(valueText(cpus))
+		cpu = int64(math.Round(1000 * n))
+		if err != nil || cpu < 1 || cpu > fsm.MaxCPU {
+			p.refuse("cpu", cpus, fmt.Sprintf("a number of CPUs from 0.001 to %d", fsm.MaxCPU/1000))
+		}
+	}
+	if jsonbuf.IsSet(size) {
+		var err error
+		if memory, err = forms.Size(valueText(size)); err != nil || memory < 0 || memory > fsm.MaxMemory {
+			p.refuse("memory", size, `a size, such as "4GB", "512MiB" or a number of bytes; at most 1 PiB`)
+		}
+	}
+	if jsonbuf.IsSet(gpus) {
+		var err error
+		if gpu, err = strconv.ParseInt(string(gpus), 10, 64); err != nil || gpu < 0 || gpu > fsm.MaxGPUs {
+			p.refuse("gpu", gpus, fmt.Sprintf("a whole number from 0 to %d", fsm.MaxGPUs))
+		}
+	}
+	if (cpu == 0 || cpu == 1000) && memory == 0 && gpu == 0 {
+		return nil
+	}
+	if cpu == 0 {
+		cpu = 1000
+	}
+	return &fsm.Resources{CpuMilli: uint32(cpu), Memory: memory, Gpus: uint32(gpu)}
 }
 
 // tags reads the list of tags and drops duplicates.

@@ -24,7 +24,7 @@ import (
 const MaxDepth = 100
 
 // Request is a task that a caller wants to queue. Each field is the JSON value as it was sent,
-// or nil if the caller left it out. Each route that queues tasks builds taskRequests, and NewTask
+// or nil if the caller left it out. Each route that queues tasks builds Requests, and NewTask
 // checks them.
 type Request struct {
 	TaskType, Args []byte

@@ -29,10 +29,8 @@ func (s *ScheduleChange) normalize() {
 	s.Task, s.Workflow = rawjson.Replace(s.Task, portableOption), PortableWorkflow(s.Workflow)
 }
 
-const (
-	// maxPast is how old the time of a schedule with "at" may be, because clocks differ.
-	maxPast = time.Minute
-)
+// maxPast is how old the time of a schedule with "at" may be, because clocks differ.
+const maxPast = time.Minute
 
 // scheduleName matches the names that users can choose. Schedules of packs have the names of their
 // task types, with dots.
