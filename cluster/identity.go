@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/disk"
 	"pytasks/cluster/raftstore"
 )
 
@@ -60,7 +61,7 @@ func (cfg *Config) saveJSON(name string, v any) error {
 		return err
 	}
 	tmp := filepath.Join(cfg.Dir, name+".tmp")
-	if err := writeSynced(tmp, append(raw, '\n')); err != nil {
+	if err := disk.WriteSynced(tmp, append(raw, '\n')); err != nil {
 		return fmt.Errorf("write %s: %w", tmp, err)
 	}
 	if err := cfg.Fault.At("cluster.save.middle"); err != nil {
@@ -69,22 +70,5 @@ func (cfg *Config) saveJSON(name string, v any) error {
 	if err := os.Rename(tmp, filepath.Join(cfg.Dir, name)); err != nil {
 		return err
 	}
-	d, err := os.Open(cfg.Dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
-}
-
-func writeSynced(path string, data []byte) (err error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	if _, err := f.Write(data); err != nil {
-		return err
-	}
-	return f.Sync()
+	return disk.SyncDir(cfg.Dir)
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"pytasks/cluster/disk"
 	"pytasks/fsm/store"
 )
 
@@ -72,29 +73,17 @@ func (m *storeMark) markDamaged() error { return m.write([]byte(damageMark)) }
 // store that depends on it.
 func (m *storeMark) write(mark []byte) error {
 	tmp := m.path + ".new"
-	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err == nil {
-		_, err = f.Write(mark)
-		err = errors.Join(err, f.Sync(), f.Close())
-	}
+	err := disk.WriteSynced(tmp, mark)
 	if err == nil {
 		err = os.Rename(tmp, m.path)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(m.path))
+		err = disk.SyncDir(filepath.Dir(m.path))
 	}
 	if err != nil {
 		return fmt.Errorf("write state mark: %w", err)
 	}
 	return nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // discard removes the store if reason is that it cannot be trusted. Nothing gets lost, because the log

@@ -212,12 +212,7 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32) *Work
 
 // hasRoom reports whether some node has room for a task that waits in a queue.
 func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
-	for _, w := range a.ableTo(queue) {
-		if w.hasRoom(queue, p) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(a.ableTo(queue), func(w *Worker) bool { return w.hasRoom(queue, p) })
 }
 
 // hasWaiting reports whether tasks wait in a queue. A new task must then wait behind them.

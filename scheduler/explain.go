@@ -226,10 +226,7 @@ func countTasks(load fsm.Load) string {
 	for _, n := range load {
 		count += n
 	}
-	if count == 1 {
-		return "1 task"
-	}
-	return fmt.Sprintf("%d tasks", count)
+	return plural(strconv.Itoa(count), "task")
 }
 
 // obstacle says why a node does not run a task.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"pytasks/fsm"
 )
@@ -29,28 +30,21 @@ type metrics struct {
 	workflowsFinished *prometheus.CounterVec // status
 
 	refused prometheus.Counter
-	commit  prometheus.Histogram
+	commit  prometheus.Observer
 	ticks   *prometheus.CounterVec // outcome
-	late    prometheus.Histogram
-	batch   prometheus.Histogram
+	late    prometheus.Observer
+	batch   prometheus.Observer
 }
 
 func newMetrics(r prometheus.Registerer) *metrics {
-	if r == nil {
-		r = prometheus.NewRegistry()
-	}
+	register := promauto.With(r)
 	seconds := prometheus.ExponentialBuckets(0.001, 4, 9) // 1 ms to 65 s
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		opts := prometheus.CounterOpts{Name: name, Help: help + " Counted by the leader."}
-		c := prometheus.NewCounterVec(opts, labels)
-		r.MustRegister(c)
-		return c
+		return register.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help + " Counted by the leader."}, labels)
 	}
-	hist := func(name, help string) *prometheus.HistogramVec {
-		opts := prometheus.HistogramOpts{Name: name, Help: help + " Observed by the leader.", Buckets: seconds}
-		h := prometheus.NewHistogramVec(opts, []string{"type"})
-		r.MustRegister(h)
-		return h
+	hist := func(name, help string, buckets []float64, labels ...string) *prometheus.HistogramVec {
+		opts := prometheus.HistogramOpts{Name: name, Help: help + " Observed by the leader.", Buckets: buckets}
+		return register.NewHistogramVec(opts, labels)
 	}
 	m := &metrics{
 		types:    map[string]*typeMetrics{},
@@ -64,37 +58,25 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		ticks: counter("pytasks_schedule_ticks_total",
 			"Times at which a schedule was due, by outcome: a task was queued, the cluster was down and missed it, "+
 				"it would overlap with an unfinished task, or there was an error.", "outcome"),
-		late: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "pytasks_schedule_late_seconds",
-			Help:    "Time from when a schedule was due to when its task was queued. Observed by the leader.",
-			Buckets: seconds,
-		}),
-		wait:  hist("pytasks_task_wait_seconds", "Time from when a task was queued, or due, to its first assignment."),
-		run:   hist("pytasks_task_run_seconds", "Time that the last attempt of a finished task ran."),
-		total: hist("pytasks_task_total_seconds", "Time from when a task was queued to when it finished."),
-		stale: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pytasks_stale_results_total",
-			Help: "Results refused because another attempt had taken over, or the task was finished. " +
-				"Counted by the leader.",
-		}),
-		refused: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "pytasks_tasks_refused_total",
-			Help: "Tasks refused because the queue was full, or a voter short of disk space. Counted by the leader.",
-		}),
-		commit: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "pytasks_entry_commit_seconds",
-			Help:    "Time to replicate one log entry to a majority and apply it. Observed by the leader.",
-			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 14),
-		}),
-		batch: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "pytasks_entry_commands",
-			Help:    "Commands in one log entry. Observed by the leader.",
-			Buckets: prometheus.ExponentialBuckets(1, 2, 11),
-		}),
+		late: hist("pytasks_schedule_late_seconds",
+			"Time from when a schedule was due to when its task was queued.", seconds).WithLabelValues(),
+		wait: hist("pytasks_task_wait_seconds",
+			"Time from when a task was queued, or due, to its first assignment.", seconds, "type"),
+		run: hist("pytasks_task_run_seconds", "Time that the last attempt of a finished task ran.", seconds, "type"),
+		total: hist("pytasks_task_total_seconds",
+			"Time from when a task was queued to when it finished.", seconds, "type"),
+		stale: counter("pytasks_stale_results_total",
+			"Results refused because another attempt had taken over, or the task was finished.").WithLabelValues(),
+		refused: counter("pytasks_tasks_refused_total",
+			"Tasks refused because the queue was full, or a voter short of disk space.").WithLabelValues(),
+		commit: hist("pytasks_entry_commit_seconds", "Time to replicate one log entry to a majority and apply it.",
+			prometheus.ExponentialBuckets(0.0005, 2, 14)).WithLabelValues(),
+		batch: hist("pytasks_entry_commands", "Commands in one log entry.",
+			prometheus.ExponentialBuckets(1, 2, 11)).WithLabelValues(),
+
+		workflowsStarted:  counter("pytasks_workflows_started_total", "Workflows started, or run again.").WithLabelValues(),
+		workflowsFinished: counter("pytasks_workflows_finished_total", "Workflows finished.", "status"),
 	}
-	started := counter("pytasks_workflows_started_total", "Workflows started, or run again.")
-	m.workflowsStarted = started.WithLabelValues()
-	m.workflowsFinished = counter("pytasks_workflows_finished_total", "Workflows finished.", "status")
 	for status := fsm.Status_SUCCESS; status <= fsm.Status_REVOKED; status++ {
 		m.workflowsFinished.WithLabelValues(status.String())
 	}
@@ -104,7 +86,6 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	for _, outcome := range []string{"queued", fsm.ReasonMissed, fsm.ReasonOverlap, fsm.ReasonError} {
 		m.ticks.WithLabelValues(outcome)
 	}
-	r.MustRegister(m.stale, m.refused, m.commit, m.batch, m.late)
 	return m
 }
 
@@ -278,17 +259,12 @@ type queueCollector struct{ *Scheduler }
 
 // Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- tasksDesc
-	ch <- bytesDesc
-	ch <- keysDesc
-	ch <- keyBytesDesc
-	ch <- fileBytesDesc
-	ch <- schedulesDesc
-	ch <- workflowsDesc
-	ch <- waitingDesc
-	ch <- pendingDesc
-	ch <- capacityDesc
-	ch <- usedDesc
+	for _, desc := range []*prometheus.Desc{
+		tasksDesc, bytesDesc, keysDesc, keyBytesDesc, fileBytesDesc, schedulesDesc, workflowsDesc, waitingDesc,
+		pendingDesc, capacityDesc, usedDesc,
+	} {
+		ch <- desc
+	}
 }
 
 // Collect implements prometheus.Collector.

@@ -14,6 +14,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/disk"
 )
 
 const (
@@ -104,7 +106,7 @@ func (s *snapshotSink) Close() error {
 	dir := filepath.Join(s.store.dir, s.ID())
 	raw, err := os.ReadFile(filepath.Join(dir, snapshotMeta))
 	if err == nil {
-		err = writeSynced(filepath.Join(dir, snapshotSum), metaSum(raw))
+		err = disk.WriteSynced(filepath.Join(dir, snapshotSum), metaSum(raw))
 	}
 	if err != nil {
 		s.store.log.Warn("cannot write the checksum of a snapshot's meta.json", "id", s.ID(), "err", err)
@@ -249,17 +251,4 @@ func (s *snapshotStore) discardDamaged() {
 		s.damaged.Delete(id)
 		s.onDamage()
 	}
-}
-
-// writeSynced writes a file and returns when it is on disk.
-func writeSynced(path string, data []byte) (err error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	if _, err := f.Write(data); err != nil {
-		return err
-	}
-	return f.Sync()
 }

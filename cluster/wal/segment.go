@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/disk"
 )
 
 // A segment starts with a head:
@@ -97,7 +99,7 @@ func createSegment(dir string, entries []*raft.Log, growth int64) (_ *segment, e
 	if err := os.Rename(s.path+unfinishedExtension, s.path); err != nil {
 		return nil, err
 	}
-	return s, syncDir(dir)
+	return s, disk.SyncDir(dir)
 }
 
 // append writes entries to the disk and returns where each of them ends.
@@ -255,14 +257,5 @@ func (s *segment) truncate(next uint64) error {
 
 // remove deletes the file.
 func (s *segment) remove() error {
-	return errors.Join(s.file.Close(), os.Remove(s.path), syncDir(filepath.Dir(s.path)))
-}
-
-// syncDir makes created, renamed and removed files in a directory permanent.
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return errors.Join(s.file.Close(), os.Remove(s.path), disk.SyncDir(filepath.Dir(s.path)))
 }

@@ -24,6 +24,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/disk"
 )
 
 // segmentSize is the size in bytes at which a segment is full.
@@ -62,7 +64,7 @@ func open(dir string, full int64) (*Log, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(syncDir(filepath.Dir(dir)), syncDir(dir)); err != nil {
+	if err := errors.Join(disk.SyncDir(filepath.Dir(dir)), disk.SyncDir(dir)); err != nil {
 		return nil, err
 	}
 	files, err := os.ReadDir(dir) // sorted by name, and the names are indexes with leading zeros
