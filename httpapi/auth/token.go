@@ -167,6 +167,18 @@ func (s *KeySet) Verify(token string, now time.Time) (*Claims, error) {
 	return c, nil
 }
 
+// Recheck returns an error if a token that an earlier Verify accepted has expired since, or if its
+// key is gone. It does not check the signature again, so it is cheap. Its errors are *Error.
+func (s *KeySet) Recheck(c *Claims, now time.Time) error {
+	if c.Expires != nil && !now.Before(c.Expires.Time) {
+		return ErrExpired
+	}
+	if !slices.ContainsFunc(s.keys, func(k *Key) bool { return k.ID == c.key }) {
+		return ErrKey
+	}
+	return nil
+}
+
 // find returns the key that verifies a token. The key determines the algorithm, never the token:
 // otherwise an attacker could sign with the public key as an HMAC secret.
 func (s *KeySet) find(h header) (*Key, error) {

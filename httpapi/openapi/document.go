@@ -121,9 +121,28 @@ func Document(info Info, ops []Operation, schemas *Schemas) ([]byte, error) {
 // components are the parameters and answers that several operations refer to.
 type components struct{ params, answers Object }
 
-// refer returns a reference to a component and writes it if it does not exist yet. path is where
-// the components are in the document.
+// paramsOf writes the parameters of an operation. path is where the shared ones are in the document.
+func (c *components) paramsOf(op *Operation, path string, write func(*Param) Object) (params []any) {
+	for _, p := range op.Params {
+		params = append(params, refer(&c.params, path, p.Shared, func() any { return write(&p) }))
+	}
+	return params
+}
+
+// answersOf is paramsOf for the answers, by their status.
+func (c *components) answersOf(op *Operation, path string, write func(Answer) Object) (answers Object) {
+	for _, a := range op.Answers {
+		answers = answers.With(strconv.Itoa(a.Status), refer(&c.answers, path, a.Name, func() any { return write(a) }))
+	}
+	return answers
+}
+
+// refer returns a reference to a component and writes it if it does not exist yet. Without a name,
+// it returns the component itself.
 func refer(components *Object, path, name string, write func() any) any {
+	if name == "" {
+		return write()
+	}
 	if components.Get(name) == nil {
 		*components = components.With(name, write())
 	}
@@ -165,30 +184,13 @@ func writeHead(op *Operation) Object {
 
 func writeOperation(op *Operation, shared *components) Object {
 	o := writeHead(op)
-	if len(op.Params) > 0 {
-		params := []any{}
-		for _, p := range op.Params {
-			write := func() any { return writeParam(&p) }
-			if p.Shared == "" {
-				params = append(params, write())
-			} else {
-				params = append(params, refer(&shared.params, "#/components/parameters/", p.Shared, write))
-			}
-		}
+	if params := shared.paramsOf(op, "#/components/parameters/", writeParam); len(params) > 0 {
 		o = o.With("parameters", params)
 	}
 	if op.Body != nil {
 		o = o.With("requestBody", Object{{"required", !op.Body.Optional}, {"content", writeContents(op.Body.Contents)}})
 	}
-	answers := Object{}
-	for _, a := range op.Answers {
-		status, write := strconv.Itoa(a.Status), func() any { return writeAnswer(a) }
-		if a.Name == "" {
-			answers = answers.With(status, write())
-		} else {
-			answers = answers.With(status, refer(&shared.answers, "#/components/responses/", a.Name, write))
-		}
-	}
+	answers := shared.answersOf(op, "#/components/responses/", writeAnswer)
 	return o.With("responses", answers).With("security", writeSecurity(op, op.Scopes))
 }
 

@@ -2,7 +2,6 @@ package openapi
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -35,15 +34,7 @@ func Swagger(info Info, ops []Operation, schemas *Schemas) ([]byte, error) {
 
 func swaggerOperation(op *Operation, shared *components) Object {
 	o := writeHead(op)
-	params := []any{}
-	for _, p := range op.Params {
-		write := func() any { return swaggerParam(&p) }
-		if p.Shared == "" {
-			params = append(params, write())
-		} else {
-			params = append(params, refer(&shared.params, "#/parameters/", p.Shared, write))
-		}
-	}
+	params := shared.paramsOf(op, "#/parameters/", swaggerParam)
 	if op.Body != nil {
 		schema := any(Object{}) // Swagger 2.0 has one schema for all content types
 		if len(op.Body.Contents) == 1 {
@@ -60,18 +51,12 @@ func swaggerOperation(op *Operation, shared *components) Object {
 	if len(params) > 0 {
 		o = o.With("parameters", params)
 	}
-	answers, produces := Object{}, []string{}
+	answers, produces := shared.answersOf(op, "#/responses/", swaggerAnswer), []string{}
 	for _, a := range op.Answers {
 		for _, t := range contentTypes(a.Content) {
 			if !slices.Contains(produces, t) {
 				produces = append(produces, t)
 			}
-		}
-		status, write := strconv.Itoa(a.Status), func() any { return swaggerAnswer(a) }
-		if a.Name == "" {
-			answers = answers.With(status, write())
-		} else {
-			answers = answers.With(status, refer(&shared.answers, "#/responses/", a.Name, write))
 		}
 	}
 	return o.With("produces", produces).With("responses", answers).With("security", writeSecurity(op, nil))

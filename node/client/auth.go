@@ -71,19 +71,18 @@ func (c *Client) FindToken(ctx context.Context, base string) string {
 
 // Login returns a token for a user and a password.
 func (c *Client) Login(ctx context.Context, user, password string) (string, error) {
-	var response wire.Token
-	_, err := c.call(ctx, request{
+	response, _, err := call[wire.Token](ctx, c, request{
 		method: http.MethodPost, path: "/token", user: user, password: password, idempotent: true,
-	}, &response)
+	})
 	return response.Token, err
 }
 
 // LoginCode returns a code that signs a browser in with the client's token. The code works once, and
 // only at the node with the returned base URL. lifetime is at most an hour.
 func (c *Client) LoginCode(ctx context.Context, lifetime time.Duration) (base, code string, err error) {
-	var response wire.Code
 	query := url.Values{"lifetime": {lifetime.String()}}
-	_, err = c.call(ctx, request{method: http.MethodPost, path: "/token/code", query: query, idempotent: true}, &response)
+	r := request{method: http.MethodPost, path: "/token/code", query: query, idempotent: true}
+	response, _, err := call[wire.Code](ctx, c, r)
 	return c.Addrs[c.preferred.Load()], response.Code, err
 }
 
@@ -91,7 +90,7 @@ func (c *Client) LoginCode(ctx context.Context, lifetime time.Duration) (base, c
 func (c *Client) AwaitLogin(ctx context.Context, base, code string) error {
 	node := &Client{Addrs: []string{base}, http: c.http, credentials: credentials{token: code}}
 	for {
-		_, err := node.do(ctx, request{method: http.MethodGet, path: "/token/code"})
+		err := node.exec(ctx, request{method: http.MethodGet, path: "/token/code"})
 		if refused, ok := errors.AsType[*APIError](err); ok && refused.Status == http.StatusNotFound {
 			return nil
 		}

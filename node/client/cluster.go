@@ -49,10 +49,9 @@ func (v *Cluster) WhyNoLeader() *wire.HealthProblem {
 
 // Cluster returns the cluster as seen by one of its nodes.
 func (c *Client) Cluster(ctx context.Context) (*Cluster, error) {
-	var view Cluster
-	raw, err := c.get(ctx, request{path: "/cluster"}, &view)
+	view, raw, err := get[Cluster](ctx, c, "/cluster", nil)
 	view.Raw = raw
-	return &view, err
+	return view, err
 }
 
 // DrainNode stops giving tasks to a node until ResumeNode. Running tasks may finish within timeout;
@@ -63,20 +62,17 @@ func (c *Client) DrainNode(ctx context.Context, name string, timeout time.Durati
 	if timeout >= 0 {
 		query.Set("timeout", timeout.String())
 	}
-	_, err := c.do(ctx, request{method: http.MethodPost, path: nodePath(name) + "/drain", query: query, idempotent: true})
-	return err
+	return c.exec(ctx, request{method: http.MethodPost, path: nodePath(name) + "/drain", query: query, idempotent: true})
 }
 
 // ResumeNode gives tasks to a drained node again.
 func (c *Client) ResumeNode(ctx context.Context, name string) error {
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: nodePath(name) + "/drain"})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: nodePath(name) + "/drain"})
 }
 
 // RemoveNode removes a node that will not come back. Without force, a running node is not removed.
 func (c *Client) RemoveNode(ctx context.Context, name string, force bool) error {
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: nodePath(name), query: forceQuery(force)})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: nodePath(name), query: forceQuery(force)})
 }
 
 // LabelNode sets labels of a node. A nil value removes the label. With reset, it first restores the
@@ -86,10 +82,9 @@ func (c *Client) LabelNode(ctx context.Context, name string, labels map[string]*
 	if reset {
 		query.Set("forget", "true")
 	}
-	_, err := c.do(ctx, request{
+	return c.exec(ctx, request{
 		method: http.MethodPost, path: nodePath(name) + "/labels", query: query, json: labels, idempotent: true,
 	})
-	return err
 }
 
 func nodePath(name string) string { return "/nodes/" + url.PathEscape(name) }
@@ -103,8 +98,7 @@ func forceQuery(force bool) url.Values {
 
 // StepDown moves leadership to another node and returns the name of that node.
 func (c *Client) StepDown(ctx context.Context) (leader string, err error) {
-	var response wire.Leader
-	_, err = c.call(ctx, request{method: http.MethodPost, path: "/cluster/stepdown"}, &response)
+	response, _, err := call[wire.Leader](ctx, c, request{method: http.MethodPost, path: "/cluster/stepdown"})
 	return response.Leader, err
 }
 
@@ -115,9 +109,7 @@ func (c *Client) RotateSecret(ctx context.Context, secret string) error {
 
 // Rotation returns the progress of RotateSecret. The phase is 0 if no rotation is running.
 func (c *Client) Rotation(ctx context.Context) (*wire.Rotation, error) {
-	r := &wire.Rotation{}
-	_, err := c.get(ctx, request{path: "/cluster/secret"}, r)
-	return r, err
+	return withoutRaw(get[wire.Rotation](ctx, c, "/cluster/secret", nil))
 }
 
 // AwaitReady waits until a node is ready. If the node sends its error to stopped first, AwaitReady

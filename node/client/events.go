@@ -32,19 +32,20 @@ func (c *Client) Events(filter url.Values) *EventReader {
 // Next returns the next events as JSON, oldest first, or none if nothing happens within Wait. After an
 // error, call it again: it continues where it was, unless the code of the error is "events_gone".
 func (r *EventReader) Next(ctx context.Context) ([]json.RawMessage, error) {
-	var page struct {
+	type list struct {
 		Events []json.RawMessage `json:"events"`
 		After  string            `json:"after"`
 	}
 	r.query.Set("wait", "0")
-	request := request{path: "/events", query: r.query}
+	request := request{method: http.MethodGet, path: "/events", query: r.query}
 	// Do not wait for the first answer, because it tells us the position. If the connection broke before we
 	// know it, we would miss events.
 	if r.began {
 		request.wait = r.Wait
 	}
 	sent := time.Now()
-	if _, err := r.api.get(ctx, request, &page); err != nil {
+	page, _, err := call[list](ctx, r.api, request)
+	if err != nil {
 		return nil, err
 	}
 	if len(page.Events) == 0 {
@@ -62,8 +63,7 @@ func webhookPath(name string) string { return "/webhooks/" + url.PathEscape(name
 
 // Webhooks returns the webhooks of the cluster.
 func (c *Client) Webhooks(ctx context.Context) ([]wire.Webhook, json.RawMessage, error) {
-	var list wire.WebhookList
-	raw, err := c.get(ctx, request{path: "/webhooks"}, &list)
+	list, raw, err := get[wire.WebhookList](ctx, c, "/webhooks", nil)
 	return list.Webhooks, raw, err
 }
 
@@ -71,22 +71,17 @@ func (c *Client) Webhooks(ctx context.Context) ([]wire.Webhook, json.RawMessage,
 func (c *Client) SetWebhook(
 	ctx context.Context, name string, w *Webhook,
 ) (v *wire.Webhook, raw json.RawMessage, err error) {
-	v = new(wire.Webhook)
-	raw, err = c.call(ctx, request{method: http.MethodPut, path: webhookPath(name), json: w}, v)
-	return v, raw, err
+	return call[wire.Webhook](ctx, c, request{method: http.MethodPut, path: webhookPath(name), json: w})
 }
 
 // RemoveWebhook removes a webhook.
 func (c *Client) RemoveWebhook(ctx context.Context, name string) error {
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: webhookPath(name)})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: webhookPath(name)})
 }
 
 // TestWebhook sends a test message to a webhook.
 func (c *Client) TestWebhook(ctx context.Context, name string) (t *WebhookTest, raw json.RawMessage, err error) {
-	t = new(WebhookTest)
-	raw, err = c.call(ctx, request{
+	return call[WebhookTest](ctx, c, request{
 		method: http.MethodPost, path: webhookPath(name) + "/test", work: RequestWait, idempotent: true,
-	}, t)
-	return t, raw, err
+	})
 }

@@ -39,10 +39,10 @@ func (c *Client) Upload(ctx context.Context, path string) (json.RawMessage, erro
 
 // Files returns the files of a task, and the answer as JSON.
 func (c *Client) Files(ctx context.Context, id string) ([]File, json.RawMessage, error) {
-	var list struct {
+	type fileList struct {
 		Files []File `json:"files"`
 	}
-	raw, err := c.get(ctx, request{path: "/task/" + url.PathEscape(id) + "/files"}, &list)
+	list, raw, err := get[fileList](ctx, c, taskPath(id)+"/files", nil)
 	return list.Files, raw, err
 }
 

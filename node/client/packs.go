@@ -16,23 +16,18 @@ const installTimeout = 15 * time.Minute
 
 // Packs returns the installed packs.
 func (c *Client) Packs(ctx context.Context) ([]wire.Pack, json.RawMessage, error) {
-	var list wire.PackList
-	raw, err := c.get(ctx, request{path: "/packs"}, &list)
+	list, raw, err := get[wire.PackList](ctx, c, "/packs", nil)
 	return list.Packs, raw, err
 }
 
 // Pack returns one pack.
 func (c *Client) Pack(ctx context.Context, name string) (*wire.Pack, json.RawMessage, error) {
-	p := &wire.Pack{}
-	raw, err := c.get(ctx, request{path: packPath(name)}, p)
-	return p, raw, err
+	return get[wire.Pack](ctx, c, packPath(name), nil)
 }
 
 // Release returns a pack with the tasks of one of its releases.
 func (c *Client) Release(ctx context.Context, name, release string) (*wire.Pack, error) {
-	p := &wire.Pack{}
-	_, err := c.get(ctx, request{path: packPath(name), query: releaseQuery(release)}, p)
-	return p, err
+	return withoutRaw(get[wire.Pack](ctx, c, packPath(name), releaseQuery(release)))
 }
 
 // InstallArchive sends the archive of a pack and installs it. If progress is not nil, it is called
@@ -66,8 +61,7 @@ func (c *Client) RemovePack(ctx context.Context, name, release string, force boo
 	if force {
 		query.Set("force", "true")
 	}
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: packPath(name), query: query, work: time.Minute})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: packPath(name), query: query, work: time.Minute})
 }
 
 func packPath(name string) string { return "/packs/" + url.PathEscape(name) }
@@ -80,9 +74,29 @@ func releaseQuery(release string) url.Values {
 }
 
 func (c *Client) packCall(ctx context.Context, r request) (*wire.Pack, error) {
-	p := &wire.Pack{}
-	if _, err := c.call(ctx, r, p); err != nil {
+	p, _, err := call[wire.Pack](ctx, c, r)
+	if err != nil {
 		return nil, err
 	}
 	return p, nil
+}
+
+// Env returns the environment variables for tasks, without their values.
+func (c *Client) Env(ctx context.Context) ([]wire.Env, json.RawMessage, error) {
+	list, raw, err := get[wire.EnvList](ctx, c, "/env", nil)
+	return list.Variables, raw, err
+}
+
+// SetEnv sets an environment variable for the tasks of a pack. The pack "*" means all packs.
+func (c *Client) SetEnv(ctx context.Context, name, pack, value string) error {
+	return c.post(ctx, "/env", wire.EnvChange{Name: name, Pack: pack, Value: value}, true)
+}
+
+// RemoveEnv removes an environment variable for a pack, or for every pack if pack is empty.
+func (c *Client) RemoveEnv(ctx context.Context, name, pack string) error {
+	query := url.Values{}
+	if pack != "" {
+		query.Set("pack", pack)
+	}
+	return c.exec(ctx, request{method: http.MethodDelete, path: "/env/" + url.PathEscape(name), query: query})
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
+
+	"pytasks/httpapi/wire"
 )
 
 // A node ends a request when its token expires. So that a command can wait for longer than that, the client
@@ -73,11 +75,9 @@ func (c *Client) currentToken(ctx context.Context, base string, long bool) (toke
 		return token, dueAt
 	}
 
-	var answer struct {
-		Token string `json:"token"`
-	}
 	node := &Client{Addrs: []string{base}, http: c.http} // other nodes must not get a token for this machine
-	_, err := node.call(ctx, request{method: http.MethodPost, path: "/token", token: token, idempotent: true}, &answer)
+	renew := request{method: http.MethodPost, path: "/token", token: token, idempotent: true}
+	answer, _, err := call[wire.Token](ctx, node, renew)
 	c.renewals.mu.Lock()
 	defer c.renewals.mu.Unlock()
 	if from, until, ok := lifetimeOf(answer.Token); err == nil && ok {

@@ -226,28 +226,37 @@ func (r *progressReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// get sends a GET request and decodes the JSON response into a value. It also returns the raw JSON.
-func (c *Client) get(ctx context.Context, r request, into any) (json.RawMessage, error) {
-	r.method = http.MethodGet
-	return c.call(ctx, r, into)
-}
-
-// call sends a request and decodes the JSON response into a value. It also returns the raw JSON.
-func (c *Client) call(ctx context.Context, r request, into any) (json.RawMessage, error) {
+// call sends a request and decodes the JSON response. It also returns the raw JSON. The value is not
+// nil even after an error.
+func call[T any](ctx context.Context, c *Client, r request) (*T, json.RawMessage, error) {
+	v := new(T)
 	body, err := c.do(ctx, r)
 	if err != nil {
-		return nil, err
+		return v, nil, err
 	}
-	if err := json.Unmarshal(body, into); err != nil {
-		return nil, fmt.Errorf("decode the response to %s %s: %w", r.method, r.path, err)
+	if err := json.Unmarshal(body, v); err != nil {
+		return v, nil, fmt.Errorf("decode the response to %s %s: %w", r.method, r.path, err)
 	}
-	return body, nil
+	return v, body, nil
+}
+
+// get is call for a GET request.
+func get[T any](ctx context.Context, c *Client, path string, query url.Values) (*T, json.RawMessage, error) {
+	return call[T](ctx, c, request{method: http.MethodGet, path: path, query: query})
+}
+
+// withoutRaw drops the raw JSON from the results of call.
+func withoutRaw[T any](v *T, _ json.RawMessage, err error) (*T, error) { return v, err }
+
+// exec sends a request and ignores the body of the response.
+func (c *Client) exec(ctx context.Context, r request) error {
+	_, err := c.do(ctx, r)
+	return err
 }
 
 // post sends v as JSON, or no body if v is nil, and ignores the body of the response.
 func (c *Client) post(ctx context.Context, path string, v any, idempotent bool) error {
-	_, err := c.do(ctx, request{method: http.MethodPost, path: path, json: v, idempotent: idempotent})
-	return err
+	return c.exec(ctx, request{method: http.MethodPost, path: path, json: v, idempotent: idempotent})
 }
 
 // Fetched is the response from one node, whatever its status.

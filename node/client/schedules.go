@@ -24,35 +24,35 @@ type Schedule struct {
 
 // Schedules returns the schedules that the caller may see.
 func (c *Client) Schedules(ctx context.Context) ([]wire.Schedule, json.RawMessage, error) {
-	var list wire.ScheduleList
-	raw, err := c.get(ctx, request{path: "/schedules"}, &list)
+	list, raw, err := get[wire.ScheduleList](ctx, c, "/schedules", nil)
 	return list.Schedules, raw, err
 }
 
 // Schedule returns a schedule with its next and its last runs.
 func (c *Client) Schedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
-	return c.scheduleCall(ctx, request{method: http.MethodGet, path: schedulePath(name)})
+	return get[wire.Schedule](ctx, c, schedulePath(name), nil)
 }
 
 // SetSchedule creates a schedule, or replaces the one with the same name.
 func (c *Client) SetSchedule(ctx context.Context, s *Schedule) (*wire.Schedule, json.RawMessage, error) {
-	return c.scheduleCall(ctx, request{method: http.MethodPost, path: "/schedules", json: s, idempotent: true})
+	return call[wire.Schedule](ctx, c, request{method: http.MethodPost, path: "/schedules", json: s, idempotent: true})
 }
 
 // RemoveSchedule removes a schedule. Its tasks continue.
 func (c *Client) RemoveSchedule(ctx context.Context, name string) error {
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: schedulePath(name)})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: schedulePath(name)})
 }
 
 // PauseSchedule pauses a schedule.
 func (c *Client) PauseSchedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
-	return c.scheduleCall(ctx, request{method: http.MethodPost, path: schedulePath(name) + "/pause", idempotent: true})
+	r := request{method: http.MethodPost, path: schedulePath(name) + "/pause", idempotent: true}
+	return call[wire.Schedule](ctx, c, r)
 }
 
 // ResumeSchedule resumes a paused schedule.
 func (c *Client) ResumeSchedule(ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
-	return c.scheduleCall(ctx, request{method: http.MethodPost, path: schedulePath(name) + "/resume", idempotent: true})
+	r := request{method: http.MethodPost, path: schedulePath(name) + "/resume", idempotent: true}
+	return call[wire.Schedule](ctx, c, r)
 }
 
 // RunSchedule starts the task or the workflow of a schedule now. For a workflow, the ID of the returned Task
@@ -62,9 +62,3 @@ func (c *Client) RunSchedule(ctx context.Context, name string) (*Task, error) {
 }
 
 func schedulePath(name string) string { return "/schedules/" + url.PathEscape(name) }
-
-func (c *Client) scheduleCall(ctx context.Context, r request) (*wire.Schedule, json.RawMessage, error) {
-	s := &wire.Schedule{}
-	raw, err := c.call(ctx, r, s)
-	return s, raw, err
-}

@@ -25,9 +25,8 @@ const (
 // Types returns the task types that the cluster can run, with the description of each from GET
 // /tasks.
 func (c *Client) Types(ctx context.Context) (map[string]json.RawMessage, error) {
-	var types map[string]json.RawMessage
-	_, err := c.get(ctx, request{path: "/tasks"}, &types)
-	return types, err
+	types, _, err := get[map[string]json.RawMessage](ctx, c, "/tasks", nil)
+	return *types, err
 }
 
 // Submit queues a task. The idempotency key can be empty.
@@ -55,10 +54,9 @@ type Explanation struct {
 
 // Explain returns why a task has not started yet.
 func (c *Client) Explain(ctx context.Context, id string) (*Explanation, error) {
-	var e Explanation
-	raw, err := c.get(ctx, request{path: taskPath(id) + "/explain"}, &e)
+	e, raw, err := get[Explanation](ctx, c, taskPath(id)+"/explain", nil)
 	e.Raw = raw
-	return &e, err
+	return e, err
 }
 
 // Await waits until a task is finished, and returns it.
@@ -99,8 +97,7 @@ func (c *Client) TaskPage(id string) string {
 func taskPath(id string) string { return "/task/" + url.PathEscape(id) }
 
 func (c *Client) taskCall(ctx context.Context, r request) (*Task, error) {
-	t := &Task{}
-	raw, err := c.call(ctx, r, t)
+	t, raw, err := call[Task](ctx, c, r)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+
+	"pytasks/httpapi/wire"
 )
 
 // ListPage is the size of a page of tasks, the largest that a node accepts.
@@ -15,11 +17,12 @@ const ListPage = 1000
 // List returns a page of tasks, newest first, and the cursor of the next page, or "" if this is the
 // last one.
 func (c *Client) List(ctx context.Context, filter url.Values) (tasks []*Task, next string, err error) {
-	var page struct {
+	type list struct {
 		Items []json.RawMessage `json:"items"`
 		Next  string            `json:"next_cursor"`
 	}
-	if _, err := c.get(ctx, request{path: "/task", query: filter}, &page); err != nil {
+	page, _, err := get[list](ctx, c, "/task", filter)
+	if err != nil {
 		return nil, "", err
 	}
 	for _, raw := range page.Items {
@@ -41,9 +44,7 @@ type Counts struct {
 
 // Count counts the tasks that match a filter.
 func (c *Client) Count(ctx context.Context, filter url.Values) (*Counts, error) {
-	counts := new(Counts)
-	_, err := c.get(ctx, request{path: "/tasks/count", query: filter}, counts)
-	return counts, err
+	return withoutRaw(get[Counts](ctx, c, "/tasks/count", filter))
 }
 
 // Failures are failed tasks in groups that have the same cause.
@@ -62,10 +63,9 @@ type Failures struct {
 
 // Failures returns why the tasks that match a filter have failed.
 func (c *Client) Failures(ctx context.Context, filter url.Values) (*Failures, error) {
-	var f Failures
-	raw, err := c.get(ctx, request{path: "/tasks/failures", query: filter}, &f)
+	f, raw, err := get[Failures](ctx, c, "/tasks/failures", filter)
 	f.Raw = raw
-	return &f, err
+	return f, err
 }
 
 // Changed is the response to a request that retries, cancels or deletes a page of tasks.
@@ -97,9 +97,9 @@ func (c *Client) ChangeAll(
 		if limit > 0 {
 			filter.Set("limit", strconv.Itoa(min(left, ListPage)))
 		}
-		page := new(Changed)
 		r := request{method: http.MethodPost, path: "/tasks/" + action, query: filter, idempotent: true}
-		if _, err := c.call(ctx, r, page); err != nil {
+		page, _, err := call[Changed](ctx, c, r)
+		if err != nil {
 			return err
 		}
 		if err := done(page); err != nil {
@@ -111,4 +111,21 @@ func (c *Client) ChangeAll(
 		}
 		filter.Set("cursor", page.Next)
 	}
+}
+
+// Limits returns the limits of task types.
+func (c *Client) Limits(ctx context.Context) ([]wire.TypeLimit, json.RawMessage, error) {
+	list, raw, err := get[wire.LimitList](ctx, c, "/limits", nil)
+	return list.Limits, raw, err
+}
+
+// ChangeLimit changes the limit of a task type. The keys of change are running, rate and paused. A nil
+// value removes that part of the limit.
+func (c *Client) ChangeLimit(ctx context.Context, taskType string, change map[string]any) error {
+	return c.exec(ctx, request{method: http.MethodPut, path: "/limits/" + url.PathEscape(taskType), json: change})
+}
+
+// RemoveLimit removes the limit of a task type.
+func (c *Client) RemoveLimit(ctx context.Context, taskType string) error {
+	return c.exec(ctx, request{method: http.MethodDelete, path: "/limits/" + url.PathEscape(taskType)})
 }

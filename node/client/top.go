@@ -71,8 +71,7 @@ func (c *Client) Top(ctx context.Context, clientFor func(url string) (*Client, e
 		return nil, err
 	}
 	slices.SortStableFunc(v.Running, func(a, b *Task) int { return cmp.Compare(a.AssignedAt, b.AssignedAt) })
-	var stats wire.Stats
-	if _, err := c.get(ctx, request{path: "/stats", query: url.Values{"step": {"1h"}}}, &stats); err == nil {
+	if stats, _, err := get[wire.Stats](ctx, c, "/stats", url.Values{"step": {"1h"}}); err == nil {
 		v.LastHour = &stats.Total
 	}
 	v.At = time.Now()

@@ -28,16 +28,13 @@ type UserChange struct {
 
 // Users returns all users.
 func (c *Client) Users(ctx context.Context) ([]User, json.RawMessage, error) {
-	var list wire.UserList
-	raw, err := c.get(ctx, request{path: "/users"}, &list)
+	list, raw, err := get[wire.UserList](ctx, c, "/users", nil)
 	return list.Users, raw, err
 }
 
 // User returns one user.
 func (c *Client) User(ctx context.Context, name string) (*User, error) {
-	u := &User{}
-	_, err := c.get(ctx, request{path: "/users/" + url.PathEscape(name)}, u)
-	return u, err
+	return withoutRaw(get[User](ctx, c, "/users/"+url.PathEscape(name), nil))
 }
 
 // PutUser creates or changes a user.
@@ -47,14 +44,12 @@ func (c *Client) PutUser(ctx context.Context, u UserChange) error {
 
 // RemoveUser removes a user. Their tokens stop working.
 func (c *Client) RemoveUser(ctx context.Context, name string) error {
-	_, err := c.do(ctx, request{method: http.MethodDelete, path: "/users/" + url.PathEscape(name)})
-	return err
+	return c.exec(ctx, request{method: http.MethodDelete, path: "/users/" + url.PathEscape(name)})
 }
 
 // Keys returns the keys that sign and verify tokens.
 func (c *Client) Keys(ctx context.Context) ([]wire.Key, json.RawMessage, error) {
-	var list wire.KeyList
-	raw, err := c.get(ctx, request{path: "/keys"}, &list)
+	list, raw, err := get[wire.KeyList](ctx, c, "/keys", nil)
 	return list.Keys, raw, err
 }
 

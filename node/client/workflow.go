@@ -47,11 +47,12 @@ func (c *Client) FollowWorkflow(ctx context.Context, id string, changed func(*Wo
 // Workflows returns a page of workflows, newest first, and the cursor of the next page, or "" if this is the
 // last one.
 func (c *Client) Workflows(ctx context.Context, filter url.Values) (workflows []*Workflow, next string, err error) {
-	var page struct {
+	type list struct {
 		Workflows []json.RawMessage `json:"workflows"`
 		Next      string            `json:"next_cursor"`
 	}
-	if _, err := c.get(ctx, request{path: "/workflows", query: filter}, &page); err != nil {
+	page, _, err := get[list](ctx, c, "/workflows", filter)
+	if err != nil {
 		return nil, "", err
 	}
 	for _, raw := range page.Workflows {
@@ -79,8 +80,8 @@ func (c *Client) DeleteWorkflow(ctx context.Context, id string) (*Workflow, erro
 func (c *Client) RerunWorkflow(
 	ctx context.Context, id string, which Rerun,
 ) (raw json.RawMessage, steps, warnings []string, err error) {
-	var answer wire.Rerun
-	raw, err = c.call(ctx, request{method: http.MethodPost, path: workflowPath(id) + "/rerun", json: which}, &answer)
+	r := request{method: http.MethodPost, path: workflowPath(id) + "/rerun", json: which}
+	answer, raw, err := call[wire.Rerun](ctx, c, r)
 	return raw, answer.Steps, answer.Warnings, err
 }
 
@@ -92,8 +93,7 @@ func (c *Client) WorkflowPage(id string) string {
 func workflowPath(id string) string { return "/workflows/" + url.PathEscape(id) }
 
 func (c *Client) workflowCall(ctx context.Context, r request) (*Workflow, error) {
-	w := &Workflow{}
-	raw, err := c.call(ctx, r, w)
+	w, raw, err := call[Workflow](ctx, c, r)
 	if err != nil {
 		return nil, err
 	}
