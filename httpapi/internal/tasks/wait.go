@@ -25,7 +25,8 @@ const (
 
 // waitTasks is POST /tasks/wait.
 func (a *API) waitTasks(c *rest.Call) (any, error) {
-	var body wire.Wait
+	type waitShape wire.Wait // the name appears in the messages of encoding/json
+	var body waitShape
 	c.BodyLimit = maxWaitBody
 	if err := c.ReadStruct(&body); err != nil {
 		return nil, err
