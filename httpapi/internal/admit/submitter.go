@@ -87,8 +87,9 @@ func (s *Submitter) FindFile(ctx context.Context, digest [32]byte) (size int64, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.rules.Timeout)
 	defer cancel()
-	size, err := s.rules.Files.FindFile(ctx, digest, s.Caller.Sub, func(owner string) bool {
-		return s.Caller.Owns(owner) || s.Caller.May(auth.TasksRead)
+	who := s.Caller // if the function below used s, each request would allocate it
+	size, err := s.rules.Files.FindFile(ctx, digest, who.Sub, func(owner string) bool {
+		return who.Owns(owner) || who.May(auth.TasksRead)
 	})
 	switch {
 	case problem.CodeOf(err) == wire.CodeNotFound:
