@@ -87,9 +87,6 @@ type taskLines struct {
 	broken bool // a line could not be sent completely
 }
 
-// MaySee reports whether the caller may see a task.
-func (l *taskLines) MaySee(t *fsm.Task) bool { return l.MaySee(t) }
-
 // Finished adds the line of a task.
 func (l *taskLines) Finished(t *fsm.Task) error {
 	start := len(l.Buf)
