@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -50,6 +52,39 @@ func (m memoryFiles) texts(t *testing.T, result string) string {
 		t.Fatal(err)
 	}
 	return string(out)
+}
+
+// TestFileAsDefault: a pack uploads a File that is a default while it loads, and callers see it.
+func TestFileAsDefault(t *testing.T) {
+	digest := fmt.Sprintf("%x", sha256.Sum256([]byte("hello")))
+	uploads := make(chan string, 1)
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodPost {
+			http.NotFound(w, r)
+			return
+		}
+		body, _ := io.ReadAll(r.Body)
+		uploads <- r.URL.Path + " " + string(body)
+		fmt.Fprintf(w, `{"$file":%q}`, digest)
+	}))
+	defer node.Close()
+	p := mustOpen(t, folder(t, "texts", map[string]string{"data.txt": "hello", "main.py": `
+import os
+from pytasks import File, task
+
+os.environ["PYTASKS_ADDR"] = "` + node.URL + `"
+
+@task
+def read(data: File = File(os.path.join(os.path.dirname(__file__), "data.txt"))):
+    return data.read_text()
+`}))
+	want := `{"$file":"` + digest + `","name":"data.txt","size":5,"type":""}`
+	if got := string(p.Funcs[0].Params[0].Default); got != want {
+		t.Fatalf("the default is %s, want %s", got, want)
+	}
+	if got := <-uploads; got != "/files hello" {
+		t.Errorf("the node got %q", got)
+	}
 }
 
 // TestFiles: a task reads the files in its arguments, and returns others, anywhere in its result.

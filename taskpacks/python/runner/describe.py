@@ -5,7 +5,7 @@ import itertools
 
 from pytasks._hints import split
 from pytasks._signature import signature
-from pytasks._values import simplifiers_of, to_json
+from pytasks._values import simplifiers_of, to_json, writing
 
 from .channel import Channel
 from .errors import PackError, describe_error
@@ -16,6 +16,7 @@ from .types import TypeReader
 
 def describe(pack):
     channel = Channel(4)
+    writing.send_file = upload_default
     try:
         pack.load(warn=True)
         answer = {"specs": read_specs(pack), "warnings": pack.warnings}
@@ -23,6 +24,13 @@ def describe(pack):
         answer = {"fatal": describe_error(pack, err, "the pack's import")}
     channel.write(to_json(answer))
     return 0
+
+
+def upload_default(file):
+    """Sends a File that is the default of a parameter to the cluster, so that callers can see it."""
+    from pytasks._cluster import cluster
+
+    return cluster._queue.nodes.upload(file)
 
 
 def read_specs(pack):
