@@ -137,11 +137,7 @@ func (t *Type) checkUnion(v []byte, isOpen func([]byte) bool) *mismatch {
 // checkObject returns the first mismatch, in the order in which Spec.Check lists faults.
 func (t *Type) checkObject(v []byte, isOpen func([]byte) bool) *mismatch {
 	var inline [inlineParams][]byte
-	values := inline[:]
-	if len(t.Fields) > inlineParams {
-		values = make([][]byte, len(t.Fields))
-	}
-	unknown, _ := match(t.Fields, v, values)
+	values, unknown, _ := match(t.Fields, v, inline[:])
 	for i := range t.Fields {
 		field := &t.Fields[i]
 		switch {

@@ -204,11 +204,8 @@ func container(kind Kind, element reflect.Type, depth int) (Type, error) {
 // encoding/json would accept X for x, and would merge a dict that is passed twice.
 func (b *binding) decode(args []byte, in reflect.Value) error {
 	var inline [inlineParams][]byte
-	values := inline[:]
-	if len(b.fields) > inlineParams {
-		values = make([][]byte, len(b.fields))
-	}
-	if _, ok := match(b.spec.Params, args, values); !ok {
+	values, _, ok := match(b.spec.Params, args, inline[:])
+	if !ok {
 		return b.spec.Check(args)
 	}
 	for i, field := range b.fields {

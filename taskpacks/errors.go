@@ -122,8 +122,7 @@ func Permanent(err error) error {
 
 // IsPermanent reports whether err or an error that it wraps was marked with Permanent.
 func IsPermanent(err error) bool {
-	var p permanentError
-	return errors.As(err, &p)
+	return errors.As(err, new(permanentError))
 }
 
 // RetryError means that the task should be tried again, if it has attempts left.

@@ -94,8 +94,8 @@ func (r *Registry) Packs() []Pack { return slices.Clone(r.packs) }
 // them.
 func (r *Registry) Specs() []*Spec {
 	specs := make([]*Spec, 0, len(r.funcs))
-	for i := range r.packs {
-		specs = appendSpecs(specs, &r.packs[i])
+	for _, info := range r.PackInfos() {
+		specs = append(specs, info.Specs...)
 	}
 	return specs
 }
@@ -104,18 +104,14 @@ func (r *Registry) Specs() []*Spec {
 // value.
 func (r *Registry) PackInfos() []PackInfo {
 	infos := make([]PackInfo, 0, len(r.packs))
-	for i := range r.packs {
-		p := &r.packs[i]
-		infos = append(infos, PackInfo{Name: p.Name, Version: p.Version, Specs: appendSpecs([]*Spec{}, p)})
+	for _, p := range r.packs {
+		specs := make([]*Spec, len(p.Funcs))
+		for i := range p.Funcs {
+			specs[i] = &p.Funcs[i].Spec
+		}
+		infos = append(infos, PackInfo{Name: p.Name, Version: p.Version, Specs: specs})
 	}
 	return infos
-}
-
-func appendSpecs(specs []*Spec, p *Pack) []*Spec {
-	for i := range p.Funcs {
-		specs = append(specs, &p.Funcs[i].Spec)
-	}
-	return specs
 }
 
 // CutCelery removes the method with which Celery calls a task from the name of a func: it returns

@@ -100,11 +100,7 @@ func (s *Spec) CheckOpen(args json.RawMessage, isOpen func(value []byte) bool) e
 		return nil
 	}
 	var inline [inlineParams][]byte
-	values := inline[:]
-	if len(s.Params) > inlineParams {
-		values = make([][]byte, len(s.Params))
-	}
-	unknown, ok := match(s.Params, args, values)
+	values, unknown, ok := match(s.Params, args, inline[:])
 	if !ok {
 		return notObject()
 	}
@@ -144,8 +140,8 @@ func (s *Spec) WithDefaults(args json.RawMessage) (json.RawMessage, error) {
 	if len(args) == 0 {
 		args = json.RawMessage("{}")
 	}
-	values := make([][]byte, len(s.Params))
-	if _, ok := match(s.Params, args, values); !ok || args[len(args)-1] != '}' {
+	values, _, ok := match(s.Params, args, nil)
+	if !ok || args[len(args)-1] != '}' {
 		return nil, notObject()
 	}
 	var full []byte // nil while no default is needed
@@ -175,12 +171,15 @@ func notObject() *FaultsError {
 	}}}
 }
 
-// match sets values[i] to the value that args has for params[i]; it stays nil if there is none.
-// values must be at least as long as params. match also returns the first names in args that are
-// not declared, and false if args is not an object.
-func match(params []Param, args []byte, values [][]byte) (unknown []string, ok bool) {
+// match returns the value that args has for each of params, or nil if there is none. It puts them into
+// room if that is long enough. match also returns the first names in args that are not declared, and
+// false if args is not an object.
+func match(params []Param, args []byte, room [][]byte) (values [][]byte, unknown []string, ok bool) {
 	if text := bytes.TrimLeft(args, " \t\r\n"); len(args) > 0 && (len(text) == 0 || text[0] != '{') {
-		return nil, false
+		return nil, nil, false
+	}
+	if values = room; len(params) > len(room) {
+		values = make([][]byte, len(params))
 	}
 	next := 0 // callers mostly keep the order of declaration
 	for key, value := range rawjson.Members(args) {
@@ -195,7 +194,7 @@ func match(params []Param, args []byte, values [][]byte) (unknown []string, ok b
 			unknown = append(unknown, string(key))
 		}
 	}
-	return unknown, true
+	return values, unknown, true
 }
 
 func (p *Param) fault(m *mismatch) Fault {

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"strconv"
 	"strings"
+
+	"pytasks/taskpacks/rawjson"
 )
 
 // Kind is the outermost part of a Type. Nodes send it to each other as this text.
@@ -113,20 +115,10 @@ func joinTexts[T any](items []T, separator string, text func(T) string) string {
 	return strings.Join(texts, separator)
 }
 
-// literalText returns a JSON value in Python's notation.
+// literalText returns a JSON value as Python's repr writes it.
 func literalText(value json.RawMessage) string {
-	switch string(value) {
-	case "true":
-		return "True"
-	case "false":
-		return "False"
-	case "null":
-		return "None"
-	}
-	var text string
-	if json.Unmarshal(value, &text) != nil {
-		return string(value) // a number
-	}
-	quoted := strconv.Quote(text)
-	return "'" + strings.NewReplacer(`\"`, `"`, `'`, `\'`).Replace(quoted[1:len(quoted)-1]) + "'"
+	return rawjson.PythonLiteral(value, func(text string) string {
+		quoted := strconv.Quote(text)
+		return "'" + strings.NewReplacer(`\"`, `"`, `'`, `\'`).Replace(quoted[1:len(quoted)-1]) + "'"
+	})
 }

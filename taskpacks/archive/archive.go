@@ -85,10 +85,10 @@ func Unpack(r io.ReaderAt, size int64, dir string, l Limits) (root string, err e
 		return "", fmt.Errorf("unpack to %s: %w", dir, err)
 	}
 	defer target.Close()
-	if names, err := namesIn(target); err != nil {
+	if entries, err := fs.ReadDir(target.FS(), "."); err != nil {
 		return "", fmt.Errorf("unpack to %s: %w", dir, err)
-	} else if len(names) > 0 {
-		return "", fmt.Errorf("unpack to %s: the folder must be empty, but it contains %s", dir, names[0])
+	} else if len(entries) > 0 {
+		return "", fmt.Errorf("unpack to %s: the folder must be empty, but it contains %s", dir, entries[0].Name())
 	}
 
 	src, err := open(r, size, l)
@@ -96,7 +96,7 @@ func Unpack(r io.ReaderAt, size int64, dir string, l Limits) (root string, err e
 		return "", err
 	}
 	plan := newPlan(l, l.bytes(size))
-	if err := src.each(func(h header, _ opener) error { return plan.add(h) }); err != nil {
+	if err := src(func(h header, _ opener) error { return plan.add(h) }); err != nil {
 		return "", err
 	}
 	root, err = plan.finish()
@@ -112,7 +112,7 @@ func Unpack(r io.ReaderAt, size int64, dir string, l Limits) (root string, err e
 // write reads the archive a second time and writes the entries in plan.
 func write(target *os.Root, src source, plan *plan) error {
 	n := 0
-	err := src.each(func(h header, open opener) error {
+	err := src(func(h header, open opener) error {
 		if n == len(plan.entries) || plan.entries[n].header != h {
 			return &Error{Reason: "changed while it was being read"}
 		}
@@ -207,20 +207,11 @@ func (r *entryReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func namesIn(root *os.Root) ([]string, error) {
-	f, err := root.Open(".")
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return f.Readdirnames(-1)
-}
-
 // empty removes everything in a folder.
 func empty(root *os.Root) error {
-	names, err := namesIn(root)
-	for _, name := range names {
-		err = errors.Join(err, root.RemoveAll(name))
+	entries, err := fs.ReadDir(root.FS(), ".")
+	for _, e := range entries {
+		err = errors.Join(err, root.RemoveAll(e.Name()))
 	}
 	return err
 }

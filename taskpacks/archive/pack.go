@@ -73,16 +73,7 @@ func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
 		if err != nil {
 			return err
 		}
-		h := header{name: name, dir: d.IsDir(), mode: info.Mode().Perm(), size: info.Size()}
-		switch {
-		case h.dir:
-			h.size = 0
-		case info.Mode()&fs.ModeSymlink != 0:
-			h.problem = linkProblem
-		case !info.Mode().IsRegular():
-			h.problem = deviceProblem
-		}
-		return plan.add(h)
+		return plan.add(newHeader(name, info.Mode(), info.Size()))
 	})
 	if err != nil {
 		return nil, err

@@ -48,7 +48,7 @@ func newPlan(l Limits, bytes int64) *plan {
 func (p *plan) add(h header) error {
 	refuse := func(reason string) error { return &Error{Entry: h.name, Reason: reason} }
 	if len(p.entries) == p.limits.Files {
-		return p.tooMany()
+		return tooMany(p.limits.Files)
 	}
 	e := entry{header: h}
 	name := strings.TrimPrefix(h.name, "./")
@@ -84,7 +84,7 @@ func (p *plan) addPath(name string, dir bool) error {
 	earlier, taken := p.seen[key]
 	switch {
 	case !taken && len(p.seen) == p.limits.Files:
-		return p.tooMany()
+		return tooMany(p.limits.Files)
 	case !taken:
 		p.seen[key] = seenPath{path: name, dir: dir}
 		if above := path.Dir(name); above != "." {
@@ -105,8 +105,8 @@ func (p *plan) addPath(name string, dir bool) error {
 // fold returns the same text for names that differ only in upper and lower case.
 func fold(name string) string { return strings.ToLower(strings.ToUpper(name)) }
 
-func (p *plan) tooMany() error {
-	return &Error{Reason: fmt.Sprintf("has more than %d files and folders", p.limits.Files)}
+func tooMany(limit int) error {
+	return &Error{Reason: fmt.Sprintf("has more than %d files and folders", limit)}
 }
 
 // finish checks the whole plan. If there is a top folder, finish removes it from all paths and

@@ -6,17 +6,13 @@ import (
 	"bytes"
 	"compress/gzip"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 )
 
-// source is an open archive.
-type source interface {
-	// each calls visit for each entry in order, until visit returns an error. It can be called
-	// again.
-	each(visit func(header, opener) error) error
-}
+// source is an open archive. It calls visit for each entry in order, until visit returns an error. It
+// can be called again.
+type source func(visit func(header, opener) error) error
 
 // opener opens the content of the entry that is being visited.
 type opener func() (io.ReadCloser, error)
@@ -39,9 +35,11 @@ func open(r io.ReaderAt, size int64, l Limits) (source, error) {
 			return nil, damaged(err)
 		}
 		budget.off = true
-		return zipSource{z}, nil
+		return func(visit func(header, opener) error) error { return eachInZip(z, visit) }, nil
 	case bytes.HasPrefix(magic[:n], []byte("\x1f\x8b")):
-		return &tarSource{r: r, size: size, bytes: l.bytes(size)}, nil
+		return func(visit func(header, opener) error) error {
+			return eachInTar(io.NewSectionReader(r, 0, size), l.bytes(size), visit)
+		}, nil
 	}
 	return nil, &Error{Reason: "is neither a zip nor a tar.gz file"}
 }
@@ -66,30 +64,20 @@ type budgetReader struct {
 func (b *budgetReader) ReadAt(p []byte, at int64) (int, error) {
 	n, err := b.r.ReadAt(p, at)
 	if b.left -= int64(n); b.left < 0 && !b.off {
-		return 0, &Error{Reason: fmt.Sprintf("has more than %d files and folders", b.limit)}
+		return 0, tooMany(b.limit)
 	}
 	return n, err
 }
 
-type zipSource struct{ z *zip.Reader }
-
-func (s zipSource) each(visit func(header, opener) error) error {
-	for _, f := range s.z.File {
-		mode := f.Mode()
+func eachInZip(z *zip.Reader, visit func(header, opener) error) error {
+	for _, f := range z.File {
 		// A size that does not fit into an int64 becomes negative, and plan.add refuses that.
-		h := header{name: f.Name, dir: mode.IsDir(), mode: mode.Perm(), size: int64(f.UncompressedSize64)}
+		h := newHeader(f.Name, f.Mode(), int64(f.UncompressedSize64))
 		switch {
 		case f.Flags&1 != 0:
 			h.problem = "is encrypted"
 		case f.Method != zip.Store && f.Method != zip.Deflate:
 			h.problem = "uses an unsupported compression: use deflate"
-		case mode&fs.ModeSymlink != 0:
-			h.problem = linkProblem
-		case mode.Type()&^fs.ModeDir != 0:
-			h.problem = deviceProblem
-		}
-		if h.dir {
-			h.size = 0
 		}
 		if err := visit(h, f.Open); err != nil {
 			return err
@@ -98,23 +86,33 @@ func (s zipSource) each(visit func(header, opener) error) error {
 	return nil
 }
 
+// newHeader describes a file or folder, or something else that is refused.
+func newHeader(name string, mode fs.FileMode, size int64) header {
+	h := header{name: name, dir: mode.IsDir(), mode: mode.Perm(), size: size}
+	switch {
+	case mode&fs.ModeSymlink != 0:
+		h.problem = linkProblem
+	case mode.Type()&^fs.ModeDir != 0:
+		h.problem = deviceProblem
+	}
+	if h.dir {
+		h.size = 0
+	}
+	return h
+}
+
 const (
 	linkProblem   = "is a link: replace it with the file itself"
 	deviceProblem = "is neither a file nor a folder"
 )
 
-type tarSource struct {
-	r     io.ReaderAt
-	size  int64
-	bytes int64 // limit for the whole unpacked tar file
-}
-
-func (s *tarSource) each(visit func(header, opener) error) error {
-	z, err := gzip.NewReader(io.NewSectionReader(s.r, 0, s.size))
+// eachInTar reads a tar.gz file. limit is for the whole unpacked tar file, in bytes.
+func eachInTar(r io.Reader, limit int64, visit func(header, opener) error) error {
+	z, err := gzip.NewReader(r)
 	if err != nil {
 		return damaged(err)
 	}
-	raw := &boundedReader{r: z, left: s.bytes}
+	raw := &boundedReader{r: z, left: limit}
 	t := tar.NewReader(raw)
 	for {
 		h, err := t.Next()

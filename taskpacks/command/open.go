@@ -49,49 +49,33 @@ func Open(dir string, m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, e
 	}
 	defer root.Close()
 
-	specs, err := m.Specs()
-	if err != nil {
-		return taskpacks.Pack{}, err
-	}
-	pack := taskpacks.Pack{Name: m.Name, Version: m.Version}
-	for _, spec := range specs {
-		short := strings.TrimPrefix(spec.Name, m.Name+".main.")
-		c, err := open(root, &spec, m.Tasks[short])
-		if err != nil {
-			return taskpacks.Pack{}, fmt.Errorf("pack %s: task %s: %w", m.Name, short, err)
-		}
-		c.host, c.dir, c.name = h, dir, short
-		pack.Funcs = append(pack.Funcs, taskpacks.NewFunc(c.spec, c.run))
-	}
-	return pack, nil
+	return program.Pack(m, func(task string, spec taskpacks.Spec) (taskpacks.Run, error) {
+		c := &command{host: h, dir: dir, name: task, params: spec.Params}
+		return c.run, c.open(root, m.Tasks[task])
+	})
 }
 
 // open prepares one task of a manifest.
-func open(root *os.Root, spec *taskpacks.Spec, t taskpacks.TaskManifest) (*command, error) {
-	c := &command{spec: *spec, input: cmp.Or(t.Input, viaJSON), output: cmp.Or(t.Output, viaJSON)}
-	c.spec.MaxAttempts = cmp.Or(spec.MaxAttempts, program.MaxAttempts)
+func (c *command) open(root *os.Root, t taskpacks.TaskManifest) (err error) {
+	c.input, c.output = cmp.Or(t.Input, viaJSON), cmp.Or(t.Output, viaJSON)
 	switch {
 	case len(t.Argv) == 0 || t.Argv[0] == "":
-		return nil, errors.New(`it has no program: add "argv": ["bin/program-{os}-{arch}"]`)
+		return errors.New(`it has no program: add "argv": ["bin/program-{os}-{arch}"]`)
 	case t.Module != "":
-		return nil, fmt.Errorf(`"module" is for packs of kind %q`, taskpacks.PackWASM)
+		return fmt.Errorf(`"module" is for packs of kind %q`, taskpacks.PackWASM)
 	case c.input != viaJSON && c.input != viaArgv:
-		return nil, fmt.Errorf("input %q: use %q or %q", t.Input, viaJSON, viaArgv)
+		return fmt.Errorf("input %q: use %q or %q", t.Input, viaJSON, viaArgv)
 	case c.output != viaJSON && c.output != viaText && c.output != viaFD4:
-		return nil, fmt.Errorf("output %q: use %q, %q or %q", t.Output, viaJSON, viaText, viaFD4)
+		return fmt.Errorf("output %q: use %q, %q or %q", t.Output, viaJSON, viaText, viaFD4)
 	}
 	c.args = t.Argv[1:]
 	if c.input == viaArgv {
-		if err := checkPlaceholders(c.args, spec.Params); err != nil {
-			return nil, err
+		if err := checkPlaceholders(c.args, c.params); err != nil {
+			return err
 		}
 	}
-	path, err := findProgram(root, t.Argv[0])
-	if err != nil {
-		return nil, err
-	}
-	c.program = path
-	return c, nil
+	c.program, err = findProgram(root, t.Argv[0])
+	return err
 }
 
 // checkPlaceholders makes sure that the arguments of a command use every param, and nothing else.

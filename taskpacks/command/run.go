@@ -21,7 +21,7 @@ type command struct {
 	host    *process.Host
 	dir     string // the pack's folder
 	name    string // the task's short name
-	spec    taskpacks.Spec
+	params  []taskpacks.Param
 	program string   // an absolute path
 	args    []string // with placeholders if input is viaArgv
 	input   string
@@ -56,12 +56,6 @@ func (c *command) run(ctx context.Context, args json.RawMessage) (json.RawMessag
 
 // prepare returns the command line and the standard input for a call.
 func (c *command) prepare(args json.RawMessage) (argv []string, stdin []byte, err error) {
-	if err := c.spec.Check(args); err != nil {
-		return nil, nil, err
-	}
-	if args, err = c.spec.WithDefaults(args); err != nil {
-		return nil, nil, err
-	}
 	argv = append(argv, c.program)
 	if c.input == viaJSON {
 		return append(argv, c.args...), args, nil
@@ -70,8 +64,8 @@ func (c *command) prepare(args json.RawMessage) (argv []string, stdin []byte, er
 	if err := json.Unmarshal(args, &values); err != nil {
 		return nil, nil, fmt.Errorf("read the arguments: %w", err)
 	}
-	texts := make(map[string]string, len(c.spec.Params))
-	for _, p := range c.spec.Params {
+	texts := make(map[string]string, len(c.params))
+	for _, p := range c.params {
 		text, err := argText(values[p.Name])
 		if err != nil {
 			return nil, nil, fmt.Errorf("param %s: %w", p.Name, err)

@@ -2,6 +2,7 @@ package fetch
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -46,11 +47,8 @@ func ParseIndex(data []byte) (Index, error) {
 		return nil, fmt.Errorf("the index has %d bytes, but the limit is %d", len(data), maxIndex)
 	}
 	data = textfile.DecodeASCII(data) // only the authors can have other characters
-	if err := textfile.CheckJSON(data); err != nil {
-		return nil, fmt.Errorf("the index is not a JSON object of packs: %w", err)
-	}
 	var index Index
-	if err := json.Unmarshal(data, &index); err != nil {
+	if err := cmp.Or(textfile.CheckJSON(data), json.Unmarshal(data, &index)); err != nil {
 		return nil, fmt.Errorf("the index is not a JSON object of packs: %w", err)
 	}
 	if index == nil {
@@ -66,11 +64,9 @@ func (index Index) Entry(name string) (e Entry, ok bool, err error) {
 	if !ok {
 		return Entry{}, false, nil
 	}
-	if err := json.Unmarshal(raw, &e); err != nil {
-		return Entry{}, true, fmt.Errorf("entry %q of the index: %w", name, err)
-	}
+	err = json.Unmarshal(raw, &e)
 	e.Name, e.SHA256 = name, strings.ToLower(e.SHA256)
-	if err := e.validate(); err != nil {
+	if err := cmp.Or(err, e.validate()); err != nil {
 		return Entry{}, true, fmt.Errorf("entry %q of the index: %w", name, err)
 	}
 	return e, true, nil
@@ -158,10 +154,7 @@ func nearest(name string, names []string) []string {
 		}
 	}
 	near := slices.SortedFunc(maps.Keys(distances), func(a, b string) int {
-		if distances[a] != distances[b] {
-			return distances[a] - distances[b]
-		}
-		return strings.Compare(a, b)
+		return cmp.Or(distances[a]-distances[b], strings.Compare(a, b))
 	})
 	return near[:min(len(near), maxNear)]
 }

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -17,11 +18,8 @@ import (
 // proc is "/proc" except in tests.
 func Cgroup(proc, controller string) (folder, mount string, err error) {
 	text, err := os.ReadFile(filepath.Join(proc, "self/cgroup"))
-	if err != nil {
-		return "", "", fmt.Errorf("find the node's cgroup: %w", err)
-	}
-	mounts, err := os.ReadFile(filepath.Join(proc, "self/mountinfo"))
-	if err != nil {
+	mounts, mountsErr := os.ReadFile(filepath.Join(proc, "self/mountinfo"))
+	if err := cmp.Or(err, mountsErr); err != nil {
 		return "", "", fmt.Errorf("find the node's cgroup: %w", err)
 	}
 	for line := range strings.Lines(string(text)) {

@@ -134,8 +134,7 @@ func (r *Runtime) openWASM(ctx context.Context, dir string, opened *Opened) erro
 
 // Traceback returns the Python traceback in an error from Open, or "".
 func Traceback(err error) string {
-	var imported *python.ImportError
-	if errors.As(err, &imported) {
+	if imported, ok := errors.AsType[*python.ImportError](err); ok {
 		return imported.Traceback
 	}
 	return ""

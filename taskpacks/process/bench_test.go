@@ -11,7 +11,7 @@ func BenchmarkWarm(b *testing.B) {
 	for _, size := range []int{16, 64 << 10} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
 			h := newHost(b, Config{MaxCalls: 1 << 30})
-			p := h.NewPool(program(b, "worker"))
+			p := h.NewPool(testProgram(b, "worker"))
 			call(b, p, "pid", nil)
 			text := args(b, arg{"n": size})
 			for b.Loop() {
@@ -25,7 +25,7 @@ func BenchmarkWarm(b *testing.B) {
 
 func BenchmarkCold(b *testing.B) {
 	h := newHost(b, Config{MaxCalls: 1})
-	p := h.NewPool(program(b, "worker"))
+	p := h.NewPool(testProgram(b, "worker"))
 	for b.Loop() {
 		call(b, p, "pid", nil)
 	}

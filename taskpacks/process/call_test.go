@@ -68,8 +68,8 @@ func newSandbox(t testing.TB) *sandbox.Sandbox {
 	return s
 }
 
-// program returns the test binary, which acts in this role. See TestMain.
-func program(t testing.TB, role string, args ...string) Program {
+// testProgram returns the test binary, which acts in this role. See TestMain.
+func testProgram(t testing.TB, role string, args ...string) Program {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {

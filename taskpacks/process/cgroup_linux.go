@@ -1,7 +1,6 @@
 package process
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -140,13 +139,12 @@ func (g *cgroup) adopt(of *group, home string) (err error) {
 // startedBy reports whether a process comes from the leader of a session with this HOME. A daemon has
 // left the session and lost its parent, but still has the environment.
 func startedBy(pid, leader int, home string) bool {
-	for p := pid; p > 1 && p != os.Getpid(); p = parentOf(p) {
+	for p := pid; p > 1 && p != os.Getpid(); p = parentOf("/proc", p) {
 		if session, err := unix.Getsid(p); err == nil && session == leader {
 			return true
 		}
 	}
-	env, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
-	return slices.Contains(strings.Split(string(env), "\x00"), "HOME="+home)
+	return slices.Contains(strings.Split(string(readProc(pid, "environ")), "\x00"), "HOME="+home)
 }
 
 // closeDir must be called after the process has started or failed to start.
@@ -179,14 +177,10 @@ func (g *cgroup) wasOverLimit() bool {
 	if g == nil {
 		return false
 	}
-	f, err := os.Open(filepath.Join(g.path, "memory.events"))
-	if err != nil {
-		return false
-	}
-	defer f.Close()
+	text, _ := os.ReadFile(filepath.Join(g.path, "memory.events"))
 	events := map[string]bool{}
-	for lines := bufio.NewScanner(f); lines.Scan(); {
-		name, count, _ := strings.Cut(lines.Text(), " ")
+	for line := range strings.SplitSeq(string(text), "\n") {
+		name, count, _ := strings.Cut(line, " ")
 		events[name] = count != "0"
 	}
 	return events["oom"] && (events["oom_kill"] || events["oom_group_kill"])
@@ -235,8 +229,7 @@ func (g *cgroup) reapOrphans() bool {
 	name := []byte("/" + filepath.Base(g.path))
 	none := true
 	eachProcess(func(pid int) {
-		text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
-		_, rest, ok := bytes.Cut(text, name)
+		_, rest, ok := bytes.Cut(readProc(pid, "cgroup"), name)
 		if !ok || rest[0] >= '0' && rest[0] <= '9' {
 			return
 		}

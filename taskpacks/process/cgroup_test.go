@@ -38,7 +38,7 @@ func cgroupsOf(t *testing.T, h *Host, dir string) []string {
 // TestCgroupMemory needs its own cgroup of version 2 with the memory controller.
 func TestCgroupMemory(t *testing.T) {
 	h := cgroupHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for name, a := range map[string]arg{
 		"allocate and wait": {"n": cgroupLimit},
 		"allocate":          {"n": 2 * cgroupLimit},
@@ -51,9 +51,9 @@ func TestCgroupMemory(t *testing.T) {
 	_, err := p.Call(t.Context(), Request{Task: "children allocate", Args: args(t, arg{"n": cgroupLimit / 2, "setsid": true})})
 	wantLimit(t, "children with sessions of their own", err)
 
-	_, err = h.RunOnce(t.Context(), program(t, "child", "allocate", strconv.Itoa(cgroupLimit)), nil)
+	_, err = h.RunOnce(t.Context(), testProgram(t, "child", "allocate", strconv.Itoa(cgroupLimit)), nil)
 	wantLimit(t, "a program", err)
-	_, err = h.RunOnce(t.Context(), program(t, "once", "sh", "kill -KILL $$"), nil)
+	_, err = h.RunOnce(t.Context(), testProgram(t, "once", "sh", "kill -KILL $$"), nil)
 	if err == nil || !strings.Contains(err.Error(), "ended by signal 9") {
 		t.Errorf("a killed program: got %v, want signal 9", err)
 	}
@@ -78,7 +78,7 @@ func TestCgroupMemory(t *testing.T) {
 // TestCgroupOfChildren tests processes that have left the group of their worker.
 func TestCgroupOfChildren(t *testing.T) {
 	h := cgroupHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	worker := call(t, p, "pid", nil)
 	pid, _ := strconv.Atoi(call(t, p, "spawn", arg{"setsid": true, "argv": []string{"stubborn"}}))
 	defer slay(pid)
@@ -88,7 +88,7 @@ func TestCgroupOfChildren(t *testing.T) {
 	if again := call(t, p, "pid", nil); again == worker {
 		t.Errorf("worker %s ran again, want that it ended with its child", worker)
 	}
-	once := program(t, "once", "spawn", "setsid", "stubborn")
+	once := testProgram(t, "once", "spawn", "setsid", "stubborn")
 	once.Stdout = true
 	out, err := h.RunOnce(t.Context(), once, nil)
 	pid, _ = strconv.Atoi(string(out.Stdout))

@@ -165,11 +165,7 @@ func (c *cgroups) check() error {
 // isOwn reports whether a process is this one or one of its descendants.
 func isOwn(proc string, pid int) bool {
 	for pid > 1 && pid != os.Getpid() {
-		fields := statFields(proc, pid)
-		if len(fields) < 2 {
-			return false
-		}
-		pid, _ = strconv.Atoi(string(fields[1]))
+		pid = parentOf(proc, pid)
 	}
 	return pid == os.Getpid()
 }

@@ -202,7 +202,7 @@ func TestLateCgroup(t *testing.T) {
 	base, _ := fakeCgroup(t, "svc")
 	h := openHost(t, Config{}, t.TempDir())
 	h.cgroups = &cgroups{base: base, prefix: "pytasks-ab-", pids: 99, late: true}
-	pid := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	wantFile(t, base+"/pytasks-ab-1/cgroup.procs", pid)
 }
 
@@ -210,20 +210,20 @@ func TestLateCgroup(t *testing.T) {
 // other processes stay.
 func TestAdoptChildren(t *testing.T) {
 	h := openHost(t, Config{}, t.TempDir())
-	p := h.NewPool(program(t, "worker"))
-	stranger := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	p := h.NewPool(testProgram(t, "worker"))
+	stranger := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	o := observe(t.Context())
 	h.wg.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
 	child := strings.TrimPrefix(<-o.progress, "0 ")
 	pid, _ := strconv.Atoi(child)
 	defer slay(pid)
-	env, _ := os.ReadFile("/proc/" + strconv.Itoa(parentOf(pid)) + "/environ")
+	env, _ := os.ReadFile("/proc/" + strconv.Itoa(parentOf("/proc", pid)) + "/environ")
 	_, home, _ := strings.Cut(string(env), "\x00HOME=")
 	home, _, _ = strings.Cut(home, "\x00")
 	for name, tt := range map[string]struct {
 		leader int
 		home   string
-	}{"by its parent": {parentOf(pid), "/other"}, "by its environment": {1 << 30, home}} {
+	}{"by its parent": {parentOf("/proc", pid), "/other"}, "by its environment": {1 << 30, home}} {
 		base := t.TempDir()
 		writeFiles(t, base, map[string]string{
 			nodeCgroup + "/cgroup.procs": fmt.Sprintln(child, stranger, os.Getpid()), "task/cgroup.procs": "",

@@ -160,8 +160,7 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	defer root.Close()
 	file, err := root.OpenFile(inside, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a named pipe would wait for its writer
 	if err != nil {
-		var cause *os.PathError
-		if errors.As(err, &cause) {
+		if cause, ok := errors.AsType[*os.PathError](err); ok {
 			err = cause.Err
 		}
 		return refuse("which cannot be read: %v", err)
@@ -176,10 +175,7 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	case c.user != 0 && !c.owns(info): // a hard link to another user's file
 		return refuse("which belongs to another user")
 	}
-	if f.Name == "" {
-		f.Name = filepath.Base(f.Path)
-	}
-	return c.store.Save(file, f.Name, f.Type)
+	return c.store.Save(file, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)
 }
 
 // owns reports whether a file belongs to the user who runs the code.

@@ -91,8 +91,8 @@ func startImports(t *testing.T, script string) (h *Host, started func() int, can
 func TestBusyImports(t *testing.T) {
 	h, started, cancel := startImports(t, "while :; do :; done")
 	eventually(t, "two workers import and three wait", func() bool { return started() == 2 && waitingStarts(h) == 3 })
-	call(t, h.NewPool(program(t, "worker")), "pid", nil)
-	if _, err := h.RunOnce(t.Context(), program(t, "once", "copy"), nil); err != nil {
+	call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
+	if _, err := h.RunOnce(t.Context(), testProgram(t, "once", "copy"), nil); err != nil {
 		t.Error(err)
 	}
 	cancel()
@@ -112,7 +112,7 @@ func TestSleepingImports(t *testing.T) {
 func TestWaitForTurn(t *testing.T) {
 	h := newHost(t, Config{})
 	h.starts.limit = 1
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
 	busy, _ := p.take(resources{})
 	h.cfg.Start = time.Nanosecond
@@ -144,7 +144,7 @@ func TestPriority(t *testing.T) {
 	}
 	own := nice(os.Getpid())
 	h := newHost(t, Config{})
-	pid := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	want := min(own+5, 19)
 	if leader, _ := strconv.Atoi(pid); nice(leader) != want || nice(os.Getpid()) != own {
 		t.Errorf("the task is nice by %d and the node by %d, want %d and %d", nice(leader), nice(os.Getpid()), want, own)
@@ -190,7 +190,7 @@ func TestCrowd(t *testing.T) {
 	}
 	h := newHost(t, Config{})
 	h.autogroups.crowd = 1
-	pid := call(t, h.NewPool(program(t, "worker")), "pid", nil)
+	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	isNice := func(want string) func() bool {
 		return func() bool {
 			text, _ := os.ReadFile("/proc/" + pid + "/autogroup")

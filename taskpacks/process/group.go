@@ -155,15 +155,12 @@ func (g *group) stop(cancel <-chan struct{}, interrupts int) {
 	steps := slices.Repeat([]step{{g.interrupt, g.host.cfg.Soft / time.Duration(interrupts)}}, interrupts)
 	for _, step := range append(steps, step{g.terminate, g.host.cfg.Term}) {
 		step.send()
-		timer := time.NewTimer(step.wait)
 		select {
 		case <-cancel:
-			timer.Stop()
 			return
 		case <-g.done:
-			timer.Stop()
 			return
-		case <-timer.C:
+		case <-time.After(step.wait):
 		}
 	}
 	g.kill()

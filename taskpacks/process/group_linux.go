@@ -101,6 +101,12 @@ func eachProcess(visit func(pid int)) {
 	}
 }
 
+// readProc returns a file in which the kernel describes a process, or nothing if it cannot be read.
+func readProc(pid int, file string) []byte {
+	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/" + file)
+	return text
+}
+
 // statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
 // on. It returns nothing if the process is gone. proc is "/proc", or the list of a process's threads.
 func statFields(proc string, pid int) [][]byte {
@@ -156,8 +162,7 @@ func killLeftovers(dir string) {
 			}
 		}
 		eachProcess(func(pid int) {
-			env, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
-			if err == nil && namesFolder(env, dir) && !isZombie(pid) {
+			if namesFolder(readProc(pid, "environ"), dir) && !isZombie(pid) {
 				found = true
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
@@ -182,15 +187,6 @@ func namesFolder(env []byte, dir string) bool {
 		}
 	}
 	return false
-}
-
-// openLoadavg opens the file for lastPID. It returns nil if there is none.
-func openLoadavg() *os.File {
-	f, err := os.Open("/proc/loadavg")
-	if err != nil {
-		return nil
-	}
-	return f
 }
 
 // lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.

@@ -3,7 +3,6 @@
 package process
 
 import (
-	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -72,7 +71,5 @@ func ownMemory(int) int64 { return 0 }
 func isBusy(int) bool { return false }
 
 func resident(int) int64 { return 0 }
-
-func openLoadavg() *os.File { return nil }
 
 func (h *Host) lastPID() int { return 0 }

@@ -127,11 +127,12 @@ func open(cfg Config, proc string) (*Host, error) {
 		return nil, fmt.Errorf("process: %w", err)
 	}
 	h := &Host{
-		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null, loadavg: openLoadavg(),
+		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null,
 		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{}, closing: make(chan struct{}),
 		oomScore: ownOOMScore(), starts: newStartGate(max(2, machine.CPUs())),
 		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(),
 	}
+	h.loadavg, _ = os.Open("/proc/loadavg") // nil if there is none
 	_, chosen := os.LookupEnv("CUDA_VISIBLE_DEVICES")
 	h.hideGPUs = cfg.GPUs > 0 || chosen || len(machine.GPUs()) > 0
 	if err := CheckExecutable(dir); err != nil {
@@ -152,10 +153,7 @@ func (h *Host) Close() error {
 	}
 	h.closed = true
 	close(h.closing)
-	var pools []*Pool
-	for p := range h.pools {
-		pools = append(pools, p)
-	}
+	pools := slices.Collect(maps.Keys(h.pools))
 	groups := slices.Collect(maps.Keys(h.groups))
 	h.mu.Unlock()
 

@@ -4,6 +4,8 @@ import (
 	"io"
 	"strings"
 	"sync"
+
+	"pytasks/taskpacks/program"
 )
 
 const (
@@ -19,10 +21,11 @@ type logPipe struct {
 	in      *outputReader
 	ended   chan struct{}     // closed when all output has been read
 	logIdle func(text string) // receives output between calls
+	keep    int               // limits tail, in bytes
 
 	mu       sync.Mutex // held from reading output until it has been written to to
 	to       io.Writer  // the log of the running call; nil between calls; guarded by mu
-	tail     tail       // the end of the call's output; guarded by mu
+	tail     []byte     // the end of the call's output; guarded by mu
 	idleLeft int        // how many bytes logIdle may still receive before the next call; guarded by mu
 	buf      []byte     // guarded by mu
 }
@@ -30,7 +33,7 @@ type logPipe struct {
 // newLogPipe returns a logPipe that keeps the last keep bytes of each call's output.
 func newLogPipe(in *outputReader, keep int, logIdle func(text string)) *logPipe {
 	return &logPipe{
-		in: in, ended: make(chan struct{}), logIdle: logIdle, tail: tail{keep: keep}, buf: make([]byte, 32<<10),
+		in: in, ended: make(chan struct{}), logIdle: logIdle, keep: keep, buf: make([]byte, 32<<10),
 	}
 }
 
@@ -58,7 +61,7 @@ func (l *logPipe) startCall(w io.Writer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.to = w
-	l.tail.kept = l.tail.kept[:0]
+	l.tail = l.tail[:0]
 }
 
 // finishCall forwards the output so far, and detaches the call's log. It returns the end of the
@@ -68,7 +71,7 @@ func (l *logPipe) finishCall() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.to, l.idleLeft = nil, maxIdleLog
-	return strings.ToValidUTF8(string(l.tail.kept), "\ufffd")
+	return strings.ToValidUTF8(string(l.tail), "\ufffd")
 }
 
 // drain forwards what is in the pipe. It stops after one full pipe, because a process may print all
@@ -93,7 +96,7 @@ func (l *logPipe) forward(read func(p []byte) int) int {
 	}
 	p := l.buf[:n]
 	if l.to != nil {
-		l.tail.add(p)
+		l.tail = program.AppendTail(l.tail, p, l.keep)
 		l.to.Write(p)
 	} else if l.idleLeft > 0 {
 		p = p[:min(n, l.idleLeft)]
@@ -101,18 +104,4 @@ func (l *logPipe) forward(read func(p []byte) int) int {
 		l.logIdle(string(p))
 	}
 	return n
-}
-
-// tail keeps the last bytes of a text.
-type tail struct {
-	keep int // bytes
-	kept []byte
-}
-
-func (t *tail) add(p []byte) {
-	p = p[max(0, len(p)-t.keep):]
-	if over := len(t.kept) + len(p) - t.keep; over > 0 {
-		t.kept = t.kept[:copy(t.kept, t.kept[over:])]
-	}
-	t.kept = append(t.kept, p...)
 }

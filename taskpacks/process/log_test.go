@@ -14,7 +14,7 @@ import (
 
 func TestLogBelongsToItsCall(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for i := range 200 {
 		o := observe(t.Context())
 		text := fmt.Sprintf("call %d", i)
@@ -30,7 +30,7 @@ func TestLogBelongsToItsCall(t *testing.T) {
 func TestPrintedBetweenCalls(t *testing.T) {
 	printed := &recorder{first: make(chan struct{})}
 	h := newHost(t, Config{Logger: slog.New(printed)})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	call(t, p, "print later", arg{"n": 64 << 20}) // more than the node reads before it gets the result
 	<-printed.first
 	call(t, p, "pid", nil)
@@ -42,7 +42,7 @@ func TestPrintedBetweenCalls(t *testing.T) {
 
 func TestMuchOutput(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	n := 0
 	ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{Log: writerFunc(func(b []byte) { n += len(b) })})
 	const size = 100 << 20

@@ -43,7 +43,7 @@ func (g *group) setIdle(idle bool) {
 func processesByGroup(groups map[int]*group, strays bool) map[*group][]int {
 	found := map[*group][]int{}
 	eachProcess(func(pid int) {
-		for ancestor := pid; ancestor > 1; ancestor = parentOf(ancestor) {
+		for ancestor := pid; ancestor > 1; ancestor = parentOf("/proc", ancestor) {
 			if id, err := syscall.Getpgid(ancestor); err == nil && groups[id] != nil {
 				found[groups[id]] = append(found[groups[id]], pid)
 				return
@@ -57,8 +57,8 @@ func processesByGroup(groups map[int]*group, strays bool) map[*group][]int {
 }
 
 // parentOf returns 0 if the process is gone.
-func parentOf(pid int) int {
-	fields := statFields("/proc", pid)
+func parentOf(proc string, pid int) int {
+	fields := statFields(proc, pid)
 	if len(fields) < 2 {
 		return 0
 	}
@@ -69,11 +69,7 @@ func parentOf(pid int) int {
 // resident returns the memory that a process uses, in bytes, including shared memory. It is 0 if
 // the process is gone.
 func resident(pid int) int64 {
-	statm, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/statm")
-	if err != nil {
-		return 0
-	}
-	fields := bytes.Fields(statm)
+	fields := bytes.Fields(readProc(pid, "statm"))
 	if len(fields) < 2 {
 		return 0
 	}
@@ -85,7 +81,7 @@ func resident(pid int) int64 {
 // processes share is divided among them. Mapped files are left out, because the kernel can drop them.
 // If the node may not read that, ownMemory is resident.
 func ownMemory(pid int) int64 {
-	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/smaps_rollup")
+	text := readProc(pid, "smaps_rollup")
 	kB := func(name string) (n int64, ok bool) {
 		_, rest, _ := bytes.Cut(text, []byte("\n"+name+":"))
 		value, _, _ := bytes.Cut(rest, []byte("kB"))

@@ -22,7 +22,7 @@ func TestMemory(t *testing.T) {
 	}
 	const limit = 512 << 20
 	h := openHost(t, Config{MaxMemory: limit}, t.TempDir())
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for task, n := range map[string]int{
 		"allocate and wait": limit,
 		"children allocate": limit / 2, // each of two children
@@ -31,7 +31,7 @@ func TestMemory(t *testing.T) {
 		_, err := p.Call(t.Context(), Request{Task: task, Args: args(t, arg{"n": n})})
 		wantLimit(t, task, err)
 	}
-	_, err := h.NewPool(program(t, "no memory")).Call(t.Context(), Request{})
+	_, err := h.NewPool(testProgram(t, "no memory")).Call(t.Context(), Request{})
 	if got := (*taskpacks.Error)(nil); !errors.As(err, &got) || got.Reason != taskpacks.ReasonMemory || got.Traceback != "line 1" {
 		t.Errorf("an import without memory: got %#v, want the limit", err)
 	}
@@ -45,7 +45,7 @@ func TestAskedMemory(t *testing.T) {
 		t.Skip("the race detector's own memory is beyond the limit")
 	}
 	h := newHost(t, Config{MaxMemory: 512 << 20})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	asks := func(memory int64) context.Context {
 		return taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Memory: memory})
 	}
@@ -59,7 +59,7 @@ func TestAskedMemory(t *testing.T) {
 			t.Errorf("asked for %d: got %#v, want %s", asked, err, want)
 		}
 	}
-	_, err := h.RunOnce(asks(256e6), program(t, "child", "allocate", "256000000"), nil)
+	_, err := h.RunOnce(asks(256e6), testProgram(t, "child", "allocate", "256000000"), nil)
 	if err == nil || !strings.Contains(err.Error(), "256 MB of memory that it asked for") {
 		t.Errorf("a program: got %v, want the limit", err)
 	}
@@ -88,7 +88,7 @@ func raceDetector() bool {
 
 func TestGrownWorkerIsReplaced(t *testing.T) {
 	h := newHost(t, Config{MaxRSS: 512 << 20})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
 	if again := call(t, p, "pid", nil); again != first {
 		t.Errorf("worker %s was replaced by %s, want that a small one stays", first, again)

@@ -17,7 +17,7 @@ import (
 func TestOnce(t *testing.T) {
 	h := newHost(t, Config{})
 	o := observe(t.Context())
-	prog := program(t, "once", "copy")
+	prog := testProgram(t, "once", "copy")
 	prog.Stdout = true
 	out, err := h.RunOnce(o, prog, []byte("input"))
 	if err != nil || out.Exit != 0 || string(out.Stdout) != "input" || string(out.FD4) != "four" || string(out.Stderr) != "said" {
@@ -27,7 +27,7 @@ func TestOnce(t *testing.T) {
 		t.Errorf("log %q, want standard error", got)
 	}
 	o = observe(t.Context())
-	if out, err := h.RunOnce(o, program(t, "once", "copy"), []byte("input")); err != nil || out.Stdout != nil {
+	if out, err := h.RunOnce(o, testProgram(t, "once", "copy"), []byte("input")); err != nil || out.Stdout != nil {
 		t.Errorf("got %q, %v, want no standard output", out.Stdout, err)
 	}
 	if got := o.printed(); got != "inputsaid" {
@@ -37,7 +37,7 @@ func TestOnce(t *testing.T) {
 
 func TestOnceExit(t *testing.T) {
 	h := newHost(t, Config{})
-	out, err := h.RunOnce(t.Context(), program(t, "once", "exit", strings.Repeat("x", 5000)+"end"), nil)
+	out, err := h.RunOnce(t.Context(), testProgram(t, "once", "exit", strings.Repeat("x", 5000)+"end"), nil)
 	if err != nil || out.Exit != 3 || len(out.Stderr) != 4096 || !strings.HasSuffix(string(out.Stderr), "end") {
 		t.Errorf("got %d %d bytes, %v, want 3 and the last 4096", out.Exit, len(out.Stderr), err)
 	}
@@ -50,7 +50,7 @@ func TestOnceFolder(t *testing.T) {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	h := newHost(t, Config{Dir: dir})
-	prog := program(t, "once", "env")
+	prog := testProgram(t, "once", "env")
 	prog.Stdout = true
 	out, err := h.RunOnce(t.Context(), prog, nil)
 	if err != nil {
@@ -72,7 +72,7 @@ func TestOnceFolder(t *testing.T) {
 func TestOnceChildren(t *testing.T) {
 	h := newHost(t, Config{})
 	for _, how := range []string{"group", "setsid"} {
-		prog := program(t, "once", "spawn", how, "sleep")
+		prog := testProgram(t, "once", "spawn", how, "sleep")
 		prog.Stdout = true
 		out, err := h.RunOnce(t.Context(), prog, nil)
 		pid, _ := strconv.Atoi(string(out.Stdout))
@@ -85,7 +85,7 @@ func TestOnceChildren(t *testing.T) {
 
 func TestOnceTooLong(t *testing.T) {
 	h := newHost(t, Config{MaxResult: 1000})
-	prog := program(t, "once", "endless")
+	prog := testProgram(t, "once", "endless")
 	prog.Stdout = true
 	_, err := h.RunOnce(t.Context(), prog, nil)
 	if !taskpacks.IsPermanent(err) || !strings.Contains(err.Error(), "the limit is 1000") {
@@ -98,7 +98,7 @@ func TestOnceStops(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	ctx = taskpacks.WithCall(ctx, taskpacks.Call{Log: writerFunc(func([]byte) { cancel() })})
-	_, err := h.RunOnce(ctx, program(t, "once", "wait"), nil)
+	_, err := h.RunOnce(ctx, testProgram(t, "once", "wait"), nil)
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want %v", err, context.Canceled)
 	}
@@ -106,7 +106,7 @@ func TestOnceStops(t *testing.T) {
 
 func TestOnceSignal(t *testing.T) {
 	h := newHost(t, Config{})
-	_, err := h.RunOnce(t.Context(), program(t, "once", "sh", "echo bye; kill -KILL $$"), nil)
+	_, err := h.RunOnce(t.Context(), testProgram(t, "once", "sh", "echo bye; kill -KILL $$"), nil)
 	var got *taskpacks.Error
 	if !errors.As(err, &got) || got.Reason != taskpacks.ReasonCrash || !strings.Contains(got.Message, "signal 9 (killed") || got.Traceback != "bye\n" {
 		t.Errorf("got %#v, want a crash by signal 9", err)
@@ -115,7 +115,7 @@ func TestOnceSignal(t *testing.T) {
 
 // TestStreamsByName checks that a program can open its streams as files, also if it has a user of its own.
 func TestStreamsByName(t *testing.T) {
-	p := program(t, "once", "sh", "cat /dev/stdin >/dev/stdout && echo said >/dev/stderr && echo four >/dev/fd/4")
+	p := testProgram(t, "once", "sh", "cat /dev/stdin >/dev/stdout && echo said >/dev/stderr && echo four >/dev/fd/4")
 	p.Stdout = true
 	out, err := newHost(t, Config{}).RunOnce(t.Context(), p, []byte("in\n"))
 	if got, want := string(out.Stdout)+string(out.Stderr)+string(out.FD4), "in\nsaid\nfour\n"; err != nil || got != want {

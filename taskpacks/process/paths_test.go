@@ -35,7 +35,7 @@ func TestRealPath(t *testing.T) {
 // the scratch folder is.
 func TestSocketInTmp(t *testing.T) {
 	h := newHost(t, Config{Dir: filepath.Join(t.TempDir(), strings.Repeat("long", 30))})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	if got := call(t, p, "listen", nil); got != `"<nil>"` {
 		t.Errorf("a worker: got %s, want no error", got)
 	}
@@ -57,7 +57,7 @@ func TestSocketInTmp(t *testing.T) {
 	if err := os.Remove(link); err != nil {
 		t.Fatalf("the link after another call of the same worker: %v", err)
 	}
-	if out, err := h.RunOnce(t.Context(), program(t, "once", "listen"), nil); err != nil || string(out.Stderr) != "<nil>" {
+	if out, err := h.RunOnce(t.Context(), testProgram(t, "once", "listen"), nil); err != nil || string(out.Stderr) != "<nil>" {
 		t.Errorf("a program: got %s, %v, want no error", out.Stderr, err)
 	}
 	h.Close()

@@ -21,7 +21,7 @@ import (
 
 func TestRequest(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	req := Request{ID: "i\"d", Attempt: 2, Node: "knoten-ü", Task: "request", Args: json.RawMessage(`{"n": 12345678901234567890.50}`)}
 	text, err := p.Call(t.Context(), req)
 	if err != nil {
@@ -45,7 +45,7 @@ func TestRequest(t *testing.T) {
 
 func TestFolder(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for _, mess := range []string{"nothing", "file", "tree", "closed", "removed"} {
 		var dir string
 		if err := json.Unmarshal([]byte(call(t, p, "mess", arg{"text": mess})), &dir); err != nil {
@@ -59,7 +59,7 @@ func TestFolder(t *testing.T) {
 
 func TestWarm(t *testing.T) {
 	h := newHost(t, Config{MaxCalls: 3})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	var pids []string
 	for range 4 {
 		pids = append(pids, call(t, p, "pid", nil))
@@ -71,7 +71,7 @@ func TestWarm(t *testing.T) {
 
 func TestSpentWorkerIsReplaced(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first, second, third := call(t, p, "pid", nil), call(t, p, "spent", nil), call(t, p, "pid", nil)
 	if first != second || second == third {
 		t.Errorf("workers %s, %s and %s, want another one after the second call", first, second, third)
@@ -80,7 +80,7 @@ func TestSpentWorkerIsReplaced(t *testing.T) {
 
 func TestIdleWorkerEnds(t *testing.T) {
 	h := newHost(t, Config{Idle: 10 * time.Millisecond})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
 	h.mu.Lock()
 	var done chan struct{}
@@ -100,7 +100,7 @@ func TestEnvironmentIsClean(t *testing.T) {
 	t.Setenv("SECRET", "of the node")
 	t.Setenv("PATH", "/the/node's/path")
 	h := newHost(t, Config{Env: []string{"A=1", "B=1"}})
-	prog := program(t, "worker")
+	prog := testProgram(t, "worker")
 	prog.Env = append(prog.Env, "B=2")
 	p := h.NewPool(prog)
 	var env []string
@@ -127,7 +127,7 @@ func TestEnvironmentIsClean(t *testing.T) {
 
 func TestProgress(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	o := observe(t.Context())
 	result, err := p.Call(o, Request{Task: "progress"})
 	if err != nil || string(result) != "null" {
@@ -161,7 +161,7 @@ func TestAnswers(t *testing.T) {
 			taskpacks.Error{Reason: "crash", Type: "WorkerDied", Message: "the process closed its connection to the node"}},
 	}
 	h := newHost(t, Config{MaxResult: 10_000})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			result, err := p.Call(t.Context(), Request{Task: tt.task, Args: args(t, tt.arg)})
@@ -194,7 +194,7 @@ func TestStartFails(t *testing.T) {
 				h = hurried
 			}
 			o := observe(t.Context())
-			_, err := h.NewPool(program(t, role, "exit", "no pack")).Call(o, Request{Task: "pid"})
+			_, err := h.NewPool(testProgram(t, role, "exit", "no pack")).Call(o, Request{Task: "pid"})
 			var got *taskpacks.Error
 			if !errors.As(err, &got) || got.Type != want.Type || !strings.Contains(got.Message, want.Message) || got.Traceback != want.Traceback {
 				t.Errorf("got %#v, want %+v", err, want)
@@ -211,7 +211,7 @@ func TestStartFails(t *testing.T) {
 
 func TestDeadIdleWorker(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for range 20 {
 		call(t, p, "answer and exit", nil)
 		call(t, p, "pid", nil)
@@ -220,7 +220,7 @@ func TestDeadIdleWorker(t *testing.T) {
 
 func TestUnreadRequestIsGivenToAnother(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first, err := strconv.Atoi(call(t, p, "pid", nil))
 	if err != nil {
 		t.Fatal(err)
@@ -245,7 +245,7 @@ func TestUnreadRequestIsGivenToAnother(t *testing.T) {
 
 func TestPoolClose(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	call(t, p, "pid", nil)
 	if err := errors.Join(p.Close(), p.Close()); err != nil {
 		t.Error(err)
@@ -257,7 +257,7 @@ func TestPoolClose(t *testing.T) {
 
 func TestHostClose(t *testing.T) {
 	h := newHost(t, Config{Soft: time.Hour})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	o := observe(t.Context())
 	failed := make(chan error)
 	go func() {

@@ -18,7 +18,7 @@ import (
 // one.
 func TestResources(t *testing.T) {
 	h := newHost(t, Config{GPUs: 4})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	run := func(call taskpacks.Call, task string) string {
 		t.Helper()
 		result, err := p.Call(taskpacks.WithCall(t.Context(), call), Request{Task: task})
@@ -83,7 +83,7 @@ func TestVariablesOfPrograms(t *testing.T) {
 // TestOtherWorkersAreEnded checks that few idle workers stay if each call asks for different resources.
 func TestOtherWorkersAreEnded(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	for i := range int64(2 * maxOthers) {
 		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Memory: 1<<30 + i})
 		if _, err := p.Call(ctx, Request{Task: "pid"}); err != nil {
@@ -107,7 +107,7 @@ func TestGPUIsFree(t *testing.T) {
 		pid, _ := strconv.Atoi(string(result))
 		return pid
 	}
-	p, other := h.NewPool(program(t, "worker")), h.NewPool(program(t, "worker"))
+	p, other := h.NewPool(testProgram(t, "worker")), h.NewPool(testProgram(t, "worker"))
 	first, second, none := run(p, "0"), run(p, "1"), run(p)
 	if again := run(p, "0"); again != first {
 		t.Errorf("the next call with the same GPU ran in worker %d, want %d", again, first)
@@ -127,7 +127,7 @@ func TestOOMScore(t *testing.T) {
 	h.oomScore += 200 // as in a desktop session
 	for memory, more := range map[int64]int{0: oomNotAsked, 1 << 30: oomAsked} {
 		want := strconv.Itoa(min(ownOOMScore()+200+more, 1000))
-		p := h.NewPool(program(t, "worker"))
+		p := h.NewPool(testProgram(t, "worker"))
 		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Memory: memory})
 		for range 2 { // a new worker, and one that was idle
 			got, err := p.Call(ctx, Request{Task: "oom score"})
@@ -145,7 +145,7 @@ func TestOOMScore(t *testing.T) {
 // TestWaiting checks that a call which waits for other tasks tells the node, and continues when it may.
 func TestWaiting(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	var events []string
 	ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Waiting: func() (func(), error) {
 		events = append(events, "waits")

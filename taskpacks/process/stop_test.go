@@ -19,7 +19,7 @@ import (
 
 func TestSoftStop(t *testing.T) {
 	h := newHost(t, Config{Soft: time.Hour})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	o := observe(ctx)
@@ -36,7 +36,7 @@ func TestSoftStop(t *testing.T) {
 
 func TestHardStop(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	o := observe(ctx)
@@ -70,7 +70,7 @@ func TestLeftChildrenEnd(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHost(t, Config{})
-			p := h.NewPool(program(t, "worker"))
+			p := h.NewPool(testProgram(t, "worker"))
 			worker, err := strconv.Atoi(call(t, p, "pid", nil))
 			if err != nil {
 				t.Fatal(err)
@@ -86,7 +86,7 @@ func TestLeftChildrenEnd(t *testing.T) {
 
 func TestWaitedForChildrenDoNotMatter(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
 	call(t, p, "spawn", arg{"argv": []string{"nothing"}})
 	if again := call(t, p, "pid", nil); again != first {
@@ -99,7 +99,7 @@ func TestWaitedForChildrenDoNotMatter(t *testing.T) {
 // args.
 func startNode(t *testing.T, args ...string) (node *exec.Cmd, worker, child int) {
 	t.Helper()
-	prog := program(t, "node", args...)
+	prog := testProgram(t, "node", args...)
 	node = exec.Command(prog.Argv[0], prog.Argv[1:]...)
 	node.Env = prog.Env
 	out, err := node.StdoutPipe()
@@ -173,7 +173,7 @@ func TestClearAfterKill(t *testing.T) {
 
 func TestSetsidChild(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	o := observe(t.Context())
 	_, err := p.Call(o, Request{Task: "spawn and exit", Args: args(t, arg{"n": 4, "setsid": true, "argv": []string{"chatter"}})})
 	pid, _ := strconv.Atoi(strings.TrimPrefix(<-o.progress, "0 "))
@@ -188,7 +188,7 @@ func TestSetsidChild(t *testing.T) {
 
 func TestWorkers(t *testing.T) {
 	h := newHost(t, Config{})
-	p := h.NewPool(program(t, "worker"))
+	p := h.NewPool(testProgram(t, "worker"))
 	want := func(what string, idle, busy int) {
 		t.Helper()
 		if i, b := p.Workers(); i != idle || b != busy {

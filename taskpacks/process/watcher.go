@@ -176,12 +176,11 @@ func (w *memoryWatcher) kill(g *group, why *memoryKill) bool {
 // awaitMemory waits until killed groups have freed their memory. Otherwise, the next measurement would
 // cost another task its life. A process that is stuck in the kernel must not stop the watcher, though.
 func awaitMemory(groups ...*group) {
-	late := time.NewTimer(time.Second)
-	defer late.Stop()
+	late := time.After(time.Second)
 	for _, g := range groups {
 		select {
 		case <-g.done:
-		case <-late.C:
+		case <-late:
 			return
 		}
 	}

@@ -25,7 +25,7 @@ func watched(h *Host) map[int]*group {
 
 // TestReservedMemory checks that memory counts only when it is used. Each thread reserves 8 MiB.
 func TestReservedMemory(t *testing.T) {
-	worker := program(t, "worker")
+	worker := testProgram(t, "worker")
 	box, err := sandbox.Open(sandbox.Config{Read: worker.Argv, SameUser: true}) // the node may limit its own user
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestSharedMemory(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	o, ended := observe(ctx), make(chan error, 1)
 	go func() {
-		_, err := h.RunOnce(o, program(t, "once", "share", strconv.Itoa(shared), strconv.Itoa(processes)), nil)
+		_, err := h.RunOnce(o, testProgram(t, "once", "share", strconv.Itoa(shared), strconv.Itoa(processes)), nil)
 		ended <- err
 	}()
 	eventually(t, "all processes use the memory", func() bool {
@@ -104,7 +104,7 @@ func wantNodeMemory(t *testing.T, err error) {
 // TestFullContainer checks that a node ends a task before the kernel ends the container.
 func TestFullContainer(t *testing.T) {
 	proc, use := fakeContainer(t)
-	p := openHost(t, Config{}, proc).NewPool(program(t, "worker"))
+	p := openHost(t, Config{}, proc).NewPool(testProgram(t, "worker"))
 	ended := hold(t, p, "allocate and wait", arg{"n": 32 << 20}, 0)
 	use(full)
 	wantNodeMemory(t, <-ended)
@@ -115,7 +115,7 @@ func TestFullContainer(t *testing.T) {
 // TestOrderInFullContainer checks which processes end first.
 func TestOrderInFullContainer(t *testing.T) {
 	h := openHost(t, Config{}, t.TempDir())
-	p, idle := h.NewPool(program(t, "worker")), h.NewPool(program(t, "worker"))
+	p, idle := h.NewPool(testProgram(t, "worker")), h.NewPool(testProgram(t, "worker"))
 	order := []<-chan error{
 		hold(t, p, "children allocate", arg{"n": 96 << 20, "setsid": true}, 0),
 		hold(t, p, "allocate and wait", arg{"n": 96 << 20}, 0),

@@ -153,21 +153,17 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	w.calls++
 	w.log.drain() // output since the last call does not belong to this one
 	w.log.startCall(log)
-	err := w.prepare()
-	if err != nil {
-		w.reusable = false
-		w.shutDown(nil)
-		return nil, err
-	}
 	w.files = w.host.newCallFiles(ctx, w.base, w.user)
 	defer w.files.remove()
-	args, err := w.files.provide(req.Args)
+	err := w.prepare()
+	if err == nil {
+		req.Args, err = w.files.provide(req.Args)
+	}
 	if err != nil {
 		w.reusable = false
 		w.shutDown(nil)
 		return nil, err
 	}
-	req.Args = args
 	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
 	a, err := w.exchange(ctx, frame)
 	var fileErr error

@@ -1,11 +1,14 @@
-// Package program reads what a program returned: its result, or its error. Commands and WebAssembly
-// modules follow the same rules, which docs/guide/commands.md explains to pack authors.
+// Package program has what commands and WebAssembly modules share: how a manifest becomes tasks, and
+// how to read a program's result or its error. docs/guide/commands.md explains the rules to pack authors.
 package program
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -22,6 +25,33 @@ const (
 	// maxLine limits how much of a program's output a message contains, in bytes.
 	maxLine = 400
 )
+
+// Pack returns the pack that a manifest describes. open prepares one task, and gets its short name.
+// The code that it returns gets only arguments that fit the spec, with the defaults added.
+func Pack(m *taskpacks.Manifest, open func(task string, spec taskpacks.Spec) (taskpacks.Run, error)) (taskpacks.Pack, error) {
+	specs, err := m.Specs()
+	if err != nil {
+		return taskpacks.Pack{}, err
+	}
+	pack := taskpacks.Pack{Name: m.Name, Version: m.Version}
+	for _, spec := range specs {
+		task := strings.TrimPrefix(spec.Name, m.Name+".main.")
+		spec.MaxAttempts = cmp.Or(spec.MaxAttempts, MaxAttempts)
+		run, err := open(task, spec)
+		if err != nil {
+			return taskpacks.Pack{}, fmt.Errorf("pack %s: task %s: %w", m.Name, task, err)
+		}
+		checked := func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
+			full, err := spec.WithDefaults(args)
+			if err := cmp.Or(spec.Check(args), err); err != nil {
+				return nil, taskpacks.Permanent(err)
+			}
+			return run(ctx, full)
+		}
+		pack.Funcs = append(pack.Funcs, taskpacks.NewFunc(spec, checked))
+	}
+	return pack, nil
+}
 
 // Result converts the output of a successful program to the result of its task: one JSON value or,
 // if isText, a string. task is the short name of the task, and where says where the program wrote
@@ -67,4 +97,10 @@ func lastLine(text string) string {
 	text = strings.TrimSpace(text)
 	text = strings.TrimSpace(text[strings.LastIndexByte(text, '\n')+1:])
 	return strings.ToValidUTF8(text[:min(len(text), maxLine)], "")
+}
+
+// AppendTail appends p to kept, and returns at most the last limit bytes.
+func AppendTail(kept, p []byte, limit int) []byte {
+	p = p[max(0, len(p)-limit):]
+	return append(slices.Delete(kept, 0, max(0, len(kept)+len(p)-limit)), p...)
 }

@@ -111,7 +111,7 @@ func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string
 	defer i.mu.Unlock()
 	key := [3]string{path, folder, strings.Join(env, "\x00")}
 	known, ok := i.found[key]
-	if ok && known.changed == changeTimes(path, known.Executable) && known.hasRunner() {
+	if ok && known.changed == changeTimes(path, known.Executable) && exists(known.Runner) {
 		return known.interpreter, nil
 	}
 	found, err := probeInterpreter(ctx, path, folder, env)
@@ -122,11 +122,6 @@ func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string
 		i.found[key] = knownInterpreter{found, changeTimes(path, found.Executable)}
 	}
 	return found, err
-}
-
-func (i *interpreter) hasRunner() bool {
-	_, err := os.Stat(i.Runner)
-	return err == nil
 }
 
 // changeTimes returns when two files were changed. If the first one is a script that chooses an

@@ -1,8 +1,6 @@
 package python
 
 import (
-	"archive/zip"
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -106,7 +104,7 @@ func clientWarnings(all []clientRequirement) (warnings []string) {
 func writeClientRules(dir string) (overrides, constraints string, err error) {
 	var ignored, located []byte
 	for _, name := range clientNames {
-		file, content, err := clientWheel(name)
+		file, content, err := client.PlainWheel(name)
 		if err != nil {
 			return "", "", err
 		}
@@ -122,31 +120,4 @@ func writeClientRules(dir string) (overrides, constraints string, err error) {
 		return "", "", err
 	}
 	return fileURL(overrides), fileURL(constraints), writePublic(constraints, located)
-}
-
-// clientWheel returns a wheel of the client under one of its names.
-func clientWheel(name string) (file string, content []byte, err error) {
-	version, files := client.PackageVersion(), client.Files()
-	stem := strings.ReplaceAll(name, "-", "_") + "-" + version
-	info := stem + ".dist-info/"
-	files[info+"METADATA"] = []byte("Metadata-Version: 2.1\nName: " + name + "\nVersion: " + version + "\n")
-	files[info+"WHEEL"] = []byte("Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-	record := info + "RECORD,,\n"
-	for path := range files {
-		record += path + ",,\n"
-	}
-	files[info+"RECORD"] = []byte(record)
-	var out bytes.Buffer
-	wheel := zip.NewWriter(&out)
-	for path, text := range files {
-		w, err := wheel.Create(path)
-		if err == nil {
-			_, err = w.Write(text)
-		}
-		if err != nil {
-			return "", nil, err
-		}
-	}
-	err = wheel.Close()
-	return stem + "-py3-none-any.whl", out.Bytes(), err
 }

@@ -116,6 +116,24 @@ func PythonType(value []byte) string {
 	return "int"
 }
 
+// PythonLiteral returns a string, a number, true, false or null in Python's notation. quote writes a
+// string.
+func PythonLiteral(value []byte, quote func(string) string) string {
+	switch string(value) {
+	case "true":
+		return "True"
+	case "false":
+		return "False"
+	case "null":
+		return "None"
+	}
+	var text string
+	if json.Unmarshal(value, &text) != nil {
+		return string(value) // a number
+	}
+	return quote(text)
+}
+
 // Depth returns how deeply arrays and objects nest: 0 for 5, 1 for [5]. It does not recurse.
 func Depth(text []byte) int {
 	depth, deepest := 0, 0

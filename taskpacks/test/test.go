@@ -59,10 +59,8 @@ func sleep(ctx context.Context, in pause) (float64, error) {
 	if in.Seconds < 0 || in.Seconds > longestSleep {
 		return 0, taskpacks.Permanent(fmt.Errorf("cannot sleep %v seconds: use 0 to %.0f", in.Seconds, longestSleep))
 	}
-	timer := time.NewTimer(time.Duration(in.Seconds * float64(time.Second)))
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(time.Duration(in.Seconds * float64(time.Second))):
 		return in.Seconds, nil
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)

@@ -101,10 +101,8 @@ func (h *Host) run(ctx context.Context, c *call, files *folder, args []byte) err
 // sleep implements the module's sleep. If ctx ends first, it ends the module, because wazero checks
 // ctx only while the module's own code runs.
 func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 		panic(sys.NewExitError(sys.ExitCodeContextCanceled)) // wazero returns this as the error of _start
 	}

@@ -51,10 +51,7 @@ type stderr struct {
 // Write implements io.Writer.
 func (e *stderr) Write(p []byte) (int, error) {
 	_, _ = e.log.Write(p) // if the log fails, the module can still finish
-	e.kept = append(e.kept, p[max(0, len(p)-keepStderr):]...)
-	if extra := len(e.kept) - keepStderr; extra > 0 {
-		e.kept = append(e.kept[:0], e.kept[extra:]...)
-	}
+	e.kept = program.AppendTail(e.kept, p, keepStderr)
 	return len(p), nil
 }
 

@@ -1,7 +1,6 @@
 package wasm
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 
 	"github.com/tetratelabs/wazero"
@@ -38,7 +36,6 @@ type Pack struct {
 
 // task is a task of a pack, and how to run it.
 type task struct {
-	spec   taskpacks.Spec
 	short  string // the task's name in the manifest
 	module string // the name of the module's file
 	code   wazero.CompiledModule
@@ -50,27 +47,23 @@ type task struct {
 // takes a second or two. Errors are for the pack's author: a module is missing, is not a WASI
 // command, or needs too much memory.
 func Open(ctx context.Context, dir string, m *taskpacks.Manifest, h *Host) (*Pack, error) {
-	specs, err := m.Specs()
-	if err != nil {
-		return nil, err
-	}
-	p := &Pack{Pack: taskpacks.Pack{Name: m.Name, Version: m.Version}, host: h}
+	p := &Pack{host: h}
 	compiled := map[string]wazero.CompiledModule{} // by file
-	for _, spec := range specs {
-		short := strings.TrimPrefix(spec.Name, m.Name+".main.")
+	pack, err := program.Pack(m, func(short string, _ taskpacks.Spec) (taskpacks.Run, error) {
 		t, err := p.open(ctx, dir, compiled, m.Tasks[short])
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("pack %s: task %s: %w", m.Name, short, err), p.Close())
+			return nil, err
 		}
-		spec.MaxAttempts = cmp.Or(spec.MaxAttempts, program.MaxAttempts)
-		t.spec, t.short = spec, short
-		run := func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
-			return p.call(ctx, t, args)
-		}
-		f := taskpacks.NewFunc(spec, run)
-		f.Offline = true
-		p.Funcs = append(p.Funcs, f)
+		t.short = short
+		return func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) { return p.call(ctx, t, args) }, nil
+	})
+	if err != nil {
+		return nil, errors.Join(err, p.Close())
 	}
+	for i := range pack.Funcs {
+		pack.Funcs[i].Offline = true
+	}
+	p.Pack = pack
 	return p, nil
 }
 
@@ -170,13 +163,6 @@ func (h *Host) check(code wazero.CompiledModule, limit int64) error {
 
 // call runs a task.
 func (p *Pack) call(ctx context.Context, t *task, args json.RawMessage) (json.RawMessage, error) {
-	if err := t.spec.Check(args); err != nil {
-		return nil, taskpacks.Permanent(err)
-	}
-	args, err := t.spec.WithDefaults(args)
-	if err != nil {
-		return nil, taskpacks.Permanent(err)
-	}
 	if err := p.startCall(); err != nil {
 		return nil, err
 	}

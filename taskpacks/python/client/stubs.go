@@ -10,6 +10,7 @@ import (
 	"unicode"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
 )
 
 const (
@@ -135,24 +136,7 @@ func defaultText(value json.RawMessage) string {
 	if len(value) == 0 || len(value) > maxDefault || value[0] == '{' || value[0] == '[' {
 		return "..."
 	}
-	return literal(value)
-}
-
-// literal returns a simple JSON value in Python's notation.
-func literal(value json.RawMessage) string {
-	switch string(value) {
-	case "true":
-		return "True"
-	case "false":
-		return "False"
-	case "null":
-		return "None"
-	}
-	var text string
-	if json.Unmarshal(value, &text) == nil {
-		return strconv.Quote(text)
-	}
-	return string(value)
+	return rawjson.PythonLiteral(value, strconv.Quote)
 }
 
 // typeText returns the annotation for a type. Objects get a class with this name. An argument can be
@@ -213,7 +197,7 @@ func literals(values []json.RawMessage) string {
 		if isNumber := value[0] == '-' || value[0] <= '9' && value[0] != '"'; isNumber && bytes.ContainsAny(value, ".eE") {
 			return "Any"
 		}
-		texts = append(texts, literal(value))
+		texts = append(texts, rawjson.PythonLiteral(value, strconv.Quote))
 	}
 	if texts == nil {
 		return "Any"

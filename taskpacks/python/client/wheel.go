@@ -10,6 +10,7 @@ import (
 	"hash/crc32"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Requires is which versions of Python can use the package, as in its metadata.
@@ -25,6 +26,21 @@ type Wheel struct {
 // spare is the name of a second copy of the package, at the end of sys.path. The distribution
 // pytasks-cluster has the same files as this one, and pip deletes them when it uninstalls either.
 const spare = "_pytasks_spare"
+
+// wheelTags is the file WHEEL in a wheel's metadata.
+const wheelTags = "Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+
+// PlainWheel returns a wheel with only the package, for the installers of a node. name is one of the
+// names of the package's distributions.
+func PlainWheel(name string) (file string, content []byte, err error) {
+	version, files := PackageVersion(), Files()
+	stem := strings.ReplaceAll(name, "-", "_") + "-" + version
+	info := stem + ".dist-info/"
+	files[info+"METADATA"] = []byte("Metadata-Version: 2.1\nName: " + name + "\nVersion: " + version + "\n")
+	files[info+"WHEEL"] = []byte(wheelTags)
+	content, err = archive(files, info+"RECORD")
+	return stem + "-py3-none-any.whl", content, err
+}
 
 // NewWheel returns the wheel of the package. program is the version of pytasks. Without stubs, the
 // wheel does not know which tasks are installed. With stubs, its name has a build tag that begins with
@@ -48,7 +64,7 @@ func NewWheelAs(version string, stubs []byte, changed uint64) (*Wheel, error) {
 	files[spare+".zip"], files[spare+".pth"] = copied, []byte(spare+".zip\n")
 	name := "pytasks-" + version
 	info := name + ".dist-info/"
-	tags := "Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+	tags := wheelTags
 	if stubs != nil {
 		files[stubsFile] = stubs
 		build := fmt.Sprint(changed) + hashOf(files)
