@@ -20,5 +20,5 @@
 // docs/guide/commands.md explains to pack authors how a program gets its arguments and returns
 // its result. Package process starts the programs, each in its own process and folder.
 //
-// Start reading in open.go, then run.go. The folder example has a pack in C.
+// Start reading at Open. The folder example has a pack in C.
 package command

@@ -27,5 +27,5 @@
 //
 // A run is refused after 250,000 steps, because the sphere may never come down.
 //
-// Start reading in mov3d.go. rows.go writes the result.
+// Start reading at mov3d. encode writes the result.
 package physicsjs

@@ -28,7 +28,7 @@
 // trace. The worker answers on descriptor 6 with the text and a zero byte.
 //
 // A worker is started for a number of threads, a memory limit and certain GPUs, and runs only calls that
-// may use the same: see resources.go.
+// may use the same: see the type resources.
 //
 // A call returns when its result is known. If the call was stopped, it returns only when its
 // processes are gone, so that the next call can use their memory and GPUs. The whole process group is
@@ -43,6 +43,6 @@
 // worker dies before it has read a request, another worker gets the request.
 //
 // Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
-// group.go and orphans_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
-// gate.go, priority_linux.go and watcher.go keep tasks from taking the CPU and the memory that the node needs.
+// group.go and group_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
+// gate.go, priority_linux.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
 package process

@@ -2,6 +2,11 @@ package process
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/machine"
@@ -81,4 +86,187 @@ func byteText(n int64) string {
 		}
 	}
 	return fmt.Sprintf("%d %s", count, name)
+}
+
+const (
+	// The memory of running calls is measured more often as they get closer to a limit. growthRate is
+	// how many bytes a process can fill in a millisecond.
+	minMemoryInterval, maxMemoryInterval = 10 * time.Millisecond, 100 * time.Millisecond
+	growthRate                           = 4 << 20
+
+	// The watcher keeps a sixteenth of the memory of the node's container free, within these bounds.
+	minReserve, maxReserve = 32 << 20, 512 << 20
+)
+
+// memoryWatcher measures memory where the kernel would not kill the right processes. Without cgroups for
+// tasks, it kills groups that use more than they may. And it kills a group when the node's container is
+// nearly full: the kernel would kill all processes of a Kubernetes container, and systemd stops a unit
+// that has no Delegate=.
+type memoryWatcher struct {
+	host      *Host
+	polls     bool                  // groups have no cgroups that enforce their limits
+	container *machine.MemoryLimits // nil if the node may use the whole machine
+
+	mu      sync.Mutex
+	groups  map[int]*group // those that run a call, by process group id; guarded by mu
+	running bool           // run has not ended; guarded by mu
+}
+
+// add starts to watch a group, if that is necessary. The caller must have called beginCall.
+func (w *memoryWatcher) add(g *group) {
+	if !w.enforces(g) && w.container == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.groups[g.pid] = g
+	if !w.running {
+		w.running = true
+		w.host.wg.Go(w.run)
+	}
+}
+
+func (w *memoryWatcher) remove(g *group) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.groups, g.pid)
+}
+
+// enforces reports whether the watcher is responsible for the limit of a group.
+func (w *memoryWatcher) enforces(g *group) bool { return w.polls && g.limit.bytes > 0 }
+
+// run measures until no call runs.
+func (w *memoryWatcher) run() {
+	for pause := minMemoryInterval; ; {
+		time.Sleep(pause)
+		w.mu.Lock()
+		groups := maps.Clone(w.groups)
+		w.running = len(groups) > 0
+		w.mu.Unlock()
+		if len(groups) == 0 {
+			return
+		}
+		began := time.Now()
+		room := w.killOverLimit(groups)
+		left, killed := w.protectNode(groups)
+		room, least := min(room, left), minMemoryInterval
+		if !killed { // measuring large processes takes a while, and slows them down
+			least = max(least, 4*time.Since(began))
+		}
+		pause = min(max(time.Duration(room/growthRate)*time.Millisecond, least), maxMemoryInterval)
+	}
+}
+
+// plenty is so many bytes that the watcher need not hurry.
+const plenty = int64(maxMemoryInterval/time.Millisecond) * growthRate
+
+// killOverLimit kills the groups that use more than their limit. It returns how many bytes the one
+// that is closest to its limit has left.
+func (w *memoryWatcher) killOverLimit(groups map[int]*group) (room int64) {
+	room = plenty
+	if !slices.ContainsFunc(slices.Collect(maps.Values(groups)), w.enforces) {
+		return room
+	}
+	for g, pids := range processesByGroup(groups, false) {
+		if !w.enforces(g) {
+			continue
+		}
+		used := sum(pids, resident)
+		if used > g.limit.bytes { // that was quick, but counts files, and shared memory several times
+			used = sum(pids, ownMemory)
+		}
+		if used > g.limit.bytes {
+			w.kill(g, &memoryKill{})
+		} else {
+			room = min(room, g.limit.bytes-used)
+		}
+	}
+	return room
+}
+
+// protectNode frees memory if the node's container is nearly full: first that of idle workers, then
+// that of the call which uses the most beyond what it asked for. It returns how many bytes are left
+// until that is necessary.
+//
+// Files in /dev/shm or other programs may keep the container inside the reserve for good. Small calls,
+// and those within what they asked for, must still run then. So they may use most of the reserve.
+func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed bool) {
+	if w.container == nil {
+		return plenty, false
+	}
+	free, limit := w.container.Room()
+	reserve := min(max(limit/16, minReserve), maxReserve)
+	if limit == 0 || free >= reserve {
+		return min(max(0, free-reserve), plenty), false
+	}
+	if idle := w.host.removeIdle(func(*worker) bool { return true }); len(idle) > 0 {
+		var ending []*group
+		for _, worker := range idle {
+			worker.kill()
+			ending = append(ending, worker.group)
+		}
+		awaitMemory(ending...)
+		return 0, true
+	}
+	var (
+		victim             *group
+		used, excess, held int64
+	)
+	processes := processesByGroup(groups, true)
+	for g, pids := range processes {
+		n := sum(pids, ownMemory)
+		held += n
+		if over := n - g.asked; victim == nil || over > excess {
+			victim, used, excess = g, n, over
+		}
+	}
+	if excess < reserve {
+		reserve /= 4
+	}
+	switch {
+	case free >= reserve:
+		return free - reserve, false
+	case held < reserve-free: // something else fills the container, and no task's end would change that
+		return plenty, false
+	}
+	if w.kill(victim, &memoryKill{container: limit, used: used}) {
+		for _, pid := range processes[victim] { // some may have left the group
+			syscall.Kill(pid, syscall.SIGKILL)
+		}
+		w.host.log.Warn("ended a task because the node is running out of memory", "limit", limit, "task_bytes", used)
+		awaitMemory(victim)
+	}
+	return 0, true
+}
+
+// kill kills a group, unless its call has ended since it was measured.
+func (w *memoryWatcher) kill(g *group, why *memoryKill) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.groups[g.pid] != g {
+		return false
+	}
+	g.overMemory.CompareAndSwap(nil, why)
+	g.kill()
+	return true
+}
+
+// awaitMemory waits until killed groups have freed their memory. Otherwise, the next measurement would
+// cost another task its life. A process that is stuck in the kernel must not stop the watcher, though.
+func awaitMemory(groups ...*group) {
+	late := time.After(time.Second)
+	for _, g := range groups {
+		select {
+		case <-g.done:
+		case <-late:
+			return
+		}
+	}
+}
+
+func sum(pids []int, measure func(pid int) int64) (bytes int64) {
+	for _, pid := range pids {
+		bytes += measure(pid)
+	}
+	return bytes
 }

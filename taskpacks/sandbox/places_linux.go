@@ -3,7 +3,9 @@ package sandbox
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -135,4 +137,71 @@ func (s *Sandbox) findPrivate() (private []string) {
 		private = append(private, real)
 	}
 	return private
+}
+
+// pathVariables are environment variables that tell programs where to find libraries and
+// certificates. Most programs silently skip a path that they cannot read.
+var pathVariables = []string{
+	"LD_LIBRARY_PATH", "LD_PRELOAD",
+	"SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS",
+	"AWS_CA_BUNDLE", "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH",
+}
+
+// pathsIn returns the files and folders that the pathVariables in env name, if they exist.
+func pathsIn(env []string) (paths []string) {
+	for _, entry := range env {
+		name, value, _ := strings.Cut(entry, "=")
+		if !slices.Contains(pathVariables, name) {
+			continue
+		}
+		candidates := filepath.SplitList(value)
+		if _, err := os.Stat(value); err == nil {
+			candidates = []string{value} // the name of a file may have a colon
+		} else if name == "LD_PRELOAD" {
+			candidates = strings.FieldsFunc(value, func(r rune) bool { return r == ':' || r == ' ' })
+		}
+		for _, path := range candidates {
+			_, err := os.Stat(path)
+			if filepath.IsAbs(path) && (err == nil || os.IsPermission(err)) && !slices.Contains(paths, path) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	return paths
+}
+
+// modprobeTimeout limits the time to load a module of the kernel.
+const modprobeTimeout = time.Minute
+
+// loadUVM reports whether CUDA will find the device file of its kernel module in the folder dev.
+// CUDA loads the module when it first needs it, with a setuid program. That cannot work in the
+// sandbox, so loadUVM tries it beforehand.
+func loadUVM(dev string) bool {
+	exists := func(name string) bool {
+		_, err := os.Stat(filepath.Join(dev, name))
+		return err == nil
+	}
+	if exists("nvidia-uvm") || exists("dxg") { // WSL2 has one device for everything
+		return true
+	}
+	_, _ = output(modprobeTimeout, "nvidia-modprobe", "-u", "-c=0") // only the result matters
+	return exists("nvidia-uvm")
+}
+
+// gpuPlaces returns what a process needs to use NVIDIA GPUs. CUDA gives up if it cannot name its
+// threads in /proc/PID/task/TID/comm. A rule can only cover all of /proc, because neither the process
+// nor its children exist yet.
+func (s *Sandbox) gpuPlaces() []place {
+	places := devices(nvidiaDevices)
+	if !s.couldChangeKernel() {
+		places = append(places, place{"/proc", unix.LANDLOCK_ACCESS_FS_WRITE_FILE | unix.LANDLOCK_ACCESS_FS_TRUNCATE})
+	}
+	return places
+}
+
+// couldChangeKernel reports whether only Landlock keeps tasks from changing the kernel's settings.
+// User 0 needs no privileges for that. Containers mount these files read-only.
+func (s *Sandbox) couldChangeKernel() bool {
+	return !s.users.enabled() && os.Geteuid() == 0 &&
+		(unix.Access("/proc/sys/kernel/core_pattern", unix.W_OK) == nil || unix.Access("/proc/sysrq-trigger", unix.W_OK) == nil)
 }

@@ -7,18 +7,22 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/experimental"
 	"github.com/tetratelabs/wazero/experimental/sysfs"
 	"github.com/tetratelabs/wazero/sys"
+	"golang.org/x/sys/unix"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/program"
 )
 
 // call is a running module.
@@ -105,5 +109,121 @@ func sleep(ctx context.Context, d time.Duration) {
 	case <-time.After(d):
 	case <-ctx.Done():
 		panic(sys.NewExitError(sys.ExitCodeContextCanceled)) // wazero returns this as the error of _start
+	}
+}
+
+// memory is the memory of a module during one call. It reserves addresses up to the limit, and the
+// kernel adds pages when the module uses them. So the memory can grow without copying, and it is
+// free as soon as the call ends, not only after the next garbage collection.
+type memory struct {
+	area          []byte
+	limitExceeded bool // the module asked for more than the limit
+}
+
+func newMemory(limit int64) (*memory, error) {
+	area, err := unix.Mmap(-1, 0, int(limit),
+		unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
+	if err != nil {
+		return nil, fmt.Errorf("reserve %d bytes of memory for a module: %w", limit, err)
+	}
+	return &memory{area: area}, nil
+}
+
+// Allocate implements experimental.MemoryAllocator. A module has only one memory.
+func (m *memory) Allocate(_, _ uint64) experimental.LinearMemory { return m }
+
+// Reallocate implements experimental.LinearMemory. If it returns nil, memory.grow returns -1 in the
+// module.
+func (m *memory) Reallocate(size uint64) []byte {
+	if size > uint64(len(m.area)) {
+		m.limitExceeded = true
+		return nil
+	}
+	return m.area[:size:size]
+}
+
+// Free implements experimental.LinearMemory. It does nothing, because wazero may call it while the
+// module still runs: when the context ends. See release.
+func (m *memory) Free() {}
+
+// release frees the memory. The module must have stopped.
+func (m *memory) release() { _ = unix.Munmap(m.area) }
+
+// keepStderr limits how much of a module's log goes into its error, in bytes.
+const keepStderr = 4 << 10
+
+// stdout collects a module's standard output, which is its result.
+type stdout struct {
+	kept  []byte
+	limit int64
+	stop  func(error) // ends the call
+}
+
+// Write implements io.Writer. It stops a module whose result is too long.
+func (o *stdout) Write(p []byte) (int, error) {
+	if int64(len(o.kept)+len(p)) > o.limit {
+		err := tooLarge(o.limit)
+		o.stop(err)
+		return 0, err
+	}
+	o.kept = append(o.kept, p...)
+	return len(p), nil
+}
+
+func tooLarge(limit int64) error {
+	return taskpacks.Permanent(&taskpacks.Error{
+		Reason: taskpacks.ReasonError, Type: "ResultTooLarge",
+		Message: fmt.Sprintf("the result is longer than the limit of %d bytes: return less", limit),
+	})
+}
+
+// stderr forwards a module's standard error to the task's log, and keeps the end of it for errors.
+type stderr struct {
+	log  io.Writer
+	kept []byte
+}
+
+// Write implements io.Writer.
+func (e *stderr) Write(p []byte) (int, error) {
+	_, _ = e.log.Write(p) // if the log fails, the module can still finish
+	e.kept = program.AppendTail(e.kept, p, keepStderr)
+	return len(p), nil
+}
+
+// end returns the end of the output, without a partial character at its start.
+func (e *stderr) end() string {
+	end := e.kept
+	for len(end) > 0 && !utf8.RuneStart(end[0]) {
+		end = end[1:]
+	}
+	return strings.ToValidUTF8(string(end), "\ufffd")
+}
+
+// result returns the module's output as JSON.
+func (c *call) result() (json.RawMessage, error) {
+	result, err := program.Result(c.task.short, "standard output", c.stdout.kept, c.task.text, c.stderr.end())
+	if err == nil && int64(len(result)) > c.stdout.limit { // writing text as JSON makes it longer
+		return nil, tooLarge(c.stdout.limit)
+	}
+	return result, err
+}
+
+// taskError converts the error of a module, an exit or a trap, to the error of its task.
+func (c *call) taskError(err error) error {
+	var exit *sys.ExitError
+	switch {
+	case c.memory.limitExceeded:
+		return &taskpacks.Error{
+			Reason: taskpacks.ReasonMemory, Type: "MemoryLimit", Traceback: c.stderr.end(),
+			Message: fmt.Sprintf("%s needs more than its limit of %d bytes of memory: use less, or raise \"memory\" of the task",
+				c.task.short, len(c.memory.area)),
+		}
+	case errors.As(err, &exit):
+		return program.ExitError(c.task.short, int(exit.ExitCode()), c.stderr.end())
+	}
+	trap, stack, _ := strings.Cut(strings.TrimPrefix(err.Error(), "wasm error: "), "\n")
+	return &taskpacks.Error{
+		Reason: taskpacks.ReasonCrash, Type: "Trap",
+		Message: fmt.Sprintf("%s trapped: %s", c.task.short, trap), Traceback: c.stderr.end() + stack,
 	}
 }

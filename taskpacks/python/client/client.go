@@ -6,6 +6,9 @@ package client
 import (
 	"embed"
 	"path"
+	"regexp"
+	"slices"
+	"strings"
 )
 
 const folder = "pytasks"
@@ -28,4 +31,54 @@ func Files() map[string][]byte {
 		panic(err) // the files are part of the program
 	}
 	return files
+}
+
+//go:embed pytasks/_version.py
+var versionFile string
+
+// PackageVersion returns pytasks.__version__, such as "1.2.0" or "1.3.0.dev0". It is also the version
+// of the program.
+func PackageVersion() string { return stringsOf("__version__")[0] }
+
+// EarlierVersions returns the older versions that the package index of a program also offers. program
+// is the version of pytasks.
+//
+// A pre-release offers only other pre-releases. If pip sees any final release, even a yanked one, it
+// ignores pre-releases, and `pip install pytasks` would find nothing.
+func EarlierVersions(program string) []string {
+	current := Version(program)
+	return slices.DeleteFunc(stringsOf("EARLIER"), func(earlier string) bool {
+		return earlier == current || isPreRelease(current) && !isPreRelease(earlier)
+	})
+}
+
+func isPreRelease(version string) bool {
+	return strings.ContainsAny(version, "abc") || strings.Contains(version, ".dev")
+}
+
+// stringsOf returns the strings in the value of a variable in versionFile.
+func stringsOf(name string) (values []string) {
+	value := regexp.MustCompile(`(?m)^` + name + ` = (".*"|\[[^\]]*\])`).FindString(versionFile)
+	for _, m := range regexp.MustCompile(`"([^"]+)"`).FindAllStringSubmatch(value, -1) {
+		values = append(values, m[1])
+	}
+	return values
+}
+
+// describedVersion matches a version, or what git describe says: a tag, and how many commits came after it.
+var describedVersion = regexp.MustCompile(
+	`^v?(\d+(?:\.\d+)+)(?:-?(a|b|rc)\.?(\d+))?(\.dev\d+)?(?:-(\d+)-g[0-9a-f]+)?(?:[-+]|$)`)
+
+// Version returns the version of pytasks in the form that Python packages need: "v1.2-3-gabc" becomes
+// "1.2.post3". Builds without a version get "0".
+func Version(program string) string {
+	m := describedVersion.FindStringSubmatch(program)
+	if m == nil {
+		return "0"
+	}
+	version := m[1] + m[2] + m[3]
+	if m[5] != "" {
+		version += ".post" + m[5]
+	}
+	return version + m[4]
 }
