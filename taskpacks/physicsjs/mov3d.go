@@ -63,7 +63,7 @@ func mov3d(ctx context.Context, in throw) (json.RawMessage, error) {
 	if err := in.validate(); err != nil {
 		return nil, taskpacks.Permanent(err)
 	}
-	r, v := vec(in.R0), vec(in.V0)
+	r, v := vec3(in.R0), vec3(in.V0)
 	var rows []row
 	for n := 0; ; n++ {
 		if n%checkEvery == 0 && ctx.Err() != nil {
@@ -114,8 +114,6 @@ func (in *throw) energies(r, v vec3) (ke, pe float64) {
 
 // vec3 is a vector in space: x, y (up), z.
 type vec3 [3]float64
-
-func vec(list []float64) vec3 { return vec3{list[0], list[1], list[2]} }
 
 // plus returns a + scale b.
 func (a vec3) plus(b vec3, scale float64) vec3 {

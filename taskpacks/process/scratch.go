@@ -39,27 +39,21 @@ func Clear(dir string) error {
 // newFolder creates an empty folder in parent for a user, and returns its path.
 func (h *Host) newFolder(parent string, user sandbox.User) (string, error) {
 	path := parent + "/" + folderPrefix + strconv.FormatUint(h.folders.Add(1), 10)
-	if user == 0 {
-		return path, makeFolder(path, -1, -1)
-	}
 	uid, gid := h.cfg.Sandbox.Owner(user)
-	return path, makeFolder(path, uid, gid)
+	return path, makeFolder(path, user, uid, gid)
 }
 
 // MakeFolder creates a folder for programs that run as a user: see NewUser. The user must not own
 // the folder around it. Otherwise, a program could replace the new folder with a link, and the node
 // would give away another file.
 func MakeFolder(path string, user sandbox.User) error {
-	if user == 0 {
-		return makeFolder(path, -1, -1)
-	}
-	return makeFolder(path, int(user), int(user))
+	return makeFolder(path, user, int(user), int(user))
 }
 
-// makeFolder creates a private folder for an owner. A uid of -1 means the node's own user.
-func makeFolder(path string, uid, gid int) error {
+// makeFolder creates a private folder. Unless user is 0, the node's own, it gives it to uid and gid.
+func makeFolder(path string, user sandbox.User, uid, gid int) error {
 	err := os.Mkdir(path, 0o700)
-	if err == nil && uid != -1 {
+	if err == nil && user != 0 {
 		err = os.Lchown(path, uid, gid)
 	}
 	if err != nil {

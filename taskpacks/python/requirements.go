@@ -1,16 +1,23 @@
 package python
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
+	"github.com/BurntSushi/toml"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/python/internal/pep440"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -159,3 +166,117 @@ func namesFile(line string) bool {
 }
 
 var archivePattern = regexp.MustCompile(`\.(whl|zip|gz|tgz|bz2|xz|tar)($|[\s;\[])`)
+
+// metadata is what a script says about itself in a comment, as PEP 723 defines it:
+//
+//	# /// script
+//	# dependencies = ["numpy>=2"]
+//	# requires-python = ">=3.11"
+//	# ///
+type metadata struct {
+	Dependencies   []string `toml:"dependencies"`
+	RequiresPython string   `toml:"requires-python"`
+	Tool           any      `toml:"tool"`
+}
+
+const (
+	headerStart, headerEnd = "# /// script", "# ///"
+	maxHeaderEnds          = 100 // how many lines of a header may look like its end
+)
+
+// readMetadata returns the metadata of a script. It is empty if the script has none. The client's
+// _header.py finds the same block.
+func readMetadata(file string) (m metadata, err error) {
+	source, err := textfile.ReadASCII(file) // Python also runs files in other encodings than UTF-8
+	if err != nil {
+		return m, fmt.Errorf("read the script: %w", err)
+	}
+	if m, err = parseMetadata(string(source)); err != nil {
+		return m, fmt.Errorf("%s: %w", filepath.Base(file), err)
+	}
+	return m, nil
+}
+
+func parseMetadata(source string) (m metadata, err error) {
+	source = lineEnds.Replace(strings.ToValidUTF8(source, "?"))
+	lines, found := strings.Split(source, "\n"), false
+	for start := 0; start < len(lines); start++ {
+		if strings.TrimRight(lines[start], " \t") != headerStart {
+			continue
+		}
+		block, end, err := readBlock(lines, start)
+		switch {
+		case err != nil:
+			return m, err
+		case block != nil && found:
+			return m, fmt.Errorf("line %d: the script has two blocks that begin with %s; join them", start+1, headerStart)
+		case block != nil:
+			m, found = *block, true
+		}
+		start = end
+	}
+	return m, nil
+}
+
+// readBlock reads the block that begins at lines[start], and returns the index of its last line. The
+// block is nil if it has no end.
+func readBlock(lines []string, start int) (block *metadata, end int, problem error) {
+	var text strings.Builder
+	ends := 0
+	for end = start + 1; end < len(lines) && (lines[end] == "#" || strings.HasPrefix(lines[end], "# ")); end++ {
+		// A string of several lines may contain what looks like the end.
+		if strings.TrimRight(lines[end], " \t") == headerEnd && ends < maxHeaderEnds {
+			block, ends = new(metadata), ends+1
+			_, err := toml.Decode(text.String(), block)
+			if err == nil {
+				return block, end, nil
+			}
+			problem = cmp.Or(problem, headerError(err, start+1))
+		}
+		text.WriteString(lines[end][min(2, len(lines[end])):] + "\n")
+	}
+	return nil, end - 1, problem
+}
+
+// tomlLine matches the line number at the start of the library's errors.
+var tomlLine = regexp.MustCompile(`^toml: line (\d+):? ?`)
+
+// headerError changes the line in a TOML error to that of the script. The header begins at line first.
+func headerError(err error, first int) error {
+	cause, line := err.Error(), 0
+	if m := tomlLine.FindStringSubmatch(cause); m != nil {
+		line, _ = strconv.Atoi(m[1])
+		cause = cause[len(m[0]):]
+	}
+	return fmt.Errorf("line %d: the block that begins with %s is not valid: %s", first+line, headerStart, cause)
+}
+
+// applyMetadata does what the metadata of a script says: it checks the version of Python, and writes the
+// dependencies into a requirements file. It returns a warning about what it ignores, or "".
+func applyMetadata(o *Options, base interpreter) (warning string, err error) {
+	script := o.Manifest.Script
+	m, err := readMetadata(filepath.Join(o.Dir, filepath.FromSlash(script)))
+	if err != nil {
+		return "", err
+	}
+	if ok, err := pep440.Matches(base.Version, m.RequiresPython); err != nil {
+		return "", fmt.Errorf("%s: requires-python %q: use versions such as \">=3.11\"", script, m.RequiresPython)
+	} else if !ok {
+		return "", fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
+			taskpacks.ErrNotEligible, script, m.RequiresPython, base.Version)
+	}
+	if len(m.Dependencies) == 0 {
+		return "", nil
+	}
+	text := strings.Join(m.Dependencies, "\n") + "\n"
+	if err := writePublic(filepath.Join(o.Dir, requirementsFile), []byte(text)); err != nil {
+		return "", fmt.Errorf("write the dependencies of the script: %w", err)
+	}
+	tools, _ := m.Tool.(map[string]any)
+	if uv, _ := tools["uv"].(map[string]any); len(uv) > 0 {
+		warning = fmt.Sprintf("nodes ignore tool.uv.%s in %s, and install its dependencies from their own index; "+
+			`to get a package from elsewhere, write "name @ URL", or configure the index on the nodes`,
+			strings.Join(slices.Sorted(maps.Keys(uv)), ", tool.uv."), script)
+	}
+	return warning, nil
+}

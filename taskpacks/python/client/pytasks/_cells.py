@@ -15,6 +15,7 @@ import sys
 
 from ._hints import is_alias
 from ._imports import METADATA
+from ._uses import split_attributes
 
 
 def metadata(scope):
@@ -56,10 +57,7 @@ class Cells:
         """Adds the variables of the notebook that a source text uses."""
         used = {name: set() for name in global_names(symtable.symtable(source, "notebook", "exec"))}
         for node in ast.walk(ast.parse(source)):  # finds the attributes after a name: os.path.join is ("path", "join")
-            attributes = ()
-            while isinstance(node, ast.Attribute):
-                attributes = (node.attr,) + attributes
-                node = node.value
+            node, attributes = split_attributes(node)
             if isinstance(node, ast.Name) and node.id in used:
                 used[node.id].add(attributes)
         for name in sorted(used):

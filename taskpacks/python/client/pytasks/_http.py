@@ -11,14 +11,13 @@ import threading
 import time
 from urllib.parse import urlsplit
 
-from . import _proxy
 from ._backoff import Backoff, Stopwatch
 from ._connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of
 from ._failures import ClusterError
 from ._large import exchange
 from ._login import Renewal
 from ._lost import log
-from ._settings import read_token
+from ._settings import proxy_hint, read_proxy, read_token
 from ._text import read_text
 from ._values import decode_answer
 
@@ -39,7 +38,7 @@ class Nodes:
         seconds."""
         self.idle = {}  # connections by address, each with the time when it was last used
         self.addresses = addresses
-        self.proxy = _proxy.from_environment()
+        self.proxy = read_proxy()
         self.patience = PATIENCE if wait is None else wait
         self.waits_for_room = wait is None  # whether to try again without a limit while the queue is full
         self.token = None  # if it is not set, the client looks for the one of a node on this machine
@@ -282,7 +281,7 @@ def unreachable(address, err, proxy):
         return ClusterError(
             "Cannot reach the node at %s through the proxy %r: %s. Check PYTASKS_PROXY." % (address, proxy, why)
         )
-    other = "" if loopback_ip(address) else _proxy.hint()
+    other = "" if loopback_ip(address) else proxy_hint()
     return ClusterError("Cannot reach the node at %s: %s. %s.%s" % (address, why, hint, other))
 
 

@@ -1,13 +1,17 @@
-"""Reads the addresses and the token that a user has set. No error here shows a token or a password."""
+"""Reads the addresses, the token and the proxy that a user has set. No error here shows a token or a password."""
 
 from __future__ import annotations
 
+import base64
+import os
 import re
-from urllib.parse import urlsplit
+from typing import Dict, NamedTuple, Optional
+from urllib.parse import unquote_to_bytes, urlsplit
 
 from ._text import clean_variable
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8080"
+OTHER_PROXIES = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy")
 
 
 def read_addresses(text: str) -> list[str]:
@@ -41,3 +45,43 @@ def read_token(text: str, source: str) -> str:
             % source
         )
     return token
+
+
+class Proxy(NamedTuple):
+    """The way to nodes on other machines. Only PYTASKS_PROXY sets one. HTTPS_PROXY and its like usually name a way to
+    the internet, and many machines that have them can reach their cluster only directly."""
+
+    host: str
+    port: int
+    headers: Dict[str, str]  # with the login, if there is one
+
+    def __repr__(self) -> str:
+        return "%s:%d" % ("[%s]" % self.host if ":" in self.host else self.host, self.port)
+
+
+def read_proxy() -> Optional[Proxy]:
+    """Raises a ValueError if PYTASKS_PROXY is wrong. The message leaves the value out, which may have a password."""
+    text = os.environ.get("PYTASKS_PROXY", "").strip()
+    if not text:
+        return None
+    try:
+        url = urlsplit(text if "://" in text else "http://" + text)
+        host, port = url.hostname or "", 80 if url.port is None else url.port
+        valid = url.scheme == "http" and port and url.path in ("", "/") and not url.query and not url.fragment
+        valid = valid and host.split() == [host]
+    except ValueError:
+        valid = False
+    if not valid:
+        raise ValueError("PYTASKS_PROXY is not the address of an HTTP proxy: use http://[user:password@]host[:port]")
+    if url.username is None:
+        return Proxy(host, port, {})
+    login = unquote_to_bytes(url.username) + b":" + unquote_to_bytes(url.password or "")
+    return Proxy(host, port, {"Proxy-Authorization": "Basic " + base64.b64encode(login).decode()})
+
+
+def proxy_hint() -> str:
+    """Returns a sentence for the error about a direct connection, or ""."""
+    for name in filter(os.environ.get, OTHER_PROXIES):
+        advice = 'to connect through that proxy, set PYTASKS_PROXY="$%s".' % name
+        return " %s is set, but pytasks does not use it; %s" % (name, advice)
+    return ""
