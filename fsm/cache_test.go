@@ -33,7 +33,7 @@ func cacheMachine(t *testing.T) *machine {
 func (m *machine) hasResult(i int, result string, from int) {
 	m.t.Helper()
 	got := m.get(k(i).String())
-	if got.Status != success || string(got.Result) != result || !bytes.Equal(got.Cache.GetSource(), k(from).bytes()) {
+	if got.Status != success || string(got.Result) != result || !bytes.Equal(got.Cache.GetSource(), k(from).Bytes()) {
 		m.t.Errorf("task %d is %v with the result %s of %x; want %s of task %d", i, got.Status, got.Result, got.Cache.GetSource(), result, from)
 	}
 }

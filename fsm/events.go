@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"pytasks/fsm/store"
+	"pytasks/taskpacks/ids"
 )
 
 // Each new status of a task or a workflow is an event, and so is each new attempt. Every node applies
@@ -19,28 +19,15 @@ import (
 // The events up to a log entry are deleted together with the tasks that finished in that entry. So the
 // task of an event still has a record, unless a user has deleted the task.
 
-// EventID is the position of an event in the log. It is the same on all nodes.
-type EventID struct {
-	Index    uint64 // of the log entry
-	Position uint32 // among the events of the entry, from 1
-}
-
-// String returns the id as the API shows it: 812-3.
-func (id EventID) String() string {
-	return strconv.FormatUint(id.Index, 10) + "-" + strconv.FormatUint(uint64(id.Position), 10)
-}
+// EventID is the position of an event in the log.
+type EventID = ids.EventID
 
 // ParseEventID parses the text of an id.
 func ParseEventID(text string) (id EventID, ok bool) {
 	index, position, _ := strings.Cut(text, "-")
 	i, err := strconv.ParseUint(index, 10, 64)
 	p, errPosition := strconv.ParseUint(position, 10, 32)
-	return EventID{i, uint32(p)}, err == nil && errPosition == nil
-}
-
-// Compare returns a negative number if id is before other, 0 if they are equal, and else a positive one.
-func (id EventID) Compare(other EventID) int {
-	return cmp.Or(cmp.Compare(id.Index, other.Index), cmp.Compare(id.Position, other.Position))
+	return EventID{Index: i, Position: uint32(p)}, err == nil && errPosition == nil
 }
 
 // Event is one change of a task or a workflow.

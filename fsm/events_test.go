@@ -168,7 +168,7 @@ func TestPurgeEvents(t *testing.T) {
 
 // TestParseEventID checks that ParseEventID reads what String returns, and refuses everything else.
 func TestParseEventID(t *testing.T) {
-	for _, id := range []EventID{{}, {812, 3}, {1<<64 - 1, 1<<32 - 1}} {
+	for _, id := range []EventID{{}, {Index: 812, Position: 3}, {Index: 1<<64 - 1, Position: 1<<32 - 1}} {
 		if got, ok := ParseEventID(id.String()); !ok || got != id {
 			t.Errorf("ParseEventID(%s) = %v, %v", id, got, ok)
 		}

@@ -99,12 +99,12 @@ func newMemtable() *memtable {
 	m.auth = addTable(m, bucketAuth, nameKey, bytesCodec)
 	m.audits = addJournal(m, bucketAudit)
 	m.schedules = addTable(m, bucketSchedules, nameKey, messageCodec[Schedule]())
-	m.workflows = addTable(m, bucketWorkflows, Key.bytes, messageCodec[Workflow]())
+	m.workflows = addTable(m, bucketWorkflows, Key.Bytes, messageCodec[Workflow]())
 	m.limits = addTable(m, bucketLimits, nameKey, messageCodec[TypeLimit]())
 	m.rates = addTable(m, bucketRates, nameKey, numberCodec)
 	m.events = addJournal(m, bucketEvents)
 	m.cache = addTable(m, bucketCache, nameKey, taskKeyCodec)
-	m.deleted = addTable(m, bucketDeleted, Key.bytes, bytesCodec)
+	m.deleted = addTable(m, bucketDeleted, Key.Bytes, bytesCodec)
 	return m
 }
 
@@ -187,7 +187,7 @@ func readMeta(tx store.Tx) meta {
 		now: int64(number(metaNow)), clockOffset: int64(number(metaClockOffset)),
 	}
 	if gone, _ := tx.Bucket(bucketMeta).Get(metaEventsGone); len(gone) == 12 {
-		m.eventsGone = EventID{binary.BigEndian.Uint64(gone), binary.BigEndian.Uint32(gone[8:])}
+		m.eventsGone = EventID{Index: binary.BigEndian.Uint64(gone), Position: binary.BigEndian.Uint32(gone[8:])}
 	}
 	return m
 }
@@ -217,8 +217,6 @@ func nameKey(name string) []byte { return []byte(name) }
 func nameOf(key []byte) string { return string(key) }
 
 func nodeKey(number uint32) []byte { return binary.BigEndian.AppendUint32(nil, number) }
-
-func (k Key) bytes() []byte { return k[:] }
 
 func u64(v uint64) []byte { return binary.BigEndian.AppendUint64(make([]byte, 0, 8), v) }
 

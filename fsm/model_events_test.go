@@ -13,7 +13,7 @@ func (m *model) addEvent(e Event) {
 	if m.level < Level2 {
 		return
 	}
-	e.ID, e.TimeMs = EventID{m.index, 1}, m.clock()
+	e.ID, e.TimeMs = EventID{Index: m.index, Position: 1}, m.clock()
 	if n := len(m.events); n > 0 && m.events[n-1].ID.Index == m.index { // all events of an entry have the same time
 		e.ID.Position, e.TimeMs = m.events[n-1].ID.Position+1, m.events[n-1].TimeMs
 	}
@@ -89,7 +89,7 @@ func (c *comparison) events(s *State, want *model) {
 		after, rest = rest[len(rest)/2].ID, rest[len(rest)/2+1:]
 	}
 	if gone := want.eventsGone; gone.Position > 0 {
-		if _, err := s.Events(EventID{gone.Index, gone.Position - 1}, math.MaxUint64); !errors.Is(err, ErrEventsGone) {
+		if _, err := s.Events(EventID{Index: gone.Index, Position: gone.Position - 1}, math.MaxUint64); !errors.Is(err, ErrEventsGone) {
 			c.t.Fatalf("the events after one before %s: %v, want %v", gone, err, ErrEventsGone)
 		}
 	}

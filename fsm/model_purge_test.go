@@ -234,7 +234,7 @@ func (c *comparison) portions(s *State, want *model) {
 		for key, w := range want.workflows {
 			if w.Owner == owner && !w.Status.Final() {
 				queued.Bytes += w.listBytes()
-				newest = slices.MaxFunc([]Key{newest, key}, Key.compare)
+				newest = slices.MaxFunc([]Key{newest, key}, Key.Compare)
 			}
 		}
 		for key, u := range want.uploads {

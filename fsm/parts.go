@@ -28,7 +28,7 @@ type partGroup struct {
 // setStep updates the index after a change of task t, which belongs to a workflow. isNew means that
 // the index did not have the task as an unfinished one.
 func (x *index) setStep(t *Task, isNew bool) {
-	first := Key(t.Key).group()
+	first := firstPart(Key(t.Key))
 	if t.Step.Part == 0 {
 		x.countUnfinishedStep(t, isNew)
 		if t.Parts.GetFirstKey() == nil {
@@ -86,7 +86,7 @@ func (x *index) countFailedParts(tx store.Tx) {
 			continue
 		}
 		cur := tx.Bucket(bucketFailed).Cursor()
-		for k, _ := cur.Seek(first[:]); k != nil && Key(k).group() == first; k, _ = cur.Next() {
+		for k, _ := cur.Seek(first[:]); k != nil && firstPart(Key(k)) == first; k, _ = cur.Next() {
 			g.addFailed(binary.BigEndian.Uint32(k[12:]))
 		}
 	}
@@ -101,7 +101,7 @@ func (g *partGroup) addFailed(part uint32) {
 
 // isAbandoned reports whether a task is a part of a step that has already ended.
 func (x *index) isAbandoned(t *Task) bool {
-	return t.Step.GetPart() > 0 && x.abandoned[Key(t.Key).group()] != nil
+	return t.Step.GetPart() > 0 && x.abandoned[firstPart(Key(t.Key))] != nil
 }
 
 // runParts starts a step with parts, or creates its next parts.
@@ -193,7 +193,7 @@ func (c *StepRun) validParts(hasEarlier bool) bool {
 
 // partEnded ends a step if part was the last one to end.
 func (a *applier) partEnded(part *Task) error {
-	g := a.index.parts[Key(part.Key).group()]
+	g := a.index.parts[firstPart(Key(part.Key))]
 	if g == nil || g.step == (Key{}) || g.unfinished > 0 {
 		return nil
 	}
@@ -244,7 +244,7 @@ func (a *applier) cancelAbandoned(limit uint32) (cancelled uint32, err error) {
 		return 0, nil
 	}
 	// All nodes must choose the same parts, so the order must not depend on the map.
-	for _, first := range slices.SortedFunc(maps.Keys(a.index.abandoned), Key.compare) {
+	for _, first := range slices.SortedFunc(maps.Keys(a.index.abandoned), Key.Compare) {
 		g := a.index.abandoned[first]
 		for ; g.unfinished > 0 && cancelled < limit; g.next++ {
 			key := first.At(g.next)
@@ -264,8 +264,6 @@ func (a *applier) cancelAbandoned(limit uint32) (cancelled uint32, err error) {
 	}
 	return cancelled, nil
 }
-
-func (k Key) compare(other Key) int { return bytes.Compare(k[:], other[:]) }
 
 // PartCounts returns how many parts of a step are unfinished, and how many have failed. Parts that
 // have not been created yet do not count.
@@ -313,16 +311,9 @@ func (s *State) Part(step *Task, part uint32) (*Task, error) {
 	return nil, nil
 }
 
-// group returns the key of the first part of the step that a part belongs to. It identifies the
+// firstPart returns the key of the first part of the step that a part belongs to. It identifies the
 // partGroup.
-func (k Key) group() Key { return k.At(0) }
-
-// At returns k with i as its last four bytes: the i-th key, from 0, of the range that k belongs to.
-// See NewKeyRange.
-func (k Key) At(i uint32) Key {
-	binary.BigEndian.PutUint32(k[12:], i)
-	return k
-}
+func firstPart(k Key) Key { return k.At(0) }
 
 // validRange reports whether key is the first key of a range, see NewKeyRange.
 func validRange(key []byte) bool {

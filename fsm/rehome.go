@@ -82,7 +82,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 	a.storeFinished()
 	// Delete the events, and let webhooks continue with those of the new cluster.
 	if a.Level() >= Level2 {
-		a.events.gone, a.events.buf = EventID{a.changes.Index, math.MaxUint32}, nil
+		a.events.gone, a.events.buf = EventID{Index: a.changes.Index, Position: math.MaxUint32}, nil
 		for _, w := range a.auth.webhooks {
 			next := proto.CloneOf(w)
 			next.Progress.Index, next.Progress.Position, next.Progress.Retries = a.changes.Index+1, 0, nil

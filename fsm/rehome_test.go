@@ -28,7 +28,7 @@ func (m *model) rehome() (requeued int) {
 	}
 	m.signing, m.rotation = nil, nil
 	if m.level >= Level2 {
-		m.eventsGone = EventID{m.index, math.MaxUint32}
+		m.eventsGone = EventID{Index: m.index, Position: math.MaxUint32}
 		for name, w := range m.webhooks {
 			m.webhooks[name] = proto.CloneOf(w)
 			p := m.webhooks[name].Progress

@@ -101,7 +101,7 @@ func (c *contents) countWorkflow(w *Workflow, by int64) {
 	}
 	o := c.workflowsOf[w.Owner]
 	if o == nil {
-		o = &ownerWorkflows{keys: btree.NewG(8, func(a, b Key) bool { return a.compare(b) < 0 })}
+		o = &ownerWorkflows{keys: btree.NewG(8, func(a, b Key) bool { return a.Compare(b) < 0 })}
 		c.workflowsOf[strings.Clone(w.Owner)] = o
 	}
 	size := by * w.listBytes()

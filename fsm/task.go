@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+
+	"pytasks/taskpacks/ids"
 )
 
-// Key is the internal id of a task, a UUIDv7. Later keys sort after earlier ones, so new tasks are
-// close together in the store.
-type Key [16]byte
+// Key is the internal id of a task.
+type Key = ids.Key
 
 // NewKey returns a new key: a UUIDv7 whose 12 bits after the milliseconds are their fraction (RFC
 // 9562, section 6.2, method 3).
@@ -32,12 +33,6 @@ func ParseKey(s string) (Key, bool) {
 	u, err := uuid.Parse(s)
 	return Key(u), err == nil
 }
-
-func (k Key) String() string { return uuid.UUID(k).String() }
-
-// CreatedMs returns when the key was created, in ms since 1970, by the clock of the node that
-// created it.
-func (k Key) CreatedMs() int64 { return int64(binary.BigEndian.Uint64(k[:8]) >> 16) }
 
 // ID returns the id of a task in the API: its custom id, or else its key.
 func (t *Task) ID() string {

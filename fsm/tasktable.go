@@ -51,7 +51,7 @@ func (t *taskTable) write(tx store.Tx) error {
 		}
 	}
 	keys := slices.AppendSeq(make([]Key, 0, len(t.flushing)), maps.Keys(t.flushing))
-	slices.SortFunc(keys, Key.compare)
+	slices.SortFunc(keys, Key.Compare)
 	var arena []byte
 	for i := range keys {
 		k, c := keys[i][:], t.flushing[keys[i]]

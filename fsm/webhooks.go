@@ -160,7 +160,7 @@ func (s *State) UncountedEvents() (index uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, w := range s.auth.webhooks {
-		first := s.firstEventsAfter(EventID{w.Progress.GetIndex(), w.Progress.GetPosition()})
+		first := s.firstEventsAfter(EventID{Index: w.Progress.GetIndex(), Position: w.Progress.GetPosition()})
 		if index == 0 || first < index {
 			index = first
 		}

@@ -13,7 +13,7 @@ func TestWebhook(t *testing.T) {
 	m.gives(Code_INVALID, webhookPut(func(p *WebhookPut) { p.Sealed = nil }))
 	m.ok(by("root", webhookPut()))
 	w := m.Webhook("pager")
-	if start := (EventID{w.Progress.Index, w.Progress.Position}); start != m.EventsEnd() || w.ChangedBy != "root" {
+	if start := (EventID{Index: w.Progress.Index, Position: w.Progress.Position}); start != m.EventsEnd() || w.ChangedBy != "root" {
 		t.Errorf("a new webhook is %v, want it to start at %s", w, m.EventsEnd())
 	}
 

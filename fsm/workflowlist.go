@@ -122,7 +122,7 @@ func (s *State) stepRanges(workflow, name string) ([]keyRange, error) {
 			continue
 		}
 		key := Key(step.Task)
-		if n := len(ranges); n > 0 && ranges[n-1].last.next() == key && !ranges[n-1].succeeded {
+		if n := len(ranges); n > 0 && nextKey(ranges[n-1].last) == key && !ranges[n-1].succeeded {
 			ranges[n-1].last = key
 		} else {
 			ranges = append(ranges, keyRange{first: key, last: key})
@@ -145,8 +145,8 @@ func (s *State) stepRanges(workflow, name string) ([]keyRange, error) {
 	return ranges, nil
 }
 
-// next returns the key after k.
-func (k Key) next() Key {
+// nextKey returns the key after k.
+func nextKey(k Key) Key {
 	for i := len(k) - 1; i >= 0; i-- {
 		if k[i]++; k[i] != 0 {
 			break

@@ -13,7 +13,7 @@ const MaxSteps = 1000
 // NewKeyRange returns the first key of a new range of 2^32 keys. Its last four bytes are 0. At
 // returns the others.
 func NewKeyRange(now time.Time) Key {
-	return NewKey(now).group()
+	return firstPart(NewKey(now))
 }
 
 // workflowStart stores a workflow, and a task for each of its steps.

@@ -179,10 +179,10 @@ func TestWorkflowParts(t *testing.T) {
 
 	// Only the failed part runs again. Then the step after it runs.
 	again, second := Key{0: 12, 15: 1}, Key{0: 13}
-	c := rerun(0, &RerunStep{Step: 0, Key: again[:], OnlyFailed: true}, &RerunStep{Step: 1, Key: k(99).bytes()})
+	c := rerun(0, &RerunStep{Step: 0, Key: again[:], OnlyFailed: true}, &RerunStep{Step: 1, Key: k(99).Bytes()})
 	m.ok(c, c)
 	m.ends(started, scheduled, scheduled)
-	m.gives(Code_CONFLICT, rerun(0, &RerunStep{Step: 0, Key: k(98).bytes()}))
+	m.gives(Code_CONFLICT, rerun(0, &RerunStep{Step: 0, Key: k(98).Bytes()}))
 	m.ok(runParts(again, second, 3, 0, 3, 0, 2))
 	m.run(second.At(1), true)
 	m.ends(started, success, scheduled)
@@ -208,7 +208,7 @@ func TestStepStartsAtOnce(t *testing.T) {
 		return c
 	}
 	next := run(1)
-	next.GetStepRun().IfSucceeded = stepTask(0).bytes()
+	next.GetStepRun().IfSucceeded = stepTask(0).Bytes()
 	m.ok(run(0))
 	m.gives(Code_STALE, next)
 	m.ok(finish(stepTask(0), 1, "1"), next)

@@ -18,7 +18,7 @@ func TestImportOrder(t *testing.T) {
 		"node":      {"httpapi", "scheduler", "cluster", "fsm", "taskpacks"},
 		"httpapi":   {"fsm", "taskpacks"},
 		"scheduler": {"fsm"},
-		"fsm":       {"cluster/disk", "taskpacks/forms", "taskpacks/rawjson", "taskpacks/typo"},
+		"fsm":       {"cluster/disk", "taskpacks/forms", "taskpacks/ids", "taskpacks/rawjson", "taskpacks/typo"},
 		"cluster":   {},
 		"taskpacks": {},
 	}
@@ -56,10 +56,11 @@ func TestTaskpacksCoreIsSmall(t *testing.T) {
 // users import them into their own programs.
 func TestClientHasNoServer(t *testing.T) {
 	for path, allowed := range map[string][]string{
-		"pytasks/httpapi/wire": {"pytasks/taskpacks/forms", "pytasks/taskpacks/rawjson"},
+		"pytasks/httpapi/wire": {"pytasks/taskpacks/forms", "pytasks/taskpacks/ids", "pytasks/taskpacks/rawjson", "github.com/google/uuid"},
 		"pytasks/node/client": {
 			"pytasks/httpapi/wire", "pytasks/node/internal/local", "pytasks/taskpacks", "pytasks/taskpacks/forms",
 			"pytasks/taskpacks/rawjson", "pytasks/taskpacks/textfile", "github.com/golang-jwt/jwt/v5",
+			"pytasks/taskpacks/ids", "github.com/google/uuid",
 		},
 	} {
 		const notStandard = "{{if not .Standard}}{{.ImportPath}}{{end}}"

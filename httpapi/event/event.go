@@ -27,13 +27,8 @@ const (
 	KindWorkflow = wire.KindWorkflow
 )
 
-// Item is an event that many readers share. Nobody may change it.
-type Item struct {
-	Event
-	Position fsm.EventID
-	Key      fsm.Key // of the task or the workflow
-	JSON     []byte  // of the Event, on one line
-}
+// Item is an event that many readers share.
+type Item = wire.EventItem
 
 // Records are the records that events refer to. *fsm.State implements it.
 type Records interface {

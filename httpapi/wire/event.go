@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/ids"
 )
 
 // Event is one change of a task or a workflow, as the API shows it. Its fields have the same names
@@ -81,14 +82,16 @@ func (f *Filter) Check() error {
 	return nil
 }
 
-// AnyEvent is an *Event, or a pointer to a struct that embeds Event.
-type AnyEvent interface{ event() *Event }
-
-func (v *Event) event() *Event { return v }
+// EventItem is an event that many readers share. Nobody may change it.
+type EventItem struct {
+	Event
+	Position ids.EventID
+	Key      ids.Key // of the task or the workflow
+	JSON     []byte  // of the Event, on one line
+}
 
 // Matches reports whether the filter selects an event.
-func (f *Filter) Matches(item AnyEvent) bool {
-	e := item.event()
+func (f *Filter) Matches(e *EventItem) bool {
 	return (f.Kind == "" || f.Kind == e.Kind) &&
 		(len(f.Status) == 0 || slices.Contains(f.Status, e.Status)) &&
 		(f.Type == "" || forms.MatchesType(e.Type, f.Type)) &&

@@ -28,6 +28,9 @@ func TestWaitTasks(t *testing.T) {
 		if got := strings.Join(ids, " "); got != "a b" {
 			t.Errorf("waits for %q", got)
 		}
+		if !out.MaySee(done) {
+			t.Error("the caller may not see the task")
+		}
 		return errors.Join(out.Flush(), out.Finished(done), out.Finished(large), out.Finished(lost), out.Finished(done),
 			out.NotFound(`"?`), out.Flush())
 	}

@@ -14,9 +14,6 @@ import (
 // harmless matches the changes after which programs still compile.
 var harmless = regexp.MustCompile(`^pytasks/(` + strings.Join([]string{
 	`fsm\.MaxLevel: value changed`, // rises with each release
-	// It takes an interface that its old parameter, *event.Item, implements.
-	`httpapi(/event\.Filter|\.WebhookView)\.Matches: changed .*wire\.AnyEvent\) bool$`,
-	`node/client\.Webhook\.Matches: changed .*wire\.AnyEvent\) bool$`,
 }, "|") + `)`)
 
 // TestGoAPI checks that Go programs which use the exported names of a release still compile.
