@@ -2,7 +2,6 @@ package admit
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"pytasks/fsm"
@@ -85,10 +84,7 @@ func (s *Submitter) CheckBatch(object []byte) (list []byte, count int, p *proble
 	case count == 0:
 		return nil, 0, problem.Invalid("tasks", NeedTasks+" of at least one task")
 	case count > maxBatch:
-		return nil, 0, &problem.Problem{
-			Code:    wire.CodeTooLarge,
-			Message: fmt.Sprintf("The batch has more than %d tasks. Send it in several requests.", maxBatch),
-		}
+		return nil, 0, problem.Newf(wire.CodeTooLarge, "The batch has more than %d tasks. Send it in several requests.", maxBatch)
 	}
 	return list, count, nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
@@ -130,6 +129,9 @@ func queryValue(kind wire.OptionKind, texts []string) []byte {
 	case wire.KindText:
 		return jsonbuf.Quoted(texts[0])
 	case wire.KindList, wire.KindFailures:
+		if kind == wire.KindFailures && len(texts) == 1 && texts[0] == "" { // the empty list, as with the flag
+			texts = nil
+		}
 		return jsonbuf.Strings(nil, texts)
 	case wire.KindLabels:
 		return labelObject(texts)
@@ -297,10 +299,7 @@ func (t *Rules) checkArgs(args []byte) *problem.Problem {
 }
 
 func ArgsTooLarge(size, limit int64) *problem.Problem {
-	return &problem.Problem{
-		Code:    wire.CodeTooLarge,
-		Message: fmt.Sprintf("The args have %d bytes, but the limit is %d.", size, limit),
-	}
+	return problem.Newf(wire.CodeTooLarge, "The args have %d bytes, but the limit is %d.", size, limit)
 }
 
 // misplaced maps fields that callers often write by mistake to the right ones: parts of retry at

@@ -5,7 +5,6 @@ package admit
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -93,9 +92,9 @@ func (s *Submitter) FindFile(ctx context.Context, digest [32]byte) (size int64, 
 	})
 	switch {
 	case problem.CodeOf(err) == wire.CodeNotFound:
-		return 0, &problem.Problem{Code: wire.CodeNoFile, Message: fmt.Sprintf(
+		return 0, problem.Newf(wire.CodeNoFile,
 			"There is no file %x that you may use. Upload it with POST /files; unused files are deleted after an hour.",
-			digest)}
+			digest)
 	case err != nil:
 		return 0, &problem.Problem{Err: err}
 	}
@@ -108,35 +107,36 @@ func (s *Submitter) FindFile(ctx context.Context, digest [32]byte) (size int64, 
 
 // filesIn returns the files that args refer to, each once.
 func (s *Submitter) filesIn(ctx context.Context, args []byte) (files []*fsm.File, p *problem.Problem) {
+	if !taskpacks.HasFiles(args) {
+		return nil, nil
+	}
+	var refs []taskpacks.File
 	_, _ = taskpacks.ReplaceFiles(args, func(ref taskpacks.File) (json.RawMessage, error) {
+		refs = append(refs, ref)
+		return nil, nil
+	})
+	for _, ref := range refs {
 		digest, ok := ref.SHA256()
 		if !ok {
-			return nil, nil // an object that has the key "$file", but is no file
+			continue // an object that has the key "$file", but is no file
 		}
-		var size int64
-		if size, p = s.FindFile(ctx, digest); p != nil {
-			return nil, errRefused
+		size, p := s.FindFile(ctx, digest)
+		if p != nil {
+			return nil, p
 		}
 		f := &fsm.File{Blob: &fsm.Blob{Digest: digest[:], Size: size}, Name: taskpacks.CleanFileName(ref.Name)}
 		f.Type = taskpacks.CleanMediaType(ref.Type, f.Name)
-		same := func(other *fsm.File) bool {
-			return other.Name == f.Name && string(other.Blob.Digest) == string(digest[:])
+		same := func(other *fsm.File) bool { return other.Name == f.Name && [32]byte(other.Blob.Digest) == digest }
+		if !slices.ContainsFunc(files, same) {
+			files = append(files, f)
 		}
-		if slices.ContainsFunc(files, same) {
-			return nil, nil
+		if len(files) > fsm.MaxFiles {
+			return nil, problem.Newf(wire.CodeInvalid,
+				"The args refer to more than %d files. Put them into an archive.", fsm.MaxFiles)
 		}
-		if files = append(files, f); len(files) > fsm.MaxFiles {
-			p = &problem.Problem{Code: wire.CodeInvalid, Message: fmt.Sprintf(
-				"The args refer to more than %d files. Put them into an archive.", fsm.MaxFiles)}
-			return nil, errRefused
-		}
-		return nil, nil
-	})
-	return files, p
+	}
+	return files, nil
 }
-
-// errRefused ends the search for further files in args.
-var errRefused = errors.New("the args refer to a file that the task cannot have")
 
 // RememberFiles lets the caller refer to the files of a task that they may see.
 func (s *Submitter) RememberFiles(t *fsm.Task) {

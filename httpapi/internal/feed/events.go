@@ -339,15 +339,12 @@ func problemEvent(p *problem.Problem) []byte {
 // sendEventPage answers with the next events as soon as there are some, or with none after the time in
 // ?wait=.
 func sendEventPage(c *rest.Call, next eventSource, reached func() string) (any, error) {
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
-	c.ExtendDeadline(wait)
-	ctx, cancel := context.WithTimeout(c.Request.Context(), wait)
+	c.ExtendDeadline(c.Wait)
+	ctx, cancel := context.WithTimeout(c.Request.Context(), c.Wait)
 	defer cancel()
-	giveUp := time.Now().Add(wait + maxEventScan)
+	giveUp := time.Now().Add(c.Wait + maxEventScan)
 	var events []sentEvent
+	var err error
 	end := false
 	for before, first := "", true; err == nil && len(events) == 0 && !end; first = false {
 		if !first && ctx.Err() != nil && (before == reached() || time.Now().After(giveUp)) {

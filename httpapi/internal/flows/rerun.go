@@ -40,14 +40,11 @@ func (a *API) rerunWorkflow(c *rest.Call) (any, error) {
 	}
 	// A node that is behind may miss the end of the workflow and the newest code, and may have parts that a
 	// purge has deleted.
-	w, err := a.changeableWorkflow(c, "cancel", rest.Linearizable)
+	w, err := a.finishedWorkflow(c, "cancel")
 	if err != nil {
 		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
-	if !w.Status.Final() {
-		return nil, refuseUnfinished(w.Workflow)
-	}
 	if w.Reruns >= maxReruns {
 		return nil, problem.Newf(wire.CodeInvalid,
 			"This workflow was already run again %d times. Start a new one.", w.Reruns)

@@ -44,25 +44,16 @@ type Workflows interface {
 // getWorkflow is GET /workflows/:id.
 func (a *API) getWorkflow(c *rest.Call) (any, error) {
 	id := c.Param("id")
-	wait, err := rest.ParseWait(c.Query)
+	results, err := c.QueryFlag("results")
 	if err != nil {
 		return nil, err
 	}
-	consistency, err := rest.ParseConsistency(c.Query)
-	if err != nil {
-		return nil, err
-	}
-	results := true
-	if c.Query.Get("results") != "" {
-		if results, err = c.QueryFlag("results"); err != nil {
-			return nil, err
-		}
-	}
+	results = results || c.Query.Get("results") == ""
 	var w *fsm.WorkflowState
-	if wait > 0 {
-		w, err = a.waitForWorkflow(c, id, wait)
+	if c.Wait > 0 {
+		w, err = a.waitForWorkflow(c, id)
 	} else {
-		w, err = a.Workflows.ReadWorkflow(c.Context(), id, consistency)
+		w, err = a.Workflows.ReadWorkflow(c.Context(), id, c.Consistency)
 	}
 	if err == nil && !tasks.MaySeeWorkflow(c, w.Workflow) {
 		err = fsm.ErrNotFound
@@ -71,16 +62,16 @@ func (a *API) getWorkflow(c *rest.Call) (any, error) {
 		return nil, failWorkflow(c, err, id)
 	}
 	status := http.StatusOK
-	if wait > 0 && !w.Status.Final() {
+	if c.Wait > 0 && !w.Status.Final() {
 		status = http.StatusAccepted
 	}
 	return a.sendWorkflow(c, w, status, results)
 }
 
-// waitForWorkflow waits until a workflow is finished and returns it. If that takes longer than wait, it
+// waitForWorkflow waits until a workflow is finished and returns it. If that takes longer than ?wait=, it
 // returns the unfinished workflow.
-func (a *API) waitForWorkflow(c *rest.Call, id string, wait time.Duration) (*fsm.WorkflowState, error) {
-	return rest.Await(c, wait, func(ctx context.Context) (*fsm.WorkflowState, error) {
+func (a *API) waitForWorkflow(c *rest.Call, id string) (*fsm.WorkflowState, error) {
+	return rest.Await(c, func(ctx context.Context) (*fsm.WorkflowState, error) {
 		return a.Workflows.WaitWorkflow(ctx, id)
 	})
 }
@@ -93,14 +84,14 @@ func failWorkflow(c *rest.Call, err error, id string) error {
 // listWorkflows is GET /workflows. It returns the caller's workflows, or all if the caller has the
 // scope tasks:read.
 func (a *API) listWorkflows(c *rest.Call) (any, error) {
-	f, consistency, err := a.ListFilter(c, tasks.DefaultLimit)
+	f, err := a.ListFilter(c, tasks.DefaultLimit)
 	if err != nil {
 		return nil, err
 	}
 	page, err := a.Workflows.ListWorkflows(c.Context(), fsm.WorkflowFilter{
 		Statuses: f.Statuses, Prefix: f.Prefix, Name: c.Query.Get("name"), Owner: f.Owner, Owned: f.Owned,
 		Limit: f.Limit, Cursor: f.Cursor,
-	}, consistency)
+	}, c.Consistency)
 	if err != nil {
 		return nil, err
 	}
@@ -163,10 +154,14 @@ func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Cons
 	return w, nil
 }
 
-// refuseUnfinished returns the error for a request that needs a finished workflow.
-func refuseUnfinished(w *fsm.Workflow) error {
+// finishedWorkflow is changeableWorkflow for a request that needs the latest state of a finished workflow.
+func (a *API) finishedWorkflow(c *rest.Call, how string) (*fsm.WorkflowState, error) {
+	w, err := a.changeableWorkflow(c, how, rest.Linearizable)
+	if err != nil || w.Status.Final() {
+		return w, err
+	}
 	id := fsm.Key(w.Key).String()
-	return problem.OfStatus(wire.CodeUnfinished, id, w.Status,
+	return nil, problem.OfStatus(wire.CodeUnfinished, id, w.Status,
 		"The workflow is still running. Wait until it has finished, or cancel it with POST /workflows/"+id+
 			"/cancel or `pytasks workflow cancel`.")
 }
@@ -178,14 +173,11 @@ func failWorkflowWrite(err error, id string) error {
 
 // deleteWorkflow is DELETE /workflows/:id. It deletes a finished workflow with the tasks of all its runs.
 func (a *API) deleteWorkflow(c *rest.Call) (any, error) {
-	w, err := a.changeableWorkflow(c, "delete", rest.Linearizable)
+	w, err := a.finishedWorkflow(c, "delete")
 	if err != nil {
 		return nil, err
 	}
 	id := fsm.Key(w.Key).String()
-	if !w.Status.Final() {
-		return nil, refuseUnfinished(w.Workflow)
-	}
 	if a.State == nil {
 		return nil, problem.OfWrite(fsm.ErrUpgradeNeeded)
 	}
@@ -209,10 +201,6 @@ const needSteps = "You need to inform steps list"
 
 // startWorkflow is POST /workflows.
 func (a *API) startWorkflow(c *rest.Call) (any, error) {
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
 	const depth = admit.MaxDepth + 3 // the args are inside a step, a list and the object
 	body, object, err := c.ReadObject("steps", needSteps, depth)
 	if err != nil {
@@ -228,7 +216,7 @@ func (a *API) startWorkflow(c *rest.Call) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		return a.SendStarted(c, out.Ids[0], out.Status, wait)
+		return a.SendStarted(c, out.Ids[0], out.Status)
 	}
 	key := fsm.NewKeyRange(c.Server.Now())
 	w.Key = key[:]
@@ -245,7 +233,7 @@ func (a *API) startWorkflow(c *rest.Call) (any, error) {
 	c.Header()["Location"] = []string{"/workflows/" + id}
 	a.WarnIfNoNode(c, tasksOf(w))
 	a.WarnOfLimits(c, tasksOf(w))
-	return a.SendStarted(c, id, out.Status, wait)
+	return a.SendStarted(c, id, out.Status)
 }
 
 func tasksOf(w *fsm.WorkflowStart) []*fsm.NewTask {
@@ -257,11 +245,11 @@ func tasksOf(w *fsm.WorkflowStart) []*fsm.NewTask {
 }
 
 // SendStarted answers with a workflow that has started, now or by an earlier request with the same
-// Idempotency-Key. If it finishes within wait, the answer has the state of its steps.
-func (a *API) SendStarted(c *rest.Call, id string, state fsm.Status, wait time.Duration) (any, error) {
+// Idempotency-Key. If it finishes within ?wait=, the answer has the state of its steps.
+func (a *API) SendStarted(c *rest.Call, id string, state fsm.Status) (any, error) {
 	status := http.StatusOK
-	if wait > 0 {
-		if w, err := a.waitForWorkflow(c, id, wait); err == nil && w.Status.Final() {
+	if c.Wait > 0 {
+		if w, err := a.waitForWorkflow(c, id); err == nil && w.Status.Final() {
 			return a.sendWorkflow(c, w, status, true)
 		}
 		status = http.StatusAccepted

@@ -27,6 +27,9 @@ type Call struct {
 	Request *http.Request
 	Query   url.Values // nil if there are no query parameters
 
+	Wait        time.Duration // ?wait=; 0 means no waiting
+	Consistency Consistency   // ?consistency=
+
 	BodyLimit int64 // the largest body that readBody accepts; 0 means Options.MaxBody
 	Reserved  int64 // bytes of Server.largeBodies that the body takes up
 	uploading bool  // see BeginUpload
@@ -63,14 +66,13 @@ func (c *Call) prepare(rt *Route) error {
 	if p := c.readQuery(rt); p != nil {
 		return p
 	}
-	if !rt.CatchUp {
-		return nil
+	if p := c.readCommon(); p != nil {
+		return p
 	}
-	consistency, err := ParseConsistency(c.Query)
-	if err == nil && consistency != Stale {
+	if rt.CatchUp && c.Consistency != Stale {
 		c.CatchUp()
 	}
-	return err
+	return nil
 }
 
 // respond calls the handler of a route, and sends what it returns.

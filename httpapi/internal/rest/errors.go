@@ -90,8 +90,6 @@ func (c *Call) retryAfter(seconds int) {
 	c.Writer.Header()["Retry-After"] = []string{strconv.Itoa(seconds)}
 }
 
-type errorBody = wire.Error
-
 // maxRequestID is the longest request id that a client can choose.
 const maxRequestID = 64
 

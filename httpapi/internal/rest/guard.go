@@ -184,16 +184,16 @@ func ProblemLine(p *problem.Problem) []byte {
 	return append(jsonbuf.Text(b, "message", p.Message), "}\n"...)
 }
 
-// Await calls read with a context that ends after wait, or when the token does. In the second case, it
+// Await calls read with a context that ends after ?wait=, or when the token does. In the second case, it
 // returns context.Canceled. A task that waits lends its CPUs to other tasks.
-func Await[T any](c *Call, wait time.Duration, read func(context.Context) (*T, error)) (*T, error) {
-	c.ExtendDeadline(wait)
+func Await[T any](c *Call, read func(context.Context) (*T, error)) (*T, error) {
+	c.ExtendDeadline(c.Wait)
 	ctx := c.Request.Context()
 	g, isGuarded := c.Writer.(*guard)
 	if isGuarded {
 		ctx = g.ctx
 	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
+	ctx, cancel := context.WithTimeout(ctx, c.Wait)
 	defer cancel()
 	record, err := func() (*T, error) {
 		if c.Task != nil {

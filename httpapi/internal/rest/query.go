@@ -80,28 +80,19 @@ func (rt *Route) queryParams() string {
 	return name + " takes " + strings.Join(names, ", ")
 }
 
-// ParseWait reads ?wait=, the longest time to wait for the task to finish. 0 means no waiting.
-func ParseWait(q url.Values) (time.Duration, error) {
-	text := q.Get("wait")
-	if text == "" {
-		return 0, nil
+// readCommon reads the query parameters that many routes have.
+func (c *Call) readCommon() *problem.Problem {
+	if text := c.Query.Get("wait"); text != "" {
+		var ok bool
+		if c.Wait, ok = ParseDuration(text); !ok || c.Wait < 0 || c.Wait > maxWait {
+			return problem.BadRequest("wait must be a time from 0 to 10m, such as 10s or 1.5 (seconds)")
+		}
 	}
-	d, ok := ParseDuration(text)
-	if !ok || d < 0 || d > maxWait {
-		return 0, problem.BadRequest("wait must be a time from 0 to 10m, such as 10s or 1.5 (seconds)")
+	c.Consistency = cmp.Or(Consistency(c.Query.Get("consistency")), Default)
+	if !slices.Contains([]Consistency{Default, Stale, Linearizable}, c.Consistency) {
+		return problem.BadRequest("consistency must be default, stale or linearizable")
 	}
-	return d, nil
-}
-
-// ParseConsistency reads ?consistency=.
-func ParseConsistency(q url.Values) (Consistency, error) {
-	switch v := Consistency(q.Get("consistency")); v {
-	case "":
-		return Default, nil
-	case Default, Stale, Linearizable:
-		return v, nil
-	}
-	return "", problem.BadRequest("consistency must be default, stale or linearizable")
+	return nil
 }
 
 // QueryFlag reads a query parameter that is true or false; it is false if absent.

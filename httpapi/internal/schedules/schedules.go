@@ -274,10 +274,6 @@ func (a *API) setPaused(c *rest.Call, paused bool) (any, error) {
 
 // runSchedule is POST /schedules/:name/run. The task is the same as at the next time of the schedule.
 func (a *API) runSchedule(c *rest.Call) (any, error) {
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
 	s, err := a.scheduleToChange(c)
 	if err != nil {
 		return nil, err
@@ -308,8 +304,8 @@ func (a *API) runSchedule(c *rest.Call) (any, error) {
 	case err != nil:
 		return nil, failSchedule(err, s.Name)
 	case fire.Workflow != nil:
-		return a.SendStarted(c, out.Ids[0], out.Status, wait)
+		return a.SendStarted(c, out.Ids[0], out.Status)
 	default:
-		return a.SendQueued(c, out, fire.Task.Type, wait)
+		return a.SendQueued(c, out, fire.Task.Type)
 	}
 }

@@ -163,7 +163,7 @@ func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (pa
 	if err != nil {
 		return fsm.Page{}, err
 	}
-	f, _, err := readFilter(c, MaxLimit)
+	f, err := readFilter(c, MaxLimit)
 	filtered := slices.ContainsFunc(filterParams, func(p openapi.Param) bool { return c.Query.Get(p.Name) != "" })
 	switch {
 	case err != nil:

@@ -76,11 +76,7 @@ func (a *API) file(c *rest.Call) (any, error) {
 
 // taskFiles is GET /task/:id/files.
 func (a *API) taskFiles(c *rest.Call) (any, error) {
-	t, err := Visible(c, a.Tasks, c.Param("id"))
-	if err != nil {
-		return nil, err
-	}
-	result, err := a.resultFiles(t)
+	t, result, err := a.resultFiles(c)
 	if err != nil {
 		return nil, err
 	}
@@ -105,11 +101,7 @@ func (a *API) taskFiles(c *rest.Call) (any, error) {
 
 // taskFile is GET /task/:id/files/:name. The name may also be the SHA-256 of the file.
 func (a *API) taskFile(c *rest.Call) (any, error) {
-	t, err := Visible(c, a.Tasks, c.Param("id"))
-	if err != nil {
-		return nil, err
-	}
-	result, err := a.resultFiles(t)
+	t, result, err := a.resultFiles(c)
 	if err != nil {
 		return nil, err
 	}
@@ -122,21 +114,20 @@ func (a *API) taskFile(c *rest.Call) (any, error) {
 	return a.serveFile(c, f)
 }
 
-// resultFiles returns the files in the result of a task. The result of a step with parts has those
+// resultFiles returns the task in the path, and the files in its result. The result of a step with parts has those
 // of the parts.
-func (a *API) resultFiles(t *fsm.Task) ([]*fsm.File, error) {
-	if t.Parts == nil {
-		return t.ResultFiles, nil
+func (a *API) resultFiles(c *rest.Call) (t *fsm.Task, files []*fsm.File, err error) {
+	if t, err = Visible(c, a.Tasks, c.Param("id")); err != nil || t.Parts == nil {
+		return t, t.GetResultFiles(), err
 	}
-	var files []*fsm.File
 	for i := range t.Parts.Total {
 		part, err := a.Workflows.Part(t, i)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		files = append(files, part.GetResultFiles()...)
 	}
-	return files, nil
+	return t, files, nil
 }
 
 // findFile returns the first file with a name or a SHA-256, nil if there is none.

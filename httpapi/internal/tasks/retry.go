@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/admit"
@@ -22,10 +21,6 @@ import (
 // has the same options as the old task, but its expiry and its deadline begin again, and it does
 // not use a cached result. If the task was already retried, the answer is the earlier retry.
 func (a *API) retry(c *rest.Call) (any, error) {
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
 	if c.TokenProblem != nil {
 		return nil, c.TokenProblem
 	}
@@ -55,18 +50,18 @@ func (a *API) retry(c *rest.Call) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		return a.SendQueued(c, out, old.Type, wait)
+		return a.SendQueued(c, out, old.Type)
 	}
 
 	s := &fsm.Submit{Tasks: []*fsm.NewTask{n}, IdempotencyKey: k.Key, BodyHash: k.Hash, KeepKeyMs: k.KeepMs}
 	out, err := a.commit(c, s)
 	switch {
 	case errors.Is(err, fsm.ErrIDTaken):
-		return a.sendEarlierRetry(c, n, wait)
+		return a.sendEarlierRetry(c, n)
 	case err != nil:
 		return nil, a.failSubmit(s, out, err)
 	default:
-		return a.sendRetry(c, out, n, wait)
+		return a.sendRetry(c, out, n)
 	}
 }
 
@@ -137,7 +132,7 @@ const retriedByOther = "Another user has already retried this task. To run it ag
 
 // sendEarlierRetry answers if there already is a task with the id of the retry n. Callers can
 // choose ids, so that task is not necessarily a retry.
-func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask, wait time.Duration) (any, error) {
+func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask) (any, error) {
 	t, err := a.Tasks.Task(c.Context(), n.CustomId, rest.Default)
 	same := err == nil && t.Type == n.Type && bytes.Equal(t.Args, n.Args) &&
 		bytes.Equal(t.ArgsBlob.GetDigest(), n.ArgsBlob.GetDigest())
@@ -145,7 +140,7 @@ func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask, wait time.Duration)
 	case err != nil && problem.CodeOf(err) != wire.CodeNotFound:
 		return nil, err
 	case same && c.MaySee(t):
-		return a.sendRetry(c, &fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n, wait)
+		return a.sendRetry(c, &fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n)
 	default:
 		return nil, problem.New("id_taken", retriedByOther)
 	}
@@ -153,7 +148,7 @@ func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask, wait time.Duration)
 
 // sendRetry answers with the retry of a task. If an earlier request queued the retry, the answer
 // can have a warning: that the retry has finished, or that it runs other code than n.
-func (a *API) sendRetry(c *rest.Call, out *fsm.Outcome, n *fsm.NewTask, wait time.Duration) (any, error) {
+func (a *API) sendRetry(c *rest.Call, out *fsm.Outcome, n *fsm.NewTask) (any, error) {
 	id := out.Ids[0]
 	if out.Status.Final() {
 		c.Warnings = []string{fmt.Sprintf("nothing was queued, because the task was already retried: the retry %s is %s; "+
@@ -164,7 +159,7 @@ func (a *API) sendRetry(c *rest.Call, out *fsm.Outcome, n *fsm.NewTask, wait tim
 				"runs other code; cancel that one, then retry it", id)}
 		}
 	}
-	return a.SendQueued(c, out, n.Type, wait)
+	return a.SendQueued(c, out, n.Type)
 }
 
 // finishedTask returns a finished task that the caller may see. purpose is what the caller wants, such as "retried".

@@ -54,10 +54,6 @@ func (a *API) run(c *rest.Call) (any, error) {
 // submitOne checks and queues one task, and answers. content is what must be the same when the
 // client repeats an Idempotency-Key.
 func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte) (any, error) {
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
 	k, err := ReadIdempotencyKey(c, content...)
 	if err != nil {
 		return nil, err
@@ -69,7 +65,7 @@ func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte)
 			return nil, err
 		}
 		name, _ := rawjson.Text(request.TaskType)
-		return a.SendQueued(c, out, string(name), wait)
+		return a.SendQueued(c, out, string(name))
 	}
 	key := fsm.NewKey(c.Server.Now())
 	n.Key = key[:]
@@ -77,7 +73,7 @@ func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte)
 	if err != nil {
 		return nil, err
 	}
-	return a.SendQueued(c, out, n.Type, wait)
+	return a.SendQueued(c, out, n.Type)
 }
 
 // submitBatch is POST /tasks/batch.
@@ -209,14 +205,14 @@ func IDsOf(tasks []*fsm.NewTask) []string {
 	return ids
 }
 
-// SendQueued answers a submission: with the task and its result if it finishes within wait,
+// SendQueued answers a submission: with the task and its result if it finishes within ?wait=,
 // otherwise with its id.
-func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string, wait time.Duration) (any, error) {
+func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string) (any, error) {
 	id := out.Ids[0]
 	c.Header()["Location"] = []string{"/task/" + id}
 	status := http.StatusOK
-	if wait > 0 {
-		if t, err := a.waitFor(c, id, wait); err == nil {
+	if c.Wait > 0 {
+		if t, err := a.waitFor(c, id); err == nil {
 			if v, err := a.sendTask(c, t, waitStatus(t), true); err == nil || c.Began() {
 				return v, err
 			}

@@ -2,9 +2,9 @@ package tasks
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"strconv"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -17,26 +17,18 @@ import (
 // getTask is GET /task/:id.
 func (a *API) getTask(c *rest.Call) (any, error) {
 	id := c.Param("id")
-	wait, err := rest.ParseWait(c.Query)
-	if err != nil {
-		return nil, err
-	}
-	consistency, err := rest.ParseConsistency(c.Query)
-	if err != nil {
-		return nil, err
-	}
 	omitArgs, err := c.QueryFlag("omit_args")
 	if err != nil {
 		return nil, err
 	}
 	var t *fsm.Task
 	status := http.StatusOK
-	if wait > 0 {
-		if t, err = a.waitFor(c, id, wait); err == nil {
+	if c.Wait > 0 {
+		if t, err = a.waitFor(c, id); err == nil {
 			status = waitStatus(t)
 		}
 	} else {
-		t, err = a.Tasks.Task(c.Context(), id, consistency)
+		t, err = a.Tasks.Task(c.Context(), id, c.Consistency)
 	}
 	if err == nil && !c.MaySee(t) {
 		err = fsm.ErrNotFound
@@ -51,10 +43,10 @@ func (a *API) getTask(c *rest.Call) (any, error) {
 	return v, nil
 }
 
-// waitFor waits until a task is finished and returns it. If that takes longer than wait, it returns
+// waitFor waits until a task is finished and returns it. If that takes longer than ?wait=, it returns
 // the unfinished task.
-func (a *API) waitFor(c *rest.Call, id string, wait time.Duration) (*fsm.Task, error) {
-	return rest.Await(c, wait, func(ctx context.Context) (*fsm.Task, error) { return a.Tasks.Wait(ctx, id) })
+func (a *API) waitFor(c *rest.Call, id string) (*fsm.Task, error) {
+	return rest.Await(c, func(ctx context.Context) (*fsm.Task, error) { return a.Tasks.Wait(ctx, id) })
 }
 
 // waitStatus is the status of an answer with a task that the caller waited for.
@@ -182,4 +174,49 @@ func (a *API) listTypes(c *rest.Call) (any, error) {
 		b = append(b, '}')
 	}
 	return c.JSON(http.StatusOK, append(b, '}')), nil
+}
+
+// deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.
+func (a *API) deleteTask(c *rest.Call) (any, error) {
+	id := c.Param("id")
+	if p := MayChangeAny(c, "delete"); p != nil {
+		return nil, p
+	}
+	t, err := a.finishedTask(c, id, "deleted")
+	if err != nil {
+		return nil, err
+	}
+	if p := mayChangeTask(c, t, "delete"); p != nil {
+		return nil, p
+	}
+	if err := a.deleteOne(c.WriteContext(), id); err != nil {
+		return nil, problem.OfWrite(err, id)
+	}
+	return wire.Deleted{ID: id, Status: "DELETED"}, nil
+}
+
+// errOfWorkflow is why a task of a workflow cannot be deleted: other steps may need its result.
+var errOfWorkflow = fsm.ErrConflict.WithMessage("This task belongs to a workflow. Delete the whole workflow with " +
+	"DELETE /workflows/:id or `pytasks workflow rm`.")
+
+// deleteOne deletes a task that existed a moment ago. It succeeds if the task is already gone:
+// another request has deleted it, or an earlier try of this one.
+func (a *API) deleteOne(ctx context.Context, id string) error {
+	err := a.Tasks.Delete(ctx, id)
+	switch {
+	case errors.Is(err, fsm.ErrNotFound):
+		return nil
+	case errors.Is(err, fsm.ErrInvalid):
+		return errOfWorkflow
+	}
+	return err
+}
+
+// deleteMany is POST /tasks/delete.
+func (a *API) deleteMany(c *rest.Call) (any, error) {
+	r, err := a.changeMany(c, "delete", Finished, a.deleteOne)
+	if err != nil {
+		return nil, err
+	}
+	return wire.DeletedMany{Deleted: r.changed, Skipped: r.skipped, NextCursor: r.next}, nil
 }
