@@ -183,6 +183,8 @@ func (o *Option) QuerySchema() string {
 	switch {
 	case o.Kind == KindCPU:
 		return `{"type":"number","minimum":0.001}`
+	case o.Name == "gpu": // as released: a maximum could make generated clients use another type
+		return `{"type":"integer","minimum":0}`
 	case o.Kind != KindInt && o.Kind != KindText:
 		return `{"type":"string"}`
 	}
