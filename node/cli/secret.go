@@ -98,7 +98,7 @@ until all of them have switched. Afterwards, put the new secret into the configu
 nodes.
 
 The new secret is sent to the nodes encrypted with the old one. If the old secret may have
-leaked, this is not enough: see SECURITY.md.`,
+leaked, this is not enough: see docs/operate/access.md.`,
 		Example: `  pytasks secret new new.secret
   pytasks secret rotate --secret-file new.secret`,
 		Args: exactly(),

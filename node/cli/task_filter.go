@@ -33,7 +33,7 @@ var filterFlags = []struct{ name, usage, phrase string }{
 	{"owner", "only tasks of this user", " owned by "},
 	{"node", "only tasks whose last attempt was on this node", " on the node "},
 	{"error", "only tasks with this text in their error", " with the error "},
-	{"cause", "only failed tasks with this cause, from `pytasks task failures`", " with the cause "},
+	{"cause", "only failed tasks with this cause, from \"pytasks task failures\"", " with the cause "},
 	{"since", "only tasks created since this time: 2030-01-02T15:04:05Z, or 1h for an hour ago", " since "},
 	{"workflow", "only tasks of the workflow with this id or name", " of the workflow "},
 	{"step", "with --workflow, only tasks of this step", " of the step "},
