@@ -43,7 +43,7 @@
 //   - connections: mux.go (accepts them), hello.go (who is there), trust.go (TLS)
 //   - members: gossip.go, delegate.go, peers.go, members.go
 //   - forming a cluster: join.go, bootstrap.go
-//   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), transfer.go, lostentries.go
+//   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), lostentries.go
 //     (who may not vote)
 //   - large values next to the log: blobs.go (who has to have them), package blob
 //   - upgrades: level.go

@@ -2,13 +2,19 @@ package client
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
+	"net"
 	"net/http"
 	"net/url"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/golang-jwt/jwt/v5"
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/internal/local"
@@ -101,4 +107,174 @@ func (c *Client) AwaitLogin(ctx context.Context, base, code string) error {
 			return err
 		}
 	}
+}
+
+// While a node runs, it keeps a token in a file, so that the user who runs the node can use
+// commands on the same machine without logging in. This is safe, because anyone who can read the
+// file can also read the node's data directory. The file is named after the node's HTTP address.
+// The token works only on this machine, and only until the node stops.
+
+// LocalTokenDir returns the folder of these files.
+func LocalTokenDir(getenv func(string) string) string {
+	if dir := getenv("XDG_RUNTIME_DIR"); dir != "" {
+		return filepath.Join(dir, "pytasks")
+	}
+	return filepath.Join(os.TempDir(), fmt.Sprintf("pytasks-%d", os.Geteuid()))
+}
+
+// localTokenFile returns the file name for the node that listens on addr, a host:port. The name is
+// the same for all addresses at which clients on this machine reach the node.
+func localTokenFile(addr string) string {
+	host, port, _ := net.SplitHostPort(addr)
+	if ip := net.ParseIP(host); host == "localhost" || ip != nil && (ip.IsUnspecified() || ip.IsLoopback()) {
+		host = "local"
+		if ip != nil && ip.IsLoopback() && !ip.Equal(net.IPv4(127, 0, 0, 1)) && !ip.Equal(net.IPv6loopback) {
+			host = ip.String()
+		}
+	}
+	return strings.ReplaceAll(host, ":", "_") + "_" + port
+}
+
+// WriteLocalToken writes a new token for the node that listens on addr. Call remove when the node
+// stops.
+func WriteLocalToken(dir, addr string) (token string, remove func() error, err error) {
+	if err := local.MakeOwnDir(dir); err != nil {
+		return "", nil, err
+	}
+	token = "local-" + rand.Text()
+	file := filepath.Join(dir, localTokenFile(addr))
+	if err := os.WriteFile(file+".new", []byte(token+"\n"), 0o600); err != nil {
+		return "", nil, err
+	}
+	if err := os.Rename(file+".new", file); err != nil {
+		return "", nil, err
+	}
+	return token, func() error {
+		if text, err := os.ReadFile(file); err != nil || strings.TrimSpace(string(text)) != token {
+			return nil // another node listens on this address now
+		}
+		return os.Remove(file)
+	}, nil
+}
+
+// ReadLocalToken returns the token for the node at a base URL, or "" if there is none.
+func ReadLocalToken(dir, base string) string {
+	u, err := url.Parse(base)
+	if err != nil || !local.IsLoopback(u.Hostname()) || local.CheckOwnDir(dir) != nil {
+		return ""
+	}
+	port := u.Port()
+	if port == "" {
+		port = map[string]string{"http": "80", "https": "443"}[u.Scheme]
+	}
+	text, err := os.ReadFile(filepath.Join(dir, localTokenFile(net.JoinHostPort(u.Hostname(), port))))
+	if errors.Is(err, os.ErrNotExist) {
+		return ""
+	}
+	return strings.TrimSpace(string(text))
+}
+
+// A node ends a request when its token expires. So that a command can wait for longer than that, the client
+// exchanges its token for a new one while it is still valid.
+
+// renewRetry is the pause after a renewal that has failed for another reason than a refusal.
+const renewRetry = 2 * time.Second
+
+// renewals are the newest tokens of a Client.
+type renewals struct {
+	mu       sync.Mutex
+	byOrigin map[string]*renewal // by the token that TokenFor returns; guarded by mu
+}
+
+// renewal is the newest token of one login.
+type renewal struct {
+	token   string
+	firstAt time.Time // when the client first used the login
+	dueAt   time.Time // when to renew the token; zero if that is not possible
+}
+
+// lifetimeOf returns when a token was made and when it expires. ok is false if it does not say.
+func lifetimeOf(token string) (from, until time.Time, ok bool) {
+	var claims jwt.RegisteredClaims
+	_, _, err := jwt.NewParser().ParseUnverified(strings.TrimPrefix(token, localPrefix), &claims)
+	if err != nil || claims.IssuedAt == nil || claims.ExpiresAt == nil {
+		return from, until, false
+	}
+	return claims.IssuedAt.Time, claims.ExpiresAt.Time, true
+}
+
+// localPrefix begins the tokens that work only on the machine of their node.
+const localPrefix = "local-"
+
+// of returns the renewal that began with a token. The caller must hold mu.
+func (r *renewals) of(origin string) *renewal {
+	if r.byOrigin[origin] == nil {
+		first := &renewal{token: origin, firstAt: time.Now()}
+		if from, until, ok := lifetimeOf(origin); ok {
+			first.dueAt = from.Add(until.Sub(from) / 2)
+		}
+		if r.byOrigin == nil {
+			r.byOrigin = map[string]*renewal{}
+		}
+		r.byOrigin[origin] = first
+	}
+	return r.byOrigin[origin]
+}
+
+// currentToken returns the token for a node, and when to renew it. It renews a token that is due, but not for the
+// short requests of a command that has just begun, which will probably end before the token does.
+func (c *Client) currentToken(ctx context.Context, base string, long bool) (token string, dueAt time.Time) {
+	origin, now := c.TokenFor(ctx, base), time.Now()
+	c.renewals.mu.Lock()
+	r := c.renewals.of(origin)
+	isDue := !r.dueAt.IsZero() && !now.Before(r.dueAt) && (long || now.Sub(r.firstAt) >= time.Second)
+	if isDue {
+		r.dueAt = now.Add(renewRetry) // other requests use the old token in the meantime
+	}
+	token, dueAt = r.token, r.dueAt
+	c.renewals.mu.Unlock()
+	if !isDue {
+		return token, dueAt
+	}
+
+	node := &Client{Addrs: []string{base}, http: c.http} // other nodes must not get a token for this machine
+	renew := request{method: http.MethodPost, path: "/token", token: token, idempotent: true}
+	answer, _, err := call[wire.Token](ctx, node, renew)
+	c.renewals.mu.Lock()
+	defer c.renewals.mu.Unlock()
+	if from, until, ok := lifetimeOf(answer.Token); err == nil && ok {
+		// By this machine's clock, which may differ from the node's. The times of a token are whole seconds.
+		r.token, r.dueAt = answer.Token, now.Add(max(until.Sub(from)-time.Second, time.Second)/2)
+	} else if err == nil || isRefusal(err) {
+		r.dueAt = time.Time{}
+	}
+	return r.token, r.dueAt
+}
+
+// keepRenewing renews the token for a node during a long request, until stop is called.
+func (c *Client) keepRenewing(ctx context.Context, base string) (stop func()) {
+	_, dueAt := c.currentToken(ctx, base, true)
+	if dueAt.IsZero() {
+		return func() {}
+	}
+	waiting, cancel := context.WithCancel(ctx)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for !dueAt.IsZero() && Pause(waiting, time.Until(dueAt)) == nil {
+			_, dueAt = c.currentToken(waiting, base, true)
+		}
+	})
+	return func() {
+		cancel()
+		renewing.Wait()
+	}
+}
+
+// hasNewerToken reports whether the token of a request was renewed after the request was sent.
+func (c *Client) hasNewerToken(ctx context.Context, base string, sent *http.Request) bool {
+	used, ok := strings.CutPrefix(sent.Header.Get("Authorization"), "Bearer ")
+	origin := c.TokenFor(ctx, base)
+	c.renewals.mu.Lock()
+	defer c.renewals.mu.Unlock()
+	return ok && c.renewals.of(origin).token != used
 }

@@ -1,7 +1,6 @@
 // Package client calls the REST API of a cluster through any of its nodes.
 //
 // Start with client.go, which makes a client, and request.go, which sends requests. The client tries
-// one node after another, and repeats a request only if that is safe. auth.go finds a token.
-// localtoken.go writes and reads the tokens that nodes create for commands on the same machine. The
-// other files have one method per route. The JSON types are in pytasks/httpapi/wire.
+// one node after another, and repeats a request only if that is safe. auth.go finds and renews tokens.
+// The other files have one method per route. The JSON types are in pytasks/httpapi/wire.
 package client

@@ -8,5 +8,5 @@
 // one attempt, stops it at its timeout, and reports the outcome. stop.go stops and requeues
 // attempts for other reasons, for example when the node shuts down or loses its leader. It also
 // fails attempts whose code does not stop after its timeout. tasklog.go keeps what tasks print.
-// token.go has the tokens with which tasks call the cluster.
+// executor.go also has the tokens with which tasks call the cluster.
 package executor

@@ -137,14 +137,6 @@ func moveToFront(all []secret.Secret, first secret.Secret) []secret.Secret {
 // Ring returns the secrets that encrypt the traffic between nodes, nil if the cluster has none.
 func (s *Secrets) Ring() *secret.Ring { return s.ring }
 
-// ids returns the ids of the accepted secrets. The first one is the one that this node uses.
-func (s *Secrets) ids() []string {
-	if s.ring == nil {
-		return nil
-	}
-	return secretIDs(s.ring.Secrets())
-}
-
 // Mismatch tells s that this node could not join the others because they use a different secret.
 // used is the secret that it tried. If the node has not reached the leader since it started, it now
 // tries its next secret.

@@ -240,3 +240,11 @@ func TestDamagedSecretsFile(t *testing.T) {
 		}
 	}
 }
+
+// ids returns the ids of the accepted secrets. The first one is the one that this node uses.
+func (s *Secrets) ids() []string {
+	if s.ring == nil {
+		return nil
+	}
+	return secretIDs(s.ring.Secrets())
+}
