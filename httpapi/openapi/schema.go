@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,7 +19,7 @@ type Schemer interface{ JSONSchema() string }
 //
 // Besides the library's tag jsonschema, fields can have these: doc is a description, enum lists the
 // possible values, separated by commas, and required:"true" marks fields that a request must have.
-// Answers always have the fields without omitempty or omitzero.
+// Answers always have the fields without omitempty, omitzero or optional:"true".
 //
 // A struct can have two methods. SchemaName() string returns its name in the document.
 // JSONProperties() string returns a JSON object with the schemas of some properties, which replace
@@ -119,7 +120,9 @@ func addDetails(schema *jsonschema.Schema, t reflect.Type, request bool) {
 		if !ok {
 			continue
 		}
-		if f.Type.Kind() == reflect.Pointer && !strings.Contains(options, "omit") && !request {
+		if f.Tag.Get("optional") == "true" {
+			schema.Required = slices.DeleteFunc(schema.Required, func(other string) bool { return other == name })
+		} else if f.Type.Kind() == reflect.Pointer && !strings.Contains(options, "omit") && !request {
 			p = &jsonschema.Schema{AnyOf: []*jsonschema.Schema{p, {Type: "null"}}}
 			schema.Properties.Set(name, p)
 		}

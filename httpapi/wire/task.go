@@ -31,48 +31,48 @@ type Task struct {
 
 	ID         string            `json:"id"`
 	Status     string            `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED"`
-	Result     json.RawMessage   `json:"result,omitempty" doc:"The return value; {} unless the status is SUCCESS."`
+	Result     json.RawMessage   `json:"result" optional:"true" doc:"The return value; {} unless the status is SUCCESS."`
 	Type       string            `json:"type"`
-	Args       json.RawMessage   `json:"args,omitempty" jsonschema:"type=object"`
+	Args       json.RawMessage   `json:"args" optional:"true" jsonschema:"type=object"`
 	Preview    string            `json:"preview,omitempty" doc:"The first 200 bytes of the args, as text; empty if the args are large. Only in lists with ?fields=preview."`
-	Release    string            `json:"release,omitempty" doc:"The release of its pack."`
+	Release    string            `json:"release" optional:"true" doc:"The release of its pack."`
 	Newer      string            `json:"newer_release,omitempty" doc:"A newer version of the task's script that the owner has run since. Only for finished tasks. To use it for a retry, send ?release=latest."`
-	Attempt    int               `json:"attempt,omitempty" doc:"Number of the last attempt; 0 before the first."`
-	Node       string            `json:"node,omitempty" doc:"The node of the last attempt."`
-	Owner      string            `json:"owner,omitempty" doc:"The user who submitted the task."`
+	Attempt    int               `json:"attempt" optional:"true" doc:"Number of the last attempt; 0 before the first."`
+	Node       string            `json:"node" optional:"true" doc:"The node of the last attempt."`
+	Owner      string            `json:"owner" optional:"true" doc:"The user who submitted the task."`
 	Schedule   string            `json:"schedule,omitempty" doc:"The schedule that submitted the task."`
-	Cached     bool              `json:"cached,omitempty" doc:"The task did not run: it has the result of an equal call."`
-	CachedFrom string            `json:"cached_from,omitempty" doc:"The task that computed the result, if cached."`
-	CreatedAt  string            `json:"created_at,omitempty" jsonschema:"format=date-time"`
-	DueAt      string            `json:"due_at,omitempty" jsonschema:"format=date-time" doc:"When the task can start at the earliest."`
-	ExpiresAt  string            `json:"expires_at,omitempty" jsonschema:"format=date-time" doc:"When the task is revoked, if it has not started by then."`
+	Cached     bool              `json:"cached" optional:"true" doc:"The task did not run: it has the result of an equal call."`
+	CachedFrom string            `json:"cached_from" optional:"true" doc:"The task that computed the result, if cached."`
+	CreatedAt  string            `json:"created_at" optional:"true" jsonschema:"format=date-time"`
+	DueAt      string            `json:"due_at" optional:"true" jsonschema:"format=date-time" doc:"When the task can start at the earliest."`
+	ExpiresAt  string            `json:"expires_at" optional:"true" jsonschema:"format=date-time" doc:"When the task is revoked, if it has not started by then."`
 	Expires    float64           `json:"expires,omitempty" doc:"The option expires in seconds, if it was a duration."`
 	Deadline   float64           `json:"deadline,omitempty" doc:"The option deadline in seconds, if it was a duration."`
 	Cache      json.RawMessage   `json:"cache,omitempty"`
 	CustomID   bool              `json:"custom_id,omitempty" doc:"The id is a UUID, but a user chose it, or it is the id of a retry."`
-	DeadlineAt string            `json:"deadline_at,omitempty" jsonschema:"format=date-time" doc:"When the task fails, if it has not finished by then."`
-	AssignedAt string            `json:"assigned_at,omitempty" jsonschema:"format=date-time" doc:"When the node got the task. Only while the task runs, or if it was stopped while it ran."`
-	StartedAt  string            `json:"started_at,omitempty" jsonschema:"format=date-time"`
-	FinishedAt string            `json:"finished_at,omitempty" jsonschema:"format=date-time"`
-	Workflow   string            `json:"workflow,omitempty" doc:"The workflow that the task belongs to."`
-	Step       string            `json:"step,omitempty" doc:"The step of the workflow that the task belongs to."`
+	DeadlineAt string            `json:"deadline_at" optional:"true" jsonschema:"format=date-time" doc:"When the task fails, if it has not finished by then."`
+	AssignedAt string            `json:"assigned_at" optional:"true" jsonschema:"format=date-time" doc:"When the node got the task. Only while the task runs, or if it was stopped while it ran."`
+	StartedAt  string            `json:"started_at" optional:"true" jsonschema:"format=date-time"`
+	FinishedAt string            `json:"finished_at" optional:"true" jsonschema:"format=date-time"`
+	Workflow   string            `json:"workflow" optional:"true" doc:"The workflow that the task belongs to."`
+	Step       string            `json:"step" optional:"true" doc:"The step of the workflow that the task belongs to."`
 	Part       *int              `json:"part,omitempty" doc:"If the step has each: the index of the item that the task runs for, from 0."`
-	Priority   json.Number       `json:"priority,omitempty" jsonschema:"type=integer"`
-	Tags       []string          `json:"tags,omitempty"`
-	Where      map[string]string `json:"where,omitempty" doc:"Labels that a node must have to run the task."`
-	CPU        json.Number       `json:"cpu,omitempty" jsonschema:"type=number" doc:"How many CPUs the task needs; absent if it needs one CPU, no GPU, and no certain amount of memory."`
-	Memory     int64             `json:"memory,omitempty" doc:"How much memory the task needs, in bytes."`
-	GPU        int               `json:"gpu,omitempty" doc:"How many GPUs the task needs."`
-	Limit      *Limit            `json:"limit,omitempty"`
+	Priority   json.Number       `json:"priority" optional:"true" jsonschema:"type=integer"`
+	Tags       []string          `json:"tags" optional:"true"`
+	Where      map[string]string `json:"where" optional:"true" doc:"Labels that a node must have to run the task."`
+	CPU        json.Number       `json:"cpu" optional:"true" jsonschema:"type=number" doc:"How many CPUs the task needs; absent if it needs one CPU, no GPU, and no certain amount of memory."`
+	Memory     int64             `json:"memory" optional:"true" doc:"How much memory the task needs, in bytes."`
+	GPU        int               `json:"gpu" optional:"true" doc:"How many GPUs the task needs."`
+	Limit      *Limit            `json:"limit" optional:"true"`
 	Timeout    float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
 	Retry      *TaskRetry        `json:"retry,omitempty"`
 	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
-	Reason     string            `json:"reason,omitempty" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
-	Pending    string            `json:"pending_reason,omitempty" doc:"Why a PENDING task has not started yet."`
-	Progress   *Progress         `json:"progress,omitempty" doc:"What a running task has reported."`
-	Error      *TaskError        `json:"error,omitempty"`
-	Attempts   []PastAttempt     `json:"attempts,omitempty" doc:"The attempts before the last one."`
-	Warnings   []string          `json:"warnings,omitempty" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
+	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
+	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet."`
+	Progress   *Progress         `json:"progress" optional:"true" doc:"What a running task has reported."`
+	Error      *TaskError        `json:"error" optional:"true"`
+	Attempts   []PastAttempt     `json:"attempts" optional:"true" doc:"The attempts before the last one."`
+	Warnings   []string          `json:"warnings" optional:"true" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
 }
 
 // Finished reports whether the task has ended.
@@ -104,8 +104,8 @@ func (Task) JSONProperties() string { return `{"cache":` + TaskOptions[OptionCac
 // Limit is the limit that a task shares with others that have the same key.
 type Limit struct {
 	Key     string `json:"key"`
-	Running int    `json:"running,omitempty"`
-	Rate    string `json:"rate,omitempty"`
+	Running int    `json:"running" optional:"true"`
+	Rate    string `json:"rate" optional:"true"`
 }
 
 // TaskRetry says how a task is retried, with the defaults filled in.
@@ -132,7 +132,7 @@ type Progress struct {
 type TaskError struct {
 	Type      string `json:"type"`
 	Message   string `json:"message"`
-	Traceback string `json:"traceback,omitempty"`
+	Traceback string `json:"traceback" optional:"true"`
 
 	Exception *json.RawMessage `json:"exception,omitempty" doc:"For Python: the classes, args and attributes of the exception, from which the Python client rebuilds it."`
 }
@@ -149,8 +149,8 @@ func (e *TaskError) String() string {
 type PastAttempt struct {
 	Attempt   int    `json:"attempt"`
 	Node      string `json:"node"`
-	StartedAt string `json:"started_at,omitempty" jsonschema:"format=date-time"`
-	EndedAt   string `json:"ended_at,omitempty" jsonschema:"format=date-time"`
+	StartedAt string `json:"started_at" optional:"true" jsonschema:"format=date-time"`
+	EndedAt   string `json:"ended_at" optional:"true" jsonschema:"format=date-time"`
 	Reason    string `json:"reason"`
 	Message   string `json:"message"`
 }

@@ -47,15 +47,15 @@ type Workflow struct {
 	Raw json.RawMessage `json:"-"` // the complete JSON; only the Go client sets it
 
 	ID         string   `json:"id"`
-	Name       string   `json:"name,omitempty"`
+	Name       string   `json:"name" optional:"true"`
 	Status     string   `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED" doc:"STARTED, SUCCESS, FAILURE or REVOKED."`
-	Owner      string   `json:"owner,omitempty" doc:"The user who started it."`
-	CreatedAt  string   `json:"created_at,omitempty" jsonschema:"format=date-time"`
-	FinishedAt string   `json:"finished_at,omitempty" jsonschema:"format=date-time"`
-	Reruns     int      `json:"reruns,omitempty" doc:"How often steps of the workflow were run again."`
-	StepCount  int      `json:"step_count,omitempty" jsonschema:"-"` // only in lists, see WorkflowSummary
-	Steps      []*Step  `json:"steps,omitempty" doc:"Each step comes after those that it waits for."`
-	Warnings   []string `json:"warnings,omitempty" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
+	Owner      string   `json:"owner" optional:"true" doc:"The user who started it."`
+	CreatedAt  string   `json:"created_at" optional:"true" jsonschema:"format=date-time"`
+	FinishedAt string   `json:"finished_at" optional:"true" jsonschema:"format=date-time"`
+	Reruns     int      `json:"reruns" optional:"true" doc:"How often steps of the workflow were run again."`
+	StepCount  int      `json:"step_count" optional:"true" jsonschema:"-"` // only in lists, see WorkflowSummary
+	Steps      []*Step  `json:"steps" optional:"true" doc:"Each step comes after those that it waits for."`
+	Warnings   []string `json:"warnings" optional:"true" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
 }
 
 // Finished reports whether the workflow has ended.
@@ -64,20 +64,20 @@ func (w *Workflow) Finished() bool { return w.Status != "STARTED" }
 // Step is a step of a workflow.
 type Step struct {
 	Name       string          `json:"name"`
-	Type       string          `json:"type,omitempty"`
+	Type       string          `json:"type" optional:"true"`
 	Task       string          `json:"task" doc:"The id of its task."`
 	After      []string        `json:"after" doc:"The steps that this one waits for."`
 	If         Condition       `json:"if,omitzero"`
 	OnFailure  string          `json:"on_failure,omitempty" enum:"continue"`
 	Status     string          `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED,SKIPPED,UNKNOWN" doc:"SCHEDULED: the step waits for other steps. SKIPPED: it did not run, and error says why. UNKNOWN: its task was deleted."`
 	Each       bool            `json:"each,omitempty" doc:"The step runs once for each item of a list."`
-	Parts      *Parts          `json:"parts,omitempty" doc:"The runs of a step with each, once it has started."`
-	StartedAt  string          `json:"started_at,omitempty" jsonschema:"format=date-time"`
-	FinishedAt string          `json:"finished_at,omitempty" jsonschema:"format=date-time"`
-	Reason     string          `json:"reason,omitempty" doc:"Why the step did not succeed, as in a task."`
-	Error      *TaskError      `json:"error,omitempty"`
-	Result     json.RawMessage `json:"result,omitempty" doc:"The return value. For a step with each, the list of the return values of all parts."`
-	ResultAt   string          `json:"result_at,omitempty" doc:"Where to get a result that is too large for this answer."`
+	Parts      *Parts          `json:"parts" optional:"true" doc:"The runs of a step with each, once it has started."`
+	StartedAt  string          `json:"started_at" optional:"true" jsonschema:"format=date-time"`
+	FinishedAt string          `json:"finished_at" optional:"true" jsonschema:"format=date-time"`
+	Reason     string          `json:"reason" optional:"true" doc:"Why the step did not succeed, as in a task."`
+	Error      *TaskError      `json:"error" optional:"true"`
+	Result     json.RawMessage `json:"result" optional:"true" doc:"The return value. For a step with each, the list of the return values of all parts."`
+	ResultAt   string          `json:"result_at" optional:"true" doc:"Where to get a result that is too large for this answer."`
 }
 
 // Finished reports whether the step has ended.

@@ -173,3 +173,12 @@ func TestBaseURL(t *testing.T) {
 		}
 	}
 }
+
+// TestMarshalKeepsEmptyFields checks that programs which print a task as JSON get the keys of the releases.
+func TestMarshalKeepsEmptyFields(t *testing.T) {
+	for key, v := range map[string]any{`"node":""`: Task{}, `"reruns":0`: Workflow{}, `"parts":null`: Step{}} {
+		if text, err := json.Marshal(v); err != nil || !strings.Contains(string(text), key) {
+			t.Errorf("got %s, %v; want it to contain %s", text, err, key)
+		}
+	}
+}

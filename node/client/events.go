@@ -85,3 +85,10 @@ func (c *Client) TestWebhook(ctx context.Context, name string) (t *WebhookTest, 
 		method: http.MethodPost, path: webhookPath(name) + "/test", work: RequestWait, idempotent: true,
 	})
 }
+
+// WebhookTest is the outcome of a test message.
+type WebhookTest struct {
+	Accepted bool   `json:"accepted"`
+	Answer   string `json:"answer"`
+	Error    string `json:"error"`
+}

@@ -48,6 +48,9 @@ func TestOldestPython(t *testing.T) {
 		if err == nil && d.IsDir() && d.Name() == ".git" { // git may remove folders there at any time
 			return fs.SkipDir
 		}
+		if err == nil && d.IsDir() && d.Name() == "optiongen" { // the files that come from its templates are checked
+			return fs.SkipDir
+		}
 		if err != nil || d.IsDir() || !pythonFile.MatchString(path) && filepath.Ext(path) != ".md" {
 			return err
 		}

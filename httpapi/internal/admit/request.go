@@ -129,9 +129,6 @@ func queryValue(kind wire.OptionKind, texts []string) []byte {
 	case wire.KindText:
 		return jsonbuf.Quoted(texts[0])
 	case wire.KindList, wire.KindFailures:
-		if kind == wire.KindFailures && len(texts) == 1 && texts[0] == "" { // the empty list, as with the flag
-			texts = nil
-		}
 		return jsonbuf.Strings(nil, texts)
 	case wire.KindLabels:
 		return labelObject(texts)

@@ -27,7 +27,6 @@ func TestRun(t *testing.T) {
 			`{"type":"test.main.none","args":{},"priority":9,"delay":1.5,"timeout":"2m","id":"a:1","tags":["b","c"],"retry":{"max_attempts":7},"where":{"zone":"eu","gpu":"yes"},"cpu":2,"memory":"4GB","gpu":1}`},
 		{"/run/test.main.none?limit=a%3Db%3D3", `{}`, `{"type":"test.main.none","args":{},"limit":{"key":"a=b","running":3}}`},
 		{"/run/test.main.none?limit=a%3D3,10/m", `{}`, `{"type":"test.main.none","args":{},"limit":{"key":"a","running":3,"rate":"10/m"}}`},
-		{"/run/test.main.none?retry_on=", `{}`, `{"type":"test.main.none","args":{},"retry":{"on":[]}}`},
 		{"/run/test.main.none?limit=a", `{}`, `{"type":"test.main.none","args":{},"limit":{"key":"a"}}`},
 		{"/run/test.main.none?eta=2030-01-02T15:04:05Z&id=7", `{}`, `{"type":"test.main.none","args":{},"eta":"2030-01-02T15:04:05Z","id":"7"}`},
 		{"/run/test.main.none?eta=1893549845.5&delay=", `{}`, `{"type":"test.main.none","args":{},"eta":1893549845.5}`},

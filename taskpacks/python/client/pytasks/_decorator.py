@@ -3,31 +3,27 @@
 
 from ._task import decorate
 
-TYPE_CHECKING = False  # importing typing would slow down the start of every worker
-if TYPE_CHECKING:
-    from typing import Any
-
 
 def task(
-    fn: "Any" = None,
+    fn: object = None,
     *,
-    timeout: "Any" = None,
-    max_attempts: "Any" = None,
-    protected: "Any" = False,
-    name: "Any" = None,
-    secrets: "Any" = (),
-    cpu: "Any" = None,
-    memory: "Any" = None,
-    gpu: "Any" = None,
-    where: "Any" = None,
-    retry_on: "Any" = None,
-    expires: "Any" = None,
-    deadline: "Any" = None,
-    schedule: "Any" = None,
-    cache: "Any" = None,
-    version: "Any" = None,
-    **unknown: "Any"
-) -> "Any":
+    timeout: object = None,
+    max_attempts: object = None,
+    protected: object = False,
+    name: object = None,
+    secrets: object = (),
+    cpu: object = None,
+    memory: object = None,
+    gpu: object = None,
+    where: object = None,
+    retry_on: object = None,
+    expires: object = None,
+    deadline: object = None,
+    schedule: object = None,
+    cache: object = None,
+    version: object = None,
+    **unknown: object
+) -> object:
     """Makes a function a task. Use it as @task or @task(...).
 
     You can still call the function as before. f.remote(...) runs it on the cluster and returns the
