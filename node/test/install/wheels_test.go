@@ -68,6 +68,7 @@ func (u *user) checkReadme() {
 
 // TestWheel builds a wheel from the sdist with Python's own build tool, and installs it on a machine without Go.
 func TestWheel(t *testing.T) {
+	harness.SkipIfShort(t)
 	t.Parallel()
 	u := newUser(t)
 	u.run(debianPython, "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())

@@ -15,6 +15,7 @@ import (
 
 // TestFlags checks that this program has every command and flag of each release.
 func TestFlags(t *testing.T) {
+	harness.SkipIfShort(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		if count := compareCommand(t, r.program(t), harness.Program(t)); count < 500 {
 			t.Errorf("found only %d flags: does flagsOf still understand the help?", count)
