@@ -13,8 +13,8 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // discard is a ResponseWriter that does nothing, so that benchmarks measure only the handler.

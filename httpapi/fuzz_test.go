@@ -12,7 +12,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // fuzzed sends a request and checks the answer: it must be JSON and not an internal error, and a

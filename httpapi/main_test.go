@@ -3,7 +3,7 @@ package httpapi_test
 import (
 	"testing"
 
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func TestMain(m *testing.M) { apitest.Main(m) }

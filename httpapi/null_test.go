@@ -9,7 +9,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // lenientSetup is New for requests that the API accepts although the OpenAPI document does not have them.

@@ -118,7 +118,7 @@ func TestHistoryIsIndependent(t *testing.T) {
 
 // inTest reports whether a package belongs to the whole-cluster tests, or is a tool of tests.
 func inTest(path string) bool {
-	return strings.HasPrefix(path+"/", "pytasks/node/test/") || path == "pytasks/httpapi/internal/apitest"
+	return strings.HasPrefix(path+"/", "pytasks/node/test/") || path == "pytasks/httpapi/internal/test/apitest"
 }
 
 type goPackage struct {

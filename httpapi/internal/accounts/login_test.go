@@ -9,8 +9,8 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestScrape checks which users can read /metrics with a password.

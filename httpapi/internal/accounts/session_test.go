@@ -12,7 +12,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/accounts"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

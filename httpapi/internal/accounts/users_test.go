@@ -13,8 +13,8 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestBusy: if too many passwords are being hashed, the answer is a 429.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func TestOptionSpellings(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestSubmitUnknownFields: if an unknown field was probably meant to be an option, the task is

@@ -12,7 +12,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/event"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // ids returns the ids of the events in an answer.

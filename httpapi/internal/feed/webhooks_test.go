@@ -9,8 +9,8 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/feed"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )

@@ -13,8 +13,8 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/flows"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // snapshotFunc implements Snapshots with a func.

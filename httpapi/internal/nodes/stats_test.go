@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

@@ -17,9 +17,9 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 const (

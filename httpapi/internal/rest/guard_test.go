@@ -16,9 +16,9 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/event"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // ending is a setup in which the token of a request ends while the request is open.

@@ -13,8 +13,8 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func TestForeignPages(t *testing.T) {

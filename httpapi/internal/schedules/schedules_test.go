@@ -11,8 +11,8 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/schedules"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/taskpacks"
 )
 

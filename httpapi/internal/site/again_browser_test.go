@@ -10,8 +10,8 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/packs"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 )

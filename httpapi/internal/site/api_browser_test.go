@@ -8,8 +8,8 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/node/test/browser"
 )
 

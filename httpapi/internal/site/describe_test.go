@@ -16,9 +16,9 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/site"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/openapi"
 )
 

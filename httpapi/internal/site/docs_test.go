@@ -14,8 +14,8 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/site"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/taskpacks"
 )
 

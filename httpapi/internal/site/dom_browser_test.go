@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/node/test/browser"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/packs"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 	"pytasks/taskpacks/archive"

@@ -8,7 +8,7 @@ import (
 
 	"pytasks/httpapi"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 	"pytasks/node/test/browser"
 )

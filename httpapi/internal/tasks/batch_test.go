@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func TestBatch(t *testing.T) {

@@ -13,9 +13,9 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks"
 )

@@ -9,7 +9,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

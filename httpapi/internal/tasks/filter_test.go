@@ -9,9 +9,9 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestFilter: GET /task and GET /tasks/count accept the same filters.

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestItems checks the lines of GET /task/:id/items.

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
 )
 

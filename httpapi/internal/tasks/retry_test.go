@@ -15,9 +15,9 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/admit"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestRetry: the retry has the same args and options as the old task, a new id, and the current

@@ -11,8 +11,8 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 // TestRun: POST /run/:type queues the same task as POST /task.

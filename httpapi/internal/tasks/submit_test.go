@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func TestSubmit(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/internal/apitest"
+	"pytasks/httpapi/internal/test/apitest"
 )
 
 func named(first byte, text string) *fsm.Blob {
