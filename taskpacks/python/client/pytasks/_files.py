@@ -17,7 +17,7 @@ class File:
     In a program, File("data.csv") sends the file to the cluster when it is an argument. The file that a
     task returns is fetched only when you use it: with save, open, read_bytes, read_text or path."""
 
-    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent")
+    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts")
 
     def __init__(self, path, name=None, type=None):
         """Takes the path of an existing file. name replaces its name, and type is a media type such as
@@ -30,6 +30,25 @@ class File:
         self.sha256 = None  # known once the cluster has the file
         self._source = None  # the nodes that have it, and the task that refers to it; None for a local file
         self._sent = None  # where and when upload has sent it
+        self._parts = None  # the content, if it is in memory
+
+    @classmethod
+    def _of_buffers(cls, parts, name, type=None):
+        """Returns a File whose content is a list of contiguous buffers. They are not copied, so they must not change
+        until the File has been sent."""
+        from ._buffers import views_of
+
+        file = cls.__new__(cls)
+        file._parts = views_of(parts)
+        file.name, file.type, file.size = name, type, sum(map(len, file._parts))
+        file.sha256 = file._path = file._source = file._sent = None
+        return file
+
+    def _buffer(self):
+        """Returns the content as a writable memoryview of bytes. Changes affect neither the file nor other buffers."""
+        from ._buffers import buffer_of
+
+        return buffer_of(self)
 
     def __repr__(self):
         return "File(%r, size=%r)" % (self.name, self.size)
@@ -42,7 +61,7 @@ class File:
         """The path of the file on this machine. If a task returned the file, this first fetches it to a
         temporary folder. Do not change it there."""
         if self._path is None or not os.path.exists(self._path):
-            if self._source is None:
+            if self._source is None and self._parts is None:
                 raise FileNotFoundError("the file %s has been deleted" % self._path)
             import atexit
             import shutil
@@ -82,6 +101,10 @@ class File:
         return shutil.copyfile(self._path, to)
 
     def _fetch(self, to):
+        if self._parts is not None:
+            with open(to, "wb") as file:
+                file.writelines(self._parts)
+            return to
         nodes, task = self._source
         nodes.download(self, task, to)
         return to
@@ -101,6 +124,7 @@ def from_json(value):
         return value
     file = File.__new__(File)
     file.sha256, file._path, file._source, file._sent = sha256, value.get("path"), (None, None), None
+    file._parts = None
     file.name, file.type, file.size = value.get("name") or "file", value.get("type"), value.get("size")
     return file
 

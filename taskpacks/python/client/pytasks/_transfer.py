@@ -40,23 +40,25 @@ class Content:
 
 def upload(nodes, file):
     """Makes sure that the cluster has a File, and sets its sha256."""
-    info = os.stat(file._path)
-    content = info.st_mtime_ns, info.st_size
-    if time.time() - info.st_mtime < CLOCK_TICK:
-        content = object()  # the next version of the file may have the same time
+    if file._parts is not None:
+        content, size, body = None, file.size, file._parts
+    else:
+        info = os.stat(file._path)
+        content, size, body = (info.st_mtime_ns, info.st_size), info.st_size, Content(file._path, info.st_size)
+        if time.time() - info.st_mtime < CLOCK_TICK:
+            content = object()  # the next version of the file may have the same time
     if file._sent and file._sent[:2] == (nodes, content) and time.monotonic() - file._sent[2] < USE_AGAIN:
         return
     sha256 = hashlib.sha256()
-    body = Content(file._path, info.st_size)
     for part in body:
         sha256.update(part)
     digest = sha256.hexdigest()
     if not has(nodes, digest):
-        headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(info.st_size)}
-        wait = info.st_size // SLOWEST
+        headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
+        wait = size // SLOWEST
         path = "/files?name=" + quote(file.name)
         digest = json.loads(nodes.read("POST", path, body, headers, wait))["$file"]
-    file.sha256, file.size, file._sent = digest, info.st_size, (nodes, content, time.monotonic())
+    file.sha256, file.size, file._sent = digest, size, (nodes, content, time.monotonic())
 
 
 def has(nodes, digest):
@@ -72,23 +74,53 @@ def has(nodes, digest):
 
 def download(nodes, file, task, to):
     """Writes a File of the cluster to a path, after checking its content."""
-    # Whoever may see a task may read its files.
-    path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
     part = "%s.%d.part" % (to, threading.get_ident())
-    backoff = Backoff()
     try:
-        for attempt in range(ATTEMPTS):
-            if attempt:
-                backoff.pause()
-            response = nodes.open("GET", path, wait=(file.size or 0) // SLOWEST)
-            if write(response, part) == file.sha256:
-                os.replace(part, to)
-                return
-            nodes.avoid(response.address)
-        raise ClusterError("The file %s did not arrive: the connection breaks every time." % file.name)
+        fetch(nodes, file, task, lambda response: write(response, part))
+        os.replace(part, to)
     finally:
         if os.path.exists(part):
             os.remove(part)
+
+
+def download_into(nodes, file, task, buffer):
+    """Fills a memoryview of the size of a File of the cluster with its content, and checks it."""
+    fetch(nodes, file, task, lambda response: fill(response, buffer))
+
+
+def fetch(nodes, file, task, receive):
+    """Requests a File until it arrives intact. receive reads a response, and returns the SHA-256 of its body."""
+    # Whoever may see a task may read its files.
+    path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
+    backoff = Backoff()
+    for attempt in range(ATTEMPTS):
+        if attempt:
+            backoff.pause()
+        response = nodes.open("GET", path, wait=(file.size or 0) // SLOWEST)
+        if receive(response) == file.sha256:
+            return
+        nodes.avoid(response.address)
+    raise ClusterError("The file %s did not arrive: the connection breaks every time." % file.name)
+
+
+def fill(response, buffer):
+    """Reads the body of a response into a memoryview, and returns the SHA-256 of what has arrived."""
+    sha256 = hashlib.sha256()
+    try:
+        while buffer:
+            count = response.response.readinto(buffer[:CHUNK])
+            if not count:
+                break
+            sha256.update(buffer[:count])
+            buffer = buffer[count:]
+        if not buffer and not response.response.read(1):
+            response.finish()
+            return sha256.hexdigest()
+    except (OSError, http.client.HTTPException):
+        pass
+    finally:
+        response.close()
+    return None
 
 
 def write(response, path):
