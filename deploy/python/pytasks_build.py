@@ -74,8 +74,8 @@ def metadata() -> bytes:
 
 def client_files() -> dict[str, bytes]:
     """Returns the files that client.go puts into the binary."""
-    paths = [path for pattern in ("*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
-    return {"pytasks/" + path.name: path.read_bytes() for path in sorted(paths)}
+    paths = [path for pattern in ("*.py", "*/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
+    return {path.relative_to(CLIENT).as_posix(): path.read_bytes() for path in sorted(paths)}
 
 
 def zip_of(files: dict[str, bytes], compression: int) -> bytes:

@@ -5,7 +5,7 @@ package client
 
 import (
 	"embed"
-	"path"
+	"io/fs"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,20 +13,19 @@ import (
 
 const folder = "pytasks"
 
-//go:embed pytasks/*.py pytasks/*.pyi pytasks/py.typed
+//go:embed pytasks/*.py pytasks/*/*.py pytasks/*.pyi pytasks/py.typed
 var embedded embed.FS
 
 // Files returns the files of the package by their paths, such as "pytasks/__init__.py". The caller may
 // change the map.
 func Files() map[string][]byte {
-	entries, err := embedded.ReadDir(folder)
-	files := make(map[string][]byte, len(entries))
-	for _, e := range entries {
-		name := path.Join(folder, e.Name())
-		if files[name], err = embedded.ReadFile(name); err != nil {
-			break
+	files := map[string][]byte{}
+	err := fs.WalkDir(embedded, folder, func(name string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() {
+			files[name], err = embedded.ReadFile(name)
 		}
-	}
+		return err
+	})
 	if err != nil {
 		panic(err) // the files are part of the program
 	}

@@ -97,9 +97,13 @@ def import_everything() -> None:
     import pkgutil
 
     package = __name__.rpartition(".")[0]
-    for module in pkgutil.iter_modules(sys.modules[package].__path__):
-        if module.name != "__main__":
-            importlib.import_module(package + "." + module.name)
+    for module in pkgutil.walk_packages(sys.modules[package].__path__, package + "."):
+        try:
+            if module.name != package + ".__main__":
+                importlib.import_module(module.name)
+        except ImportError as err:
+            if (err.name or package).partition(".")[0] == package:  # else it is for a library that is not installed
+                raise
     for name in ON_DEMAND:
         try:
             importlib.import_module(name)

@@ -12,7 +12,8 @@ def read_imports():
     """Returns the modules of pytasks that each module imports, by name."""
     files = {
         package if path.stem == "__init__" else package + "." + path.stem: (package, path)
-        for package, folder in PACKAGES.items() for path in [*folder.glob("*.py"), *folder.glob("*.pyi")]
+        for top, folder in PACKAGES.items() for path in [*folder.rglob("*.py"), *folder.rglob("*.pyi")]
+        for package in [".".join((top, *path.parent.relative_to(folder).parts))]
     }
     imports = {}
     for name, (package, path) in files.items():

@@ -1,0 +1,1 @@
+"""Subpackages are part of the client."""
