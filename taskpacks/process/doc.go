@@ -44,5 +44,6 @@
 //
 // Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
 // group.go and group_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
+// leaks.go decides when a worker is replaced.
 // gate.go, priority_linux.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
 package process

@@ -73,6 +73,8 @@ func isBusy(int) bool { return false }
 
 func resident(int) int64 { return 0 }
 
+func usageOf(int) (usage, bool) { return usage{}, false }
+
 func (h *Host) lastPID() int { return 0 }
 
 // These systems have no cgroups, so all values of these types are nil.

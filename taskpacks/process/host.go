@@ -25,7 +25,7 @@ type Config struct {
 	Env       []string      // "KEY=value", added to the clean environment of every process
 	Start     time.Duration // how long a worker may take until it is ready; 0 means 60 s
 	Idle      time.Duration // how long to keep an idle worker; 0 means 60 s
-	MaxCalls  int           // replace a worker after this many calls; 0 means 1000
+	MaxCalls  int           // replace a worker after this many calls; 0 means only if it leaks
 	MaxRSS    int64         // replace a worker that holds more bytes after a call; only on Linux; 0 means never
 	MaxMemory int64         // limit for all processes of a call together, in bytes; only on Linux; 0 means no limit
 	MaxResult int64         // limit for a result, in bytes; 0 means 1 MiB
@@ -45,7 +45,6 @@ type Config struct {
 func (c *Config) fill() {
 	c.Start = cmp.Or(c.Start, time.Minute)
 	c.Idle = cmp.Or(c.Idle, time.Minute)
-	c.MaxCalls = cmp.Or(c.MaxCalls, 1000)
 	c.MaxResult = cmp.Or(c.MaxResult, 1<<20)
 	c.Soft = cmp.Or(c.Soft, 2*time.Second)
 	c.Term = cmp.Or(c.Term, 2*time.Second)

@@ -179,6 +179,9 @@ func work(first string) {
 		case "allocate":
 			held := allocate(arg.N)
 			send(fmt.Sprintf(`{"result":%d}`, len(held)))
+		case "open":
+			fd, _ := unix.Open(os.DevNull, unix.O_RDONLY, 0)
+			send(fmt.Sprintf(`{"result":%d}`, fd))
 		case "reserve":
 			_, err := unix.Mmap(-1, 0, arg.N, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 			send(fmt.Sprintf(`{"result":%q}`, fmt.Sprint(err)))

@@ -77,21 +77,38 @@ func resident(pid int) int64 {
 	return pages * int64(os.Getpagesize())
 }
 
+// usageOf measures a process. It returns false if the process is gone.
+func usageOf(pid int) (usage, bool) {
+	status := readProc(pid, "status")
+	number := func(name string) int64 {
+		n, _ := procNumber(status, name)
+		return n
+	}
+	files := number("FDSize") // the size of the table, which doubles when it is full
+	if entries, err := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/fd"); err == nil {
+		files = int64(len(entries))
+	}
+	memory := number("VmRSS") - number("RssFile") + number("VmSwap")
+	return usage{memory: memory << 10, peak: number("VmHWM") << 10, handles: files + number("Threads")}, memory > 0
+}
+
+// procNumber returns the number in a line such as "VmRSS:  1024 kB", which is not the first of text.
+func procNumber(text []byte, name string) (n int64, ok bool) {
+	_, rest, _ := bytes.Cut(text, []byte("\n"+name+":"))
+	line, _, _ := bytes.Cut(rest, []byte("\n"))
+	n, err := strconv.ParseInt(string(bytes.TrimSpace(bytes.TrimSuffix(line, []byte("kB")))), 10, 64)
+	return n, err == nil
+}
+
 // ownMemory returns how many bytes of a process would count against the limit of a cgroup. Memory that
 // processes share is divided among them. Mapped files are left out, because the kernel can drop them.
 // If the node may not read that, ownMemory is resident.
 func ownMemory(pid int) int64 {
 	text := readProc(pid, "smaps_rollup")
-	kB := func(name string) (n int64, ok bool) {
-		_, rest, _ := bytes.Cut(text, []byte("\n"+name+":"))
-		value, _, _ := bytes.Cut(rest, []byte("kB"))
-		n, err := strconv.ParseInt(string(bytes.TrimSpace(value)), 10, 64)
-		return n, err == nil
-	}
-	all, ok := kB("Pss")
+	all, ok := procNumber(text, "Pss")
 	if !ok {
 		return resident(pid)
 	}
-	files, _ := kB("Pss_File") // since Linux 5.3
+	files, _ := procNumber(text, "Pss_File") // since Linux 5.3
 	return (all - files) << 10
 }

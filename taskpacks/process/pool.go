@@ -13,8 +13,8 @@ import (
 	"pytasks/taskpacks"
 )
 
-// maxOthers limits the idle workers of a pool whose resources differ from those of the next call. If each
-// call asks for a different amount of memory, for example, these workers are never used again.
+// maxOthers limits the idle workers of a pool whose resources or owner differ from those of the next call. If
+// each call asks for a different amount of memory, for example, these workers are never used again.
 const maxOthers = 8
 
 // Pool keeps worker processes for one program. It starts a worker when a call finds none idle, a few
@@ -54,6 +54,12 @@ func (h *Host) NewPool(program Program) *Pool {
 //   - an error that wraps ctx.Err(). In this case, Call returns only when the processes are gone,
 //     up to Soft plus Term later.
 func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
+	return p.CallFor(ctx, "", req)
+}
+
+// CallFor is Call for a request that must not share its process with those of other owners. A worker
+// only runs calls for the owner of its first one.
+func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.RawMessage, error) {
 	if err := p.host.beginCall(); err != nil {
 		return nil, err
 	}
@@ -67,7 +73,7 @@ func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
 
 	resources := resourcesOf(ctx)
 	for {
-		w, err := p.get(ctx, log, resources)
+		w, err := p.get(ctx, log, resources, owner)
 		if err != nil {
 			return nil, err
 		}
@@ -84,8 +90,8 @@ func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
 }
 
 // get returns an idle worker, or else a new one.
-func (p *Pool) get(ctx context.Context, log io.Writer, r resources) (*worker, error) {
-	w, err := p.take(r)
+func (p *Pool) get(ctx context.Context, log io.Writer, r resources, owner string) (*worker, error) {
+	w, err := p.take(r, owner)
 	if err != nil {
 		return nil, err
 	}
@@ -98,10 +104,13 @@ func (p *Pool) get(ctx context.Context, log io.Writer, r resources) (*worker, er
 		return nil, err
 	}
 	defer turn.end()
-	if w, err := p.take(r); w != nil || err != nil { // another call may have finished in the meantime
+	if w, err := p.take(r, owner); w != nil || err != nil { // another call may have finished in the meantime
 		return w, err
 	}
-	return p.newWorker(ctx, log, turn)
+	if w, err = p.newWorker(ctx, log, turn); err == nil {
+		w.owner = owner
+	}
+	return w, err
 }
 
 // Close ends each worker as soon as its call has finished, and does not wait for that. Later calls
@@ -121,8 +130,8 @@ func (p *Pool) Close() error {
 	return nil
 }
 
-// take returns the idle worker with these resources that was used last, or nil if there is none.
-func (p *Pool) take(r resources) (*worker, error) {
+// take returns the idle worker with these resources and this owner that was used last, or nil if there is none.
+func (p *Pool) take(r resources, owner string) (*worker, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -131,7 +140,7 @@ func (p *Pool) take(r resources) (*worker, error) {
 	version := p.host.cfg.Sandbox.Version()
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.resources != r {
+		if w.resources != r || w.owner != owner {
 			continue
 		}
 		p.idle = slices.Delete(p.idle, n, n+1)
@@ -190,7 +199,7 @@ func (p *Pool) put(w *worker) {
 	if !w.reusable {
 		return // call has already ended it
 	}
-	done := w.spent || w.calls >= p.host.cfg.MaxCalls || w.isTooLarge()
+	done := w.spent || w.calls == p.host.cfg.MaxCalls || w.isTooLarge() || w.isLeaking()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed || done {

@@ -69,6 +69,24 @@ func TestWarm(t *testing.T) {
 	}
 }
 
+func TestOwnersDoNotShareWorkers(t *testing.T) {
+	p := newHost(t, Config{}).NewPool(testProgram(t, "worker"))
+	owners := map[string]string{} // by pid
+	for _, owner := range []string{"", "a", "b", "a", "", "b"} {
+		pid, err := p.CallFor(t.Context(), owner, Request{Task: "pid"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if first, used := owners[string(pid)]; used && first != owner {
+			t.Errorf("the worker of %q ran a call of %q", first, owner)
+		}
+		owners[string(pid)] = owner
+	}
+	if len(owners) != 3 {
+		t.Errorf("workers %v, want one for each owner", owners)
+	}
+}
+
 func TestSpentWorkerIsReplaced(t *testing.T) {
 	h := newHost(t, Config{})
 	p := h.NewPool(testProgram(t, "worker"))

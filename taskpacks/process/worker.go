@@ -50,6 +50,7 @@ type worker struct {
 	user      sandbox.User // owns them
 	version   uint64       // of the sandbox in which it was started
 	resources              // what its calls may use
+	owner     string       // see Pool.CallFor
 
 	reusable bool       // it can run another call
 	spent    bool       // it has reported that a call changed it for good
@@ -57,6 +58,7 @@ type worker struct {
 	files    *callFiles // of the running call; nil if it has none
 	usedTmps int        // folders with temporary files of earlier calls, which its modules may still use
 	calls    int
+	leaks    leakCheck
 	forks    int         // lastPID when the worker was last known to have no child processes
 	idle     *time.Timer // retires the worker after Config.Idle; nil until it is idle for the first time
 
@@ -173,6 +175,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	if err == nil && a.Result == nil && a.Error == nil {
 		err = badFrame("%w: it has neither a result nor an error", errFrame)
 	}
+	w.leaks.countCall(a.Error != nil)
 	unread := err == io.EOF && w.unread() == len(frame)
 	w.reusable = err == nil && ctx.Err() == nil && w.isAlone()
 	printed := ""

@@ -1,0 +1,96 @@
+package process
+
+const (
+	// checkEvery is the number of calls between two measurements of a worker.
+	checkEvery = 100
+	// minCalls is the number of calls that a worker runs before it may be replaced for a leak.
+	minCalls = 1000
+
+	// A worker may gain a quarter of its size, and at least allowedGrowth bytes. If its memory limit
+	// leaves less room than that, it may still gain leastGrowth bytes.
+	allowedGrowth, leastGrowth = 64 << 20, 4 << 20
+	// allowedHandles is how many open files and threads a worker may gain.
+	allowedHandles = 128
+)
+
+// usage is what a process holds between two calls.
+type usage struct {
+	memory  int64 // in bytes, without mapped files
+	peak    int64 // the most memory that it has ever used, in bytes
+	handles int64 // open files and threads
+}
+
+// growth follows a quantity over time. It leaves out the largest step, because a task that loads a
+// model grows once, while a leak keeps growing.
+type growth struct {
+	first, last, largestStep int64
+}
+
+func (g *growth) add(value int64) {
+	g.largestStep = max(g.largestStep, value-g.last)
+	g.last = value
+}
+
+// settled returns the size that the worker would have without a leak.
+func (g *growth) settled() int64 { return g.first + g.largestStep }
+
+func (g *growth) leaked() int64 { return g.last - g.settled() }
+
+// leakCheck decides when a worker that has run many calls is replaced. A worker that has stopped
+// growing stays, however large it is, because it may have taken minutes to load its data.
+type leakCheck struct {
+	memory, handles growth
+	measured        bool
+	failures        int // how many of the latest calls have failed in a row
+}
+
+// countCall records how a call has ended.
+func (c *leakCheck) countCall(failed bool) {
+	if failed {
+		c.failures++
+	} else {
+		c.failures = 0
+	}
+}
+
+// add records a measurement. It returns what the worker seems to leak, or "". limit is the worker's
+// memory limit in bytes, or 0.
+func (c *leakCheck) add(now usage, limit int64) string {
+	if !c.measured {
+		c.measured = true
+		c.memory = growth{first: now.memory, last: now.memory}
+		c.handles = growth{first: now.handles, last: now.handles}
+	}
+	c.memory.add(now.memory)
+	c.handles.add(now.handles)
+	allowed := max(allowedGrowth, c.memory.settled()/4)
+	if limit > 0 {
+		allowed = min(allowed, max(leastGrowth, limit-now.peak))
+	}
+	switch {
+	case c.memory.leaked() > allowed:
+		return "its memory keeps growing"
+	case c.handles.leaked() > allowedHandles:
+		return "it keeps opening files or starting threads"
+	case c.failures >= checkEvery: // it may have used up something that we cannot measure, such as a GPU's memory
+		return "all of its latest calls have failed"
+	}
+	return ""
+}
+
+// isLeaking reports whether a worker should be replaced because of what its calls have left in it.
+// Call it after each call.
+func (w *worker) isLeaking() bool {
+	if w.calls%checkEvery != 0 {
+		return false
+	}
+	why := "this system cannot measure it"
+	if now, ok := usageOf(w.pid); ok {
+		why = w.leaks.add(now, w.limit.bytes)
+	}
+	if why == "" || w.calls < minCalls {
+		return false
+	}
+	w.host.log.Debug("a worker is replaced", "why", why, "calls", w.calls)
+	return true
+}
