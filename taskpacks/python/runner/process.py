@@ -11,6 +11,8 @@ import sys
 import threading
 import time
 
+from pytasks._written import WrittenFiles
+
 # If the pack imports resource, it is in sys.modules again. Only then must limits be restored.
 del sys.modules["resource"]
 
@@ -69,6 +71,12 @@ class ProcessState:
 
     def __init__(self, worker):
         self.worker = worker
+        worker.process = self
+        self.written = WrittenFiles()
+        self.why_retired = ""
+        # True in a worker that belongs to one Executor. As in a local pool, what its initializer sets must last.
+        self.keeps_changes = False
+        self.start = ""  # the folder of the last call
         self.files = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 100) for fd in range(3)]  # copies of descriptors 0 to 2
         for fd, name in (1, "stdout"), (2, "stderr"):
             old = getattr(sys, name)
@@ -97,10 +105,13 @@ class ProcessState:
         self.restore()
 
     def start_call(self, request, workdir):
+        chosen = self.chosen_folder() if self.keeps_changes else None
         if workdir:
             workdir.reset()
-        else:
-            os.chdir(request["dir"])
+        if chosen or not workdir:
+            os.chdir(chosen or request["dir"])
+        self.start = workdir.root if workdir else request["dir"]
+        self.written.start_call(request["dir"], workdir)
         variables = {
             "PYTASKS_TASK_ID": request["id"],
             "PYTASKS_ATTEMPT": str(request["attempt"]),
@@ -122,21 +133,38 @@ class ProcessState:
         if self.moves_tempdir and "tempfile" in sys.modules:
             sys.modules["tempfile"].tempdir = request["tmp"]
 
+    def chosen_folder(self):
+        """Returns the working directory, if the code has changed it to one that outlasts the call."""
+        try:
+            folder = os.getcwd()
+        except OSError:
+            return None
+        return None if (folder + os.sep).startswith(self.start + os.sep) else folder
+
+    def retire(self, why):
+        """Makes the running call the last one of this process."""
+        self.why_retired = why
+
     def finish_call(self):
         """Restores the standard streams. Returns "", or why this process cannot run another
         call."""
         # A wrapper closes our stream when Python deletes it. So no variable may keep it until the check below.
         flush({sys.stdout, sys.stderr, *self.streams[1:]})
-        sys.stdin, sys.stdout, sys.stderr = self.streams
+        if not self.keeps_changes:
+            sys.stdin, sys.stdout, sys.stderr = self.streams
+        self.written.log(self.files[2])
         try:
             if any(stream.closed for stream in self.streams):
                 return "a standard stream is closed"
         except ValueError as err:  # "underlying buffer has been detached"
             return str(err)
-        return self.check_threads() if threading.active_count() > 1 else ""
+        return (self.check_threads() if threading.active_count() > 1 else "") or self.why_retired
 
     def restore(self):
         """Restores the process to the state that save recorded."""
+        if self.keeps_changes:
+            _signal.signal(_signal.SIGINT, self.worker.stop)  # many initializers ignore it, but it stops a call
+            return
         for fd, file in enumerate(self.files):
             os.dup2(file, fd)
         os.set_blocking(1, True)  # some programs make it non-blocking, and then printing a long text fails

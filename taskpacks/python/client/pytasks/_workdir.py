@@ -49,6 +49,7 @@ class WorkingDirectory:
         self.root = os.path.join(self.parent, "files-%d" % self.count)
         self.copies: Dict[str, Tuple[int, ...]] = {}  # the state of each unchanged copy, by path
         self.kept: Set[str] = set()  # what the import has created or changed
+        self.found: Optional[List[str]] = None  # what written has returned since the last reset
         self.fill()
 
     def fill(self) -> None:
@@ -64,12 +65,18 @@ class WorkingDirectory:
         """Keeps what the import of the script has written, for all calls: its modules may need it."""
         self.kept = set(self.find_changes())
 
+    def written(self) -> List[str]:
+        """Returns the paths of the entries that the call has created or changed. The next reset uses the same list."""
+        self.found = None  # in case this fails
+        self.found = [path for path in self.find_changes() if path not in self.kept]
+        return self.found
+
     def reset(self) -> None:
         """Undoes the changes of the last call, and enters the folder."""
         try:
-            for path in self.find_changes():
-                if path not in self.kept:
-                    remove(os.path.join(self.root, path))
+            for path in self.written() if self.found is None else self.found:
+                remove(os.path.join(self.root, path))
+            self.found = None
             self.fill()
         except OSError:  # for example, the call has made a folder unreadable
             self.create()
