@@ -1,0 +1,165 @@
+"""The built-in types that JSON lacks."""
+
+from __future__ import annotations
+
+import binascii
+import math
+import sys
+
+from . import npy
+from .tags import BINARY, expect, refuse, stand_in, tag
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+    from .reader import Reader
+    from .tags import Tag
+    from .writer import Writer
+
+CHUNK = 1 << 20  # of a long text, in characters
+NUMBERS = {"<f8": "d", "<i8": "q"}  # the type code of the module array for each dtype
+
+
+def text_of(number: float) -> str:
+    return "-nan" if number != number and math.copysign(1, number) < 0 else repr(number)
+
+
+def write_float(writer: Writer, value: float) -> Tag:
+    return stand_in("float", "float", None, text=text_of(value), truth=True)
+
+
+def write_complex(writer: Writer, value: complex) -> Tag:
+    real, imag = text_of(value.real), text_of(value.imag)
+    return stand_in("complex", "any", repr(value), real=real, imag=imag, truth=bool(value))
+
+
+def read_complex(reader: Reader, made: Tag) -> complex:
+    return complex(float(expect(made["real"], str)), float(expect(made["imag"], str)))
+
+
+def write_int(writer: Writer, value: int) -> Tag:
+    data = value.to_bytes(value.bit_length() // 8 + 1, "little", signed=True)
+    made = stand_in("int", "int", None, truth=True)
+    return writer.store(made, [data], "value.bin", BINARY, "integer of %d bits" % value.bit_length())
+
+
+def write_str(writer: Writer, value: str) -> Tag:
+    """Writes a text that is long or has surrogates."""
+    parts = [value[start:start + CHUNK].encode("utf-8", "surrogatepass") for start in range(0, len(value), CHUNK)]
+    preview = value[:200].encode("utf-8", "backslashreplace").decode()
+    made = stand_in("str", "str", None, truth=bool(value))
+    return writer.store(made, parts, "value.txt", "text/plain; charset=utf-8", preview)
+
+
+def write_bytes(writer: Writer, value: bytes | bytearray) -> Tag:
+    kind = type(value).__name__
+    if writer.fits(len(value)):
+        return tag(kind, writer.base64(value))
+    made = stand_in(kind, "str", None, truth=bool(value))
+    return writer.store(made, [value], "value.bin", BINARY, "%d bytes" % len(value))
+
+
+def bytes_of(reader: Reader, made: Tag) -> bytes | memoryview:
+    return reader.content(made) if "as" in made else binascii.a2b_base64(expect(made["value"], str))
+
+
+def write_numbers(writer: Writer, items: list[Any]) -> Tag | None:
+    """Writes a long list as an array, if it has only floats or only integers of 64 bits."""
+    types = set(map(type, items))
+    if types not in ({float}, {int}):
+        return None
+    import array
+
+    dtype = "<f8" if float in types else "<i8"
+    try:
+        numbers = array.array(NUMBERS[dtype], items)
+    except OverflowError:
+        return None
+    if sys.byteorder == "big":
+        numbers.byteswap()
+    parts = [npy.header(dtype, (len(items),)), memoryview(numbers).cast("B")]
+    made = stand_in("numbers", "list", None, dtype=dtype, length=len(items), truth=True)
+    return writer.store(made, parts, "value.npy", npy.MEDIA_TYPE, "list of %d numbers" % len(items))
+
+
+def read_numbers(reader: Reader, made: Tag) -> list[Any]:
+    code, length = NUMBERS[made["dtype"]], expect(made["length"], int)
+    data = npy.data_of(reader.content(made), npy.header(made["dtype"], (length,)), 8 * length)
+    if sys.byteorder == "big":
+        return memoryview(bytes(data)[::-1]).cast(code).tolist()[::-1]
+    return data.cast(code).tolist()
+
+
+def write_tuple(writer: Writer, value: tuple[Any, ...]) -> Tag:
+    return tag("tuple", writer.write_list(list(value)))
+
+
+def write_set(writer: Writer, value: set[Any] | frozenset[Any]) -> Tag:
+    try:
+        items = sorted(value)  # so that equal sets give equal JSON
+    except Exception:
+        items = list(value)
+    return tag(type(value).__name__, writer.write_list(items))
+
+
+def read_dict(reader: Reader, made: Tag) -> dict[Any, Any]:
+    keys, values = reader.items(made["keys"]), expect(made["value"], dict).values()
+    if len(keys) != len(values):
+        raise ValueError("it has %d keys for %d values" % (len(keys), len(values)))
+    return dict(zip(keys, map(reader.read, values)))
+
+
+def write_range(writer: Writer, value: range) -> Tag:
+    is_short = not value[1000:] and writer.fits(0)
+    made = tag("range", writer.items(value)) if is_short else stand_in("range", "list", {"preview": "a long range"})
+    made["range"] = writer.items((value.start, value.stop, value.step))
+    return made
+
+
+def write_slice(writer: Writer, value: slice) -> Tag:
+    return stand_in("slice", "any", writer.items((value.start, value.stop, value.step)))
+
+
+def refuse_view(writer: Writer, value: memoryview) -> Tag:
+    raise refuse(value, ": use its tobytes()")
+
+
+def once_if_large(write: Callable[[Writer, Any], Any]) -> Callable[[Writer, Any], Any]:
+    """A large value that occurs many times is sent once, although it cannot change."""
+    return lambda writer, value: writer.mutable(value, write) if len(value) > writer.small else write(writer, value)
+
+
+WRITERS: dict[type, Callable[[Writer, Any], Any]] = {
+    bytearray: lambda writer, value: writer.mutable(value, write_bytes),
+    bytes: once_if_large(write_bytes),
+    complex: write_complex,
+    float: write_float,
+    frozenset: write_set,
+    int: write_int,
+    list: write_numbers,
+    memoryview: refuse_view,
+    range: write_range,
+    set: lambda writer, value: writer.mutable(value, write_set),
+    slice: write_slice,
+    str: once_if_large(write_str),
+    tuple: write_tuple,
+    type(...): lambda writer, value: stand_in("ellipsis", "any", "..."),
+}
+READERS: dict[str, Callable[[Reader, Tag], Any]] = {
+    "bytearray": lambda reader, made: bytearray(bytes_of(reader, made)),
+    "bytes": lambda reader, made: bytes(bytes_of(reader, made)),
+    "complex": read_complex,
+    "dict": read_dict,
+    "ellipsis": lambda reader, made: ...,
+    "escaped": lambda reader, made: reader.fields(made["value"]),
+    "float": lambda reader, made: float(expect(made["text"], str)),
+    "frozenset": lambda reader, made: frozenset(reader.items(made["value"])),
+    "int": lambda reader, made: int.from_bytes(reader.content(made), "little", signed=True),
+    "numbers": read_numbers,
+    "range": lambda reader, made: range(*reader.items(made["range"])),
+    "set": lambda reader, made: set(reader.items(made["value"])),
+    "slice": lambda reader, made: slice(*reader.items(made["value"])),
+    "str": lambda reader, made: str(reader.content(made), "utf-8", "surrogatepass"),
+    "tuple": lambda reader, made: tuple(reader.items(made["value"])),
+}

@@ -1,0 +1,273 @@
+"""Instances of the program's own classes: enums, named tuples, dataclasses, attrs and pydantic models.
+
+An instance is made without its constructor or validators, and gets the state that the original had. They have run
+once already, and a second run could change a value."""
+
+from __future__ import annotations
+
+import enum
+import types
+
+from . import names
+from .tags import DecodeError, Refused, expect, refuse, short, tag
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+    from .reader import Reader
+    from .tags import Tag
+    from .writer import Writer
+
+HEAP_TYPE = 1 << 9  # in __flags__
+CACHED_HASH = "_attrs_cached_hash"  # the hash of a text differs between processes
+ADVICE = {
+    "BytesIO": "use its getvalue()",
+    "Figure": "save it, and use pytasks.File with its path",
+    "StringIO": "use its getvalue()",
+    "TaskFuture": 'pass its result(). To let the cluster pass it on, make both calls inside `with workflow("name"):`',
+    "Tensor": "use its numpy()",
+    "coroutine": "await it",
+    "dict_items": "use list() of it",
+    "dict_keys": "use list() of it",
+    "dict_values": "use list() of it",
+    "mappingproxy": "use dict() of it",
+}
+# How to get an instance of a supported class from one of its subclass.
+CONVERSIONS = {
+    **{"builtins." + name: name + "()" for name in "bytes dict float frozenset int list set str tuple".split()},
+    "numpy.ndarray": "numpy.asarray()",
+    "pandas.DataFrame": "pandas.DataFrame()",
+    "pandas.Series": "pandas.Series()",
+}
+
+
+def lineage(cls: type) -> list[str]:
+    """Returns the package and name of a class and of its bases."""
+    return ["%s.%s" % (str(base.__module__).partition(".")[0], base.__name__) for base in cls.__mro__]
+
+
+def sort_of(cls: type) -> str | None:
+    """Returns the kind of tag for the instances of a class."""
+    if issubclass(cls, enum.Enum):
+        return "enum"
+    if issubclass(cls, tuple):
+        return "namedtuple" if hasattr(cls, "_fields") and hasattr(cls, "_make") else None
+    if not all(base.__flags__ & HEAP_TYPE for base in cls.__mro__[:-1] if base.__name__ != "Generic"):
+        return None  # a base in C, such as dict, has state that attributes do not show
+    if hasattr(cls, "__dataclass_fields__"):
+        return "dataclass"
+    if hasattr(cls, "__attrs_attrs__"):
+        return "attrs"
+    return "pydantic" if "pydantic.BaseModel" in lineage(cls) else None
+
+
+def fields_of(cls: Any, sort: str) -> list[str]:
+    if sort == "namedtuple":
+        return list(cls._fields)
+    if sort == "dataclass":
+        import dataclasses
+
+        return [field.name for field in dataclasses.fields(cls)]
+    if sort == "attrs":
+        return [field.name for field in cls.__attrs_attrs__]
+    return list(cls.model_fields if hasattr(cls, "model_dump") else cls.__fields__)
+
+
+def slots_of(cls: type) -> dict[str, Any]:
+    """Returns the descriptors of the slots of a class, by name."""
+    return {
+        name: slot for base in reversed(cls.__mro__) for name, slot in vars(base).items()
+        if type(slot) is types.MemberDescriptorType and name not in ("__dict__", "__weakref__")
+    }
+
+
+def dict_of(value: object) -> dict[str, Any] | None:
+    try:
+        return expect(object.__getattribute__(value, "__dict__"), dict)
+    except AttributeError:
+        return None
+
+
+def class_name(value: object) -> str:
+    cls = type(value)
+    if names.is_findable(cls):
+        return names.name_of(cls)
+    if "<locals>" in cls.__qualname__:
+        raise refuse(value, ", whose class is defined in a function: define it at the top of a module")
+    raise refuse(value, (
+        ", but %s.%s is not its class: give the class that name, or create the value again if the class was redefined"
+    ) % (cls.__module__, cls.__qualname__))
+
+
+def class_for(reader: Reader, made: Tag, sort: str) -> Any:
+    """Returns the class of a tag, or None if it is missing and the reader accepts that."""
+    name = expect(made["class"], str)
+    cls = names.find(name)
+    if cls is None:
+        cls = next((other for other in reader.classes if other.__qualname__ == name.partition(":")[2]), None)
+    shown = name.replace(":", ".")[:200]
+    if cls is None:
+        if reader.missing is None:
+            raise DecodeError("cannot read a value of the class %s: import its module at the top of the program" % shown)
+        reader.missing(shown)
+    elif sort_of(cls) != sort:
+        raise DecodeError("cannot read a value of the class %s: here, it is not of the sort %s" % (shown, sort))
+    return cls
+
+
+def check_fields(cls: type, sort: str, sent: list[str]) -> None:
+    own = fields_of(cls, sort)
+    if own != sent if sort == "namedtuple" else set(own) != set(sent):
+        raise DecodeError(
+            "cannot read a value of the class %s: it has the fields %.200s, but here the class has %s. Use the same"
+            " version of it on both sides" % (cls.__qualname__, sent, own)
+        )
+
+
+def attributes(writer: Writer, state: dict[str, Any]) -> dict[str, Any]:
+    trees = {}
+    for name, value in state.items():
+        if type(name) is not str or name.startswith("$"):
+            raise Refused("has the attribute %s: use a dict for such names" % short(name))
+        writer.size += len(name) + 4
+        trees[name] = writer.child(value, "." + name)
+    return trees
+
+
+def write_enum(writer: Writer, member: Any) -> Tag:
+    made = writer.readable("enum", "any", member._value_)
+    made["class"] = class_name(member)
+    if type(member)._member_map_.get(member._name_) is member:
+        made["name"] = member._name_
+    elif isinstance(member, enum.Flag):
+        made["bits"] = member._value_
+    else:
+        raise refuse(member, " that its class does not list: pass its value")
+    if "as" in made:
+        made["value"] = member._name_
+    made["truth"] = bool(member)
+    return made
+
+
+def read_enum(reader: Reader, made: Tag) -> Any:
+    cls = class_for(reader, made, "enum")
+    if cls is None:
+        return reader.read(made["value"])
+    if "bits" in made and issubclass(cls, enum.Flag):
+        return cls(expect(made["bits"], int))
+    if made["name"] not in cls._member_map_:
+        raise ValueError("%s has no member %s here" % (cls.__qualname__, short(made["name"])))
+    return cls._member_map_[made["name"]]
+
+
+def write_namedtuple(writer: Writer, value: Any) -> Tag:
+    if dict_of(value) or len(value) != len(value._fields):
+        raise refuse(value, " with more than its fields: use a dataclass")
+    items = [writer.child(item, "." + name) for name, item in zip(value._fields, tuple.__iter__(value))]
+    return tag("namedtuple", items, **{"class": class_name(value), "fields": list(value._fields)})
+
+
+def read_namedtuple(reader: Reader, made: Tag) -> Any:
+    cls, items = class_for(reader, made, "namedtuple"), reader.items(made["value"])
+    if cls is None:
+        return tuple(items)
+    check_fields(cls, "namedtuple", made["fields"])
+    if len(items) != len(cls._fields):
+        raise ValueError("it has %d items for %d fields" % (len(items), len(cls._fields)))
+    return tuple.__new__(cls, items)
+
+
+def write_instance(writer: Writer, value: Any) -> Tag:
+    """The fields are the readable value. All other attributes are the state: what __post_init__ has computed, and
+    what pydantic knows about private, extra and given fields."""
+    cls = type(value)
+    sort, name = str(sort_of(cls)), class_name(value)
+    own, slots = dict_of(value) or {}, {}
+    for key, slot in slots_of(cls).items():
+        try:
+            slots[key] = slot.__get__(value)
+        except AttributeError:
+            pass  # it has no value
+    state = {**own, **slots}
+    if CACHED_HASH in state:
+        state[CACHED_HASH] = None
+    fields = fields_of(cls, sort)
+    made = tag(sort, attributes(writer, {key: state.pop(key) for key in fields if key in state}), **{"class": name})
+    unset = [key for key in fields if key not in made["value"]]
+    for key in unset:  # the default of a field with init=False is an attribute of the class
+        default = next((vars(base)[key] for base in cls.__mro__ if key in vars(base)), unset)
+        if default is not unset and not hasattr(type(default), "__get__"):
+            made["value"][key] = writer.child(default, "." + key)
+    if hasattr(cls, "__bool__") or hasattr(cls, "__len__") or not fields:
+        made["truth"] = bool(value)
+    if unset:
+        made["unset"] = unset
+    if state:
+        made["state"] = attributes(writer, state)
+    return made
+
+
+def read_instance(reader: Reader, made: Tag, sort: str) -> Any:
+    cls, fields = class_for(reader, made, sort), reader.fields(made["value"])
+    if cls is None:
+        return fields
+    unset, state = expect(made.get("unset", []), list), reader.fields(made.get("state", {}))
+    check_fields(cls, sort, list(dict.fromkeys([*fields, *unset])))
+    value = object.__new__(cls)
+    own, slots = dict_of(value), slots_of(cls)
+    for name in state:
+        if name not in slots and (name in fields or is_method(cls, name)):
+            raise ValueError("its attribute %s would hide one of the class" % short(name))
+    for name, inner in {**fields, **state}.items():
+        if name in unset:
+            continue
+        if name in slots:
+            slots[name].__set__(value, inner)
+        elif own is not None:
+            own[name] = inner
+        else:
+            raise ValueError("%s has no attribute %s here" % (cls.__qualname__, short(name)))
+    return value
+
+
+def is_method(cls: type, name: str) -> bool:
+    return any(isinstance(vars(base).get(name), (types.FunctionType, classmethod, staticmethod)) for base in cls.__mro__)
+
+
+def write_placeholder(writer: Writer, value: Any) -> Any:
+    writer.has_placeholders = True
+    return value._reference()
+
+
+def refuse_other(writer: Writer, value: Any) -> Tag:
+    cls = type(value)
+    for base in lineage(cls)[1:]:
+        if base in CONVERSIONS:
+            raise refuse(value, ", a subclass of %s: use %s of it" % (base.partition(".")[2], CONVERSIONS[base]))
+    advice = ADVICE.get(cls.__name__)
+    if hasattr(cls, "readable") and isinstance(getattr(value, "name", None), str):
+        advice = "close it, and use pytasks.File(%r)" % value.name
+    elif hasattr(cls, "__next__"):
+        advice = advice or "use list() of it"
+    raise refuse(value, ": " + (advice or "use a dataclass or a dict, or pytasks.Executor, which takes what pickle takes"))
+
+
+def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
+    sort = sort_of(cls)
+    if sort == "enum":
+        return write_enum
+    if sort == "namedtuple":
+        return write_namedtuple
+    if sort is not None:
+        return lambda writer, value: writer.mutable(value, write_instance)
+    return write_placeholder if "pytasks.Placeholder" in lineage(cls) else refuse_other
+
+
+READERS: dict[str, Callable[[Reader, Tag], Any]] = {
+    "attrs": lambda reader, made: read_instance(reader, made, "attrs"),
+    "dataclass": lambda reader, made: read_instance(reader, made, "dataclass"),
+    "enum": read_enum,
+    "namedtuple": read_namedtuple,
+    "pydantic": lambda reader, made: read_instance(reader, made, "pydantic"),
+}

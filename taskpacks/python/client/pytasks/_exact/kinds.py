@@ -1,0 +1,56 @@
+"""Finds the function that writes a type or reads a kind of tag."""
+
+from __future__ import annotations
+
+from . import builtin
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable
+
+    from .reader import Reader
+    from .tags import Tag
+    from .writer import Writer
+
+# The module for the classes of each package. Its function writer_for returns None for a class that it does not know.
+PACKAGES = {
+    **dict.fromkeys(("array", "collections", "decimal", "fractions", "ipaddress", "pathlib", "types", "uuid"), "stdlib"),
+    **dict.fromkeys(("datetime", "dateutil", "pytz", "zoneinfo"), "times"),
+    "numpy": "arrays",
+    "pandas": "frames",
+}
+# The kinds in the READERS of each module.
+KINDS = {
+    "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
+    "times": "date datetime time timedelta zone",
+    "classes": "attrs dataclass enum namedtuple pydantic",
+    "arrays": "dtype masked ndarray objects scalar",
+    "frames": "column frame index pandas series",
+}
+MODULES = {kind: module for module, kinds in KINDS.items() for kind in kinds.split()}
+writers: dict[type, Callable[[Writer, Any], Any]] = dict(builtin.WRITERS)
+readers: dict[str, Callable[[Reader, Tag], Any]] = dict(builtin.READERS)
+
+
+def load(name: str) -> Any:
+    return __import__(name, globals(), level=1)
+
+
+def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
+    found = writers.get(cls)
+    if found is None:
+        module = PACKAGES.get(str(cls.__module__).partition(".")[0])
+        found = load(module).writer_for(cls) if module else None
+        if found is not None:
+            writers[cls] = found
+        else:  # not remembered, because programs create and replace their classes
+            found = load("classes").writer_for(cls)
+    return found
+
+
+def reader_for(kind: str) -> Callable[[Reader, Tag], Any]:
+    if kind not in readers:
+        if kind not in MODULES:
+            raise ValueError("this version of pytasks does not know it; upgrade the client and the nodes")
+        readers.update(load(MODULES[kind]).READERS)
+    return readers[kind]
