@@ -49,9 +49,10 @@
 //
 // A client can send a script, which becomes a release like any other. Its tasks name that release,
 // so several people can have a script with the same name. A script never becomes the current release
-// of a pack that somebody installed. The pack records which versions each user has run, so that a retry
-// can run the latest version of the same user. Each change of a script makes a new release, so unused
-// scripts are removed when another one arrives: see scripts.go.
+// of a pack that somebody installed, and an unlisted script never replaces a listed one. The pack records
+// which versions each user has run, so that a retry can run the latest version of the same user. Each
+// change of a script makes a new release, so unused scripts are removed when another one arrives: see
+// scripts.go.
 //
 // # Schedules
 //

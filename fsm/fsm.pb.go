@@ -1073,6 +1073,7 @@ type NewTask struct {
 	Expires       *Moment                `protobuf:"bytes,18,opt,name=expires,proto3" json:"expires,omitempty"`   // when to revoke the task if its first attempt has not started
 	Deadline      *Moment                `protobuf:"bytes,19,opt,name=deadline,proto3" json:"deadline,omitempty"` // when the task fails if it is not finished, whatever attempts it has left
 	Cache         *Cache                 `protobuf:"bytes,20,opt,name=cache,proto3" json:"cache,omitempty"`       // absent for a task that always runs
+	Tagged        bool                   `protobuf:"varint,30,opt,name=tagged,proto3" json:"tagged,omitempty"`    // its args and its result may contain tags, see package rawjson
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1245,6 +1246,13 @@ func (x *NewTask) GetCache() *Cache {
 		return x.Cache
 	}
 	return nil
+}
+
+func (x *NewTask) GetTagged() bool {
+	if x != nil {
+		return x.Tagged
+	}
+	return false
 }
 
 // Cache lets a task end with the result of an equal one instead of running.
@@ -2957,11 +2965,12 @@ type PackPut struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Release       string                 `protobuf:"bytes,2,opt,name=release,proto3" json:"release,omitempty"` // version, "+" and 12 hex digits of the digest
 	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`  // SHA-256 of the archive
-	Size          int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`     // of the archive, in bytes
-	Kind          string                 `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`      // python, command or wasm
-	Info          []byte                 `protobuf:"bytes,7,opt,name=info,proto3" json:"info,omitempty"`      // description of the pack and its tasks, JSON, at most 1 MiB
-	Script        bool                   `protobuf:"varint,8,opt,name=script,proto3" json:"script,omitempty"` // a client sent it only to run its tasks: see "Scripts" in doc.go
+	Digest        []byte                 `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`      // SHA-256 of the archive
+	Size          int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`         // of the archive, in bytes
+	Kind          string                 `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`          // python, command or wasm
+	Info          []byte                 `protobuf:"bytes,7,opt,name=info,proto3" json:"info,omitempty"`          // description of the pack and its tasks, JSON, at most 1 MiB
+	Script        bool                   `protobuf:"varint,8,opt,name=script,proto3" json:"script,omitempty"`     // a client sent it only to run its tasks: see "Scripts" in doc.go
+	Unlisted      bool                   `protobuf:"varint,9,opt,name=unlisted,proto3" json:"unlisted,omitempty"` // a script that serves only the tasks that name its release
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3048,6 +3057,13 @@ func (x *PackPut) GetInfo() []byte {
 func (x *PackPut) GetScript() bool {
 	if x != nil {
 		return x.Script
+	}
+	return false
+}
+
+func (x *PackPut) GetUnlisted() bool {
+	if x != nil {
+		return x.Unlisted
 	}
 	return false
 }
@@ -4150,6 +4166,7 @@ type SchedulePlan struct {
 	Task          []byte                 `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`              // what to run: the JSON of a request to POST /task
 	Pack          string                 `protobuf:"bytes,7,opt,name=pack,proto3" json:"pack,omitempty"`              // the pack whose code contains the schedule; "" if a user made it
 	Workflow      []byte                 `protobuf:"bytes,8,opt,name=workflow,proto3" json:"workflow,omitempty"`      // replaces task: the JSON of a request to POST /workflows
+	Tagged        bool                   `protobuf:"varint,9,opt,name=tagged,proto3" json:"tagged,omitempty"`         // task or workflow contains tags, see package rawjson
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4238,6 +4255,13 @@ func (x *SchedulePlan) GetWorkflow() []byte {
 		return x.Workflow
 	}
 	return nil
+}
+
+func (x *SchedulePlan) GetTagged() bool {
+	if x != nil {
+		return x.Tagged
+	}
+	return false
 }
 
 // SchedulePut creates a schedule, or replaces it. If it is due at the same times as before, its next tick
@@ -5574,6 +5598,7 @@ type Task struct {
 	Schedule      *ScheduleTick          `protobuf:"bytes,46,opt,name=schedule,proto3" json:"schedule,omitempty"`       // the tick that queued it; absent for other tasks
 	Step          *StepRef               `protobuf:"bytes,40,opt,name=step,proto3" json:"step,omitempty"`               // the step of a workflow that the task belongs to; absent for other tasks
 	Parts         *StepParts             `protobuf:"bytes,41,opt,name=parts,proto3" json:"parts,omitempty"`             // of a step with each, once it has started; absent for other tasks
+	Tagged        bool                   `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"`          // see NewTask
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5907,6 +5932,13 @@ func (x *Task) GetParts() *StepParts {
 		return x.Parts
 	}
 	return nil
+}
+
+func (x *Task) GetTagged() bool {
+	if x != nil {
+		return x.Tagged
+	}
+	return false
 }
 
 // TaskCache says which result of an equal task a task may use, and which one it has used.
@@ -7040,6 +7072,7 @@ type PackRelease struct {
 	// The user who installed it, and for a script, others who queued tasks for it. "" for callers without an
 	// account. Empty for a pack that was installed at Level1.
 	Users         []string `protobuf:"bytes,12,rep,name=users,proto3" json:"users,omitempty"`
+	Unlisted      bool     `protobuf:"varint,13,opt,name=unlisted,proto3" json:"unlisted,omitempty"` // see PackPut
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7156,6 +7189,13 @@ func (x *PackRelease) GetUsers() []string {
 		return x.Users
 	}
 	return nil
+}
+
+func (x *PackRelease) GetUnlisted() bool {
+	if x != nil {
+		return x.Unlisted
+	}
+	return false
 }
 
 // Schedule is the record of one schedule. The first fields are those of SchedulePut.
@@ -8525,7 +8565,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xd6\x05\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xf4\x05\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -8548,7 +8588,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05limit\x18\x11 \x01(\v2\x12.pytasks.fsm.LimitB\x04\xc0\x8b$\x02R\x05limit\x123\n" +
 	"\aexpires\x18\x12 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\aexpires\x125\n" +
 	"\bdeadline\x18\x13 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\bdeadline\x12.\n" +
-	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x02R\x05cache\"\x88\x01\n" +
+	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x02R\x05cache\x12\x1c\n" +
+	"\x06tagged\x18\x1e \x01(\bB\x04\xc0\x8b$\x03R\x06tagged\"\x88\x01\n" +
 	"\x05Cache\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x02R\x03key\x12\"\n" +
 	"\n" +
@@ -8677,7 +8718,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tNodeLabel\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12*\n" +
 	"\x06labels\x18\x02 \x03(\v2\x12.pytasks.fsm.LabelR\x06labels\x12\x16\n" +
-	"\x06forget\x18\x03 \x01(\bR\x06forget\"\xc3\x01\n" +
+	"\x06forget\x18\x03 \x01(\bR\x06forget\"\xe5\x01\n" +
 	"\aPackPut\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\x12\x18\n" +
@@ -8686,7 +8727,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04info\x18\a \x01(\fR\x04info\x12\x1c\n" +
-	"\x06script\x18\b \x01(\bB\x04\xc0\x8b$\x02R\x06script\"7\n" +
+	"\x06script\x18\b \x01(\bB\x04\xc0\x8b$\x02R\x06script\x12 \n" +
+	"\bunlisted\x18\t \x01(\bB\x04\xc0\x8b$\x03R\bunlisted\"7\n" +
 	"\aPackUse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\arelease\x18\x02 \x01(\tR\arelease\"~\n" +
@@ -8771,7 +8813,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eafter_position\x18\b \x01(\rB\x04\xc0\x8b$\x03R\rafterPosition\"I\n" +
 	"\aFilePut\x12%\n" +
 	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobR\x04blob\x12\x17\n" +
-	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xc9\x01\n" +
+	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xe7\x01\n" +
 	"\fSchedulePlan\x12\x12\n" +
 	"\x04cron\x18\x01 \x01(\tR\x04cron\x12\x1a\n" +
 	"\btimezone\x18\x02 \x01(\tR\btimezone\x12\x13\n" +
@@ -8780,7 +8822,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aoverlap\x18\x05 \x01(\tR\aoverlap\x12\x12\n" +
 	"\x04task\x18\x06 \x01(\fR\x04task\x12\x12\n" +
 	"\x04pack\x18\a \x01(\tR\x04pack\x12\x1a\n" +
-	"\bworkflow\x18\b \x01(\fR\bworkflow\"\xb1\x01\n" +
+	"\bworkflow\x18\b \x01(\fR\bworkflow\x12\x1c\n" +
+	"\x06tagged\x18\t \x01(\bB\x04\xc0\x8b$\x03R\x06tagged\"\xb1\x01\n" +
 	"\vSchedulePut\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
 	"\x04plan\x18\x02 \x01(\v2\x19.pytasks.fsm.SchedulePlanR\x04plan\x12\x14\n" +
@@ -8877,7 +8920,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x99\f\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb1\f\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -8929,7 +8972,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vexplanation\x18& \x01(\v2\x18.pytasks.fsm.ExplanationR\vexplanation\x125\n" +
 	"\bschedule\x18. \x01(\v2\x19.pytasks.fsm.ScheduleTickR\bschedule\x12(\n" +
 	"\x04step\x18( \x01(\v2\x14.pytasks.fsm.StepRefR\x04step\x12,\n" +
-	"\x05parts\x18) \x01(\v2\x16.pytasks.fsm.StepPartsR\x05parts\"\x8c\x01\n" +
+	"\x05parts\x18) \x01(\v2\x16.pytasks.fsm.StepPartsR\x05parts\x12\x16\n" +
+	"\x06tagged\x18< \x01(\bR\x06tagged\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -9024,7 +9068,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04runs\x18\x06 \x03(\v2\x16.pytasks.fsm.ScriptRunR\x04runs\"9\n" +
 	"\tScriptRun\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
-	"\arelease\x18\x02 \x01(\tR\arelease\"\xc4\x02\n" +
+	"\arelease\x18\x02 \x01(\tR\arelease\"\xe0\x02\n" +
 	"\vPackRelease\x12\x18\n" +
 	"\arelease\x18\x01 \x01(\tR\arelease\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
@@ -9038,7 +9082,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06script\x18\n" +
 	" \x01(\bR\x06script\x12\x17\n" +
 	"\aused_ms\x18\v \x01(\x03R\x06usedMs\x12\x14\n" +
-	"\x05users\x18\f \x03(\tR\x05users\"\xc2\x02\n" +
+	"\x05users\x18\f \x03(\tR\x05users\x12\x1a\n" +
+	"\bunlisted\x18\r \x01(\bR\bunlisted\"\xc2\x02\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
 	"\x04plan\x18\x02 \x01(\v2\x19.pytasks.fsm.SchedulePlanR\x04plan\x12\x14\n" +

@@ -46,7 +46,7 @@ func (r *PackRelease) clone() *PackRelease {
 	return &PackRelease{
 		Release: r.Release, Version: r.Version, Digest: r.Digest, Size: r.Size, Kind: r.Kind, Info: r.Info,
 		InstalledMs: r.InstalledMs, InstalledIndex: r.InstalledIndex, Removing: r.Removing,
-		Script: r.Script, UsedMs: r.UsedMs, Users: r.Users,
+		Script: r.Script, UsedMs: r.UsedMs, Users: r.Users, Unlisted: r.Unlisted,
 	}
 }
 
@@ -55,6 +55,20 @@ func (p *Pack) setCurrent(release string) {
 	if p.Current != release {
 		p.Previous, p.Current = p.Current, release
 	}
+}
+
+// rank says how well a release suits as the current one: an installed release best, then a script, then an
+// unlisted script. A nil release has the lowest rank.
+func (r *PackRelease) rank() int {
+	switch {
+	case r == nil:
+		return 0
+	case r.Unlisted:
+		return 1
+	case r.Script:
+		return 2
+	}
+	return 3
 }
 
 // chooseCurrent makes sure that Current and Previous accept tasks. If the current release does not,
@@ -67,7 +81,7 @@ func (p *Pack) chooseCurrent() {
 	if !takes(p.find(p.Current)) {
 		p.Current = ""
 		for _, r := range p.Releases {
-			if takes(r) && (!r.Script || p.find(p.Current).GetScript() || p.Current == "") {
+			if takes(r) && r.rank() >= p.find(p.Current).rank() {
 				p.Current = r.Release
 			}
 		}
@@ -145,7 +159,7 @@ func (a *applier) packPut(c *PackPut) (*Outcome, error) {
 		r = &PackRelease{ // it shares no memory with the log entry
 			Release: strings.Clone(c.Release), Version: strings.Clone(c.Version), Kind: strings.Clone(c.Kind),
 			Digest: bytes.Clone(c.Digest), Size: c.Size, Info: bytes.Clone(c.Info), Script: c.Script,
-			InstalledMs: a.clock(), InstalledIndex: a.changes.Index,
+			InstalledMs: a.clock(), InstalledIndex: a.changes.Index, Unlisted: c.Unlisted,
 		}
 		if r.Script {
 			r.UsedMs = a.now

@@ -14,6 +14,8 @@ const (
 	// keptScripts is how many scripts are kept that no task needs. Below Level3, it includes those that
 	// unfinished tasks need. Each node opens all scripts when it starts.
 	keptScripts = 100
+	// keptUnlisted is how many unlisted scripts are kept beside those, so that they displace none of them.
+	keptUnlisted = 50
 	// keptForRetries is how many more are kept because tasks have failed on them, from Level3 on.
 	keptForRetries = 200
 	// maxScripts is how many scripts unfinished tasks may need. From Level3 on, each user has a Share on top.
@@ -35,7 +37,7 @@ type storedScript struct {
 // removes scripts that were not used for a long time, and more of them if there are still too many. If a
 // client needs one of them, it sends it again.
 func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
-	var needed, failed, spare []storedScript
+	var needed, failed, spare, unlisted []storedScript
 	for _, other := range a.packs {
 		for _, s := range other.Releases {
 			switch {
@@ -44,6 +46,8 @@ func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
 				needed = append(needed, storedScript{other.Name, s})
 			case a.Level() >= Level3 && a.finished.failed[packRelease{other.Name, s.Release}] > 0:
 				failed = append(failed, storedScript{other.Name, s})
+			case s.Unlisted:
+				unlisted = append(unlisted, storedScript{other.Name, s})
 			default:
 				spare = append(spare, storedScript{other.Name, s})
 			}
@@ -52,7 +56,7 @@ func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
 	if len(needed) >= maxScripts && (a.Level() < Level3 || !hasShare(needed, a.actor.GetUser())) {
 		return &Outcome{Code: Code_PACK_BUSY}
 	}
-	if current := p.find(p.Current); current == nil || current.Script {
+	if r.rank() >= p.find(p.Current).rank() {
 		p.setCurrent(r.Release)
 	}
 	if a.Level() >= Level3 {
@@ -60,13 +64,17 @@ func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
 	}
 	a.putPack(p)
 
+	keep := keptScripts
+	if r.Unlisted {
+		spare, keep = unlisted, keptUnlisted
+	}
 	slices.SortFunc(spare, usedEarlier)
 	for len(spare) > 0 && (spare[0].UsedMs <= a.now-scriptUnusedMs ||
 		a.Level() < Level3 && 1+len(needed)+len(spare) > keptScripts) {
 		a.dropScript(spare[0])
 		spare = spare[1:]
 	}
-	a.trimScripts(spare, keptScripts-1)
+	a.trimScripts(spare, keep-1)
 	slices.SortFunc(failed, usedEarlier)
 	a.trimScripts(failed, keptForRetries)
 	return &Outcome{}

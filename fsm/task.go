@@ -85,7 +85,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: n.ArgsBlob.clone(),
 		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
 		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
-		Cache: a.newTaskCache(n.Cache),
+		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()
@@ -117,7 +117,7 @@ func (t *Task) clone() *Task {
 		Result: t.Result, Error: t.Error, Reason: t.Reason, PastAttempts: t.PastAttempts,
 		Release: t.Release, Log: t.Log, ArgsBlob: t.ArgsBlob, ResultBlob: t.ResultBlob, Owner: t.Owner, Where: t.Where,
 		OwnerEpoch: t.OwnerEpoch, Resources: t.Resources, Files: t.Files, ResultFiles: t.ResultFiles,
-		Expires: t.Expires, Deadline: t.Deadline,
+		Expires: t.Expires, Deadline: t.Deadline, Tagged: t.Tagged,
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 	}
 }
