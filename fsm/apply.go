@@ -265,6 +265,9 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 		t.Status, t.DueMs, t.ClockOffsetMs = Status_RETRY, a.clock()+retryIn, a.clockOffset
 		t.Log = bytes.Clone(t.Log) // see newTask
 	}
+	if t.Status == Status_FAILURE && a.Level() >= Level3 {
+		t.ResultFiles = c.Files // those that the error refers to
+	}
 	a.putTask(old, t)
 	return &Outcome{Status: t.Status}, nil
 }
