@@ -18,6 +18,8 @@ const (
 	maxAhead = 512
 	// newDurationWeight is the weight of a new duration in the moving average.
 	newDurationWeight = 0.1
+	// maxTaskTypes limits the number of averages. Callers can choose the names of some types.
+	maxTaskTypes = 10_000
 )
 
 // pace is how long tasks of a type take.
@@ -41,6 +43,9 @@ func (t *taskDurations) record(taskType string, d time.Duration) {
 	defer t.mu.Unlock()
 	mean, known := t.mean[taskType]
 	if !known {
+		if len(t.mean) >= maxTaskTypes {
+			clear(t.mean) // the types in use are back after one task each
+		}
 		t.mean[taskType] = d.Seconds()
 		return
 	}
