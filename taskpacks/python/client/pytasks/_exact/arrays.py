@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import binascii
-import importlib
 import math
 
 from . import cells, dtypes, npy
@@ -146,7 +145,7 @@ def read_masked(reader: Reader, layout: Any) -> Any:
         raise ValueError("its mask does not fit its data")
     if data.dtype.names is not None and mask is None or data.dtype.itemsize > max(data.nbytes, 1 << 20):
         raise ValueError("its dtype does not fit its data")
-    masked = importlib.import_module("numpy.ma")
+    masked = numpy.ma
     array = masked.MaskedArray(data, masked.nomask if mask is None else mask, hard_mask=expect(layout["hard"], bool))
     fill = reader.read(layout["fill"])
     if fill is not None and not isinstance(fill, (numpy.ndarray, numpy.generic)):

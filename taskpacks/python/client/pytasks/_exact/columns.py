@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import importlib
-
 from . import arrays, times
 from .dtypes import numpy
-from .tags import Refused, expect, refuse, short
+from .tags import Library, Refused, expect, refuse, short
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,7 +13,7 @@ if TYPE_CHECKING:
     from .reader import Reader
     from .writer import Writer
 
-pandas: Any = importlib.import_module("pandas")
+pandas: Any = Library("pandas")
 
 MASKED = ("BooleanArray", "FloatingArray", "IntegerArray")
 MAX_RANGE = 1 << 24  # of a RangeIndex that pandas may turn into an array: the levels and categories

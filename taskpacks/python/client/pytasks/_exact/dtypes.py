@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import importlib
 import re
 
-from .tags import Refused, expect, short
+from .tags import Library, Refused, expect, short
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-numpy: Any = importlib.import_module("numpy")
+numpy: Any = Library("numpy")
 
 SIMPLE = re.compile(r"([<>|](?:[biufcSUV]\d{1,10}|[Mm]8(?:\[[1-9]\d{0,8}[A-Za-z]{1,2}\]|\[[A-Za-z]{1,2}\])?)|[<>][qQ])")
 LONG = ("g", "G")  # the characters of the dtypes whose format depends on the processor

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from . import arrays, times
 from .columns import (
-    is_own, pandas, read_array, read_column, read_freq, read_index, values_of, write_column, write_freq, write_index,
+    pandas, read_array, read_column, read_freq, read_index, values_of, write_column, write_freq, write_index,
 )
 from .dtypes import numpy
 from .tags import Refused, expect, short, stand_in, tag
@@ -179,18 +179,18 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any] | None:
         return lambda writer, column: writer.mutable(column, write)
     if issubclass(cls, pandas.offsets.BaseOffset):
         return write_offset
-    return WRITERS.get(cls) if is_own(cls) else None
+    return WRITERS.get(cls.__name__)
 
 
-WRITERS: dict[type, Callable[[Writer, Any], Any]] = {
-    pandas.DataFrame: lambda writer, frame: writer.mutable(frame, write_frame),
-    pandas.Interval: write_interval,
-    pandas.Period: write_period,
-    pandas.Series: lambda writer, series: writer.mutable(series, write_series),
-    pandas.Timedelta: write_timedelta,
-    pandas.Timestamp: write_timestamp,
-    type(pandas.NA): lambda writer, value: stand_in("pandas", "any", None, type="NA", text="<NA>"),
-    type(pandas.NaT): lambda writer, value: stand_in("pandas", "any", None, type="NaT", text="NaT"),
+WRITERS: dict[str, Callable[[Writer, Any], Any]] = {
+    "DataFrame": lambda writer, frame: writer.mutable(frame, write_frame),
+    "Interval": write_interval,
+    "Period": write_period,
+    "Series": lambda writer, series: writer.mutable(series, write_series),
+    "Timedelta": write_timedelta,
+    "Timestamp": write_timestamp,
+    "NAType": lambda writer, value: stand_in("pandas", "any", None, type="NA", text="<NA>"),
+    "NaTType": lambda writer, value: stand_in("pandas", "any", None, type="NaT", text="NaT"),
 }
 READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "column": lambda reader, made: reader.unbundle(made, read_column),

@@ -30,6 +30,19 @@ class Refused(Exception):
         return self
 
 
+class Library:
+    """Stands for a module such as numpy, and imports it at its first use. A program that hides a module of the
+    standard library imports all of pytasks, which must not load them."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(__import__(self._name, fromlist=("__name__",)), name)
+        setattr(self, name, found)
+        return found
+
+
 def tag(kind: str, value: Any, **fields: Any) -> Tag:
     return {TAG: kind, "value": value, **fields}
 

@@ -6,11 +6,10 @@ reader checks that the rules give the same one."""
 from __future__ import annotations
 
 import datetime
-import importlib
 import re
 import sys
 
-from .tags import Refused, expect, refuse, short, stand_in, tag
+from .tags import Library, Refused, expect, refuse, short, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,19 +89,19 @@ def zone_of(described: Any) -> Any:
     if sort == "fixed":
         return datetime.timezone(expect(args[0], int) * MICROSECOND, *args[1:])
     if sort == "pytz.fixed":
-        return library("pytz").FixedOffset(expect(args[0], int))
+        return Library("pytz").FixedOffset(expect(args[0], int))
     if sort == "dateutil.utc":
-        return library("dateutil.tz").tzutc()
+        return Library("dateutil.tz").tzutc()
     if sort == "dateutil.fixed":
-        return library("dateutil.tz").tzoffset(args[1], expect(args[0], int) * MICROSECOND)
+        return Library("dateutil.tz").tzoffset(args[1], expect(args[0], int) * MICROSECOND)
     name, zone = args[0], None
     try:
         if sort == "zoneinfo" and is_zone_name(name):
-            zone = library("zoneinfo").ZoneInfo(name)
+            zone = Library("zoneinfo").ZoneInfo(name)
         elif sort == "dateutil" and is_zone_name(name):
-            zone = library("dateutil.tz").gettz(name)
+            zone = Library("dateutil.tz").gettz(name)
         elif sort == "pytz" and is_zone_name(name):
-            zone = library("pytz").timezone(name)
+            zone = Library("pytz").timezone(name)
             if args[1:]:
                 zone = {tuple(pytz_period(other)): other for other in zone._tzinfos.values()}[tuple(args[1:])]
     except KeyError:
@@ -110,10 +109,6 @@ def zone_of(described: Any) -> Any:
     if zone is None:
         raise ValueError("the time zone %s is unknown here; install or update tzdata" % short(name))
     return zone
-
-
-def library(name: str) -> Any:
-    return importlib.import_module(name)
 
 
 def writer_for(cls: type) -> Callable[[Writer, Any], Any] | None:
