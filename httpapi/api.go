@@ -140,12 +140,16 @@ func setDefault[T ~int64](option *T, value T) {
 // New returns the handler of the API. It panics if the registry already has the API's metrics.
 func New(o Options) http.Handler {
 	o.setDefaults()
+	var level func() uint32
+	if o.State != nil {
+		level = o.State.Level
+	}
 	s := rest.New(rest.Options{
 		Users: o.Users, Keys: o.Keys, CatchUp: o.Cluster.CatchUp, TaskOf: o.TaskOf, LendCPUs: o.LendCPUs,
 		Anonymous: o.Anonymous, LoopbackOnly: o.LoopbackOnly, LocalToken: o.LocalToken, TokenTTL: o.TokenTTL,
 		RateLimit: o.RateLimit, TrustedProxies: o.TrustedProxies, CORSOrigins: o.CORSOrigins,
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,
-		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now,
+		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now, Level: level,
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,

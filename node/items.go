@@ -1,14 +1,17 @@
 package node
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
 	"io"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/taskpacks/rawjson"
 )
 
 // Items passes what a task has yielded to out; see httpapi.Tasks. While the task runs, its node has
@@ -154,6 +157,10 @@ func (r *itemReader) add(lines *bytes.Buffer, item []byte) error {
 	return r.pass(lines.Bytes())
 }
 
+// maxTaggedList limits a result with a tag around its list, in bytes, because that is read into memory. Workers
+// store larger ones as files.
+const maxTaggedList = 8 << 20
+
 // readResult passes those items of the result to out that were not read while the task was running.
 func (r *itemReader) readResult(ctx context.Context, task *fsm.Task) error {
 	result, err := r.result(ctx, task)
@@ -161,7 +168,19 @@ func (r *itemReader) readResult(ctx context.Context, task *fsm.Task) error {
 		return err
 	}
 	defer result.Close()
-	list := json.NewDecoder(result)
+	text := bufio.NewReader(result)
+	list, lossy := json.NewDecoder(text), false
+	if first, _ := text.Peek(1); task.Tagged && string(first) == "{" { // perhaps a tuple or an array
+		tag, err := io.ReadAll(io.LimitReader(text, maxTaggedList+1))
+		if err != nil {
+			return err
+		}
+		value, inexact := rawjson.Untag(tag)
+		if lossy = inexact != nil; len(tag) > maxTaggedList || lossy && inexact.As != "" {
+			return httpapi.ErrNoItems
+		}
+		list = json.NewDecoder(bytes.NewReader(value))
+	}
 	if begin, err := list.Token(); err != nil || begin != json.Delim('[') {
 		return httpapi.ErrNoItems
 	}
@@ -173,6 +192,9 @@ func (r *itemReader) readResult(ctx context.Context, task *fsm.Task) error {
 		}
 		if n < r.count {
 			continue
+		}
+		if lossy { // readers of exact values must not take it for one
+			item = slices.Concat([]byte(`{"$pytasks":"inexact","value":`), item, []byte(`,"as":"any"}`))
 		}
 		if err := r.add(&lines, item); err != nil {
 			return err

@@ -29,6 +29,21 @@ func (t *Type) checkOpen(v []byte, isOpen func([]byte) bool) *mismatch {
 	if isOpen != nil && isOpen(v) {
 		return nil
 	}
+	tagged := false
+	if v[0] == '{' && t.Kind != KindAny && t.Kind != KindUnion && t.Kind != KindOptional {
+		inner, inexact := rawjson.Untag(v)
+		switch {
+		case inexact != nil && t.Kind == KindNull && string(inner) == "null": // as for the conversion to JSON
+			return nil
+		case inexact != nil && inexact.As != "":
+			return t.checkStandIn(inexact.As)
+		case inexact != nil:
+			return t.checkStandIn(rawjson.PythonType(rawjson.Plain(inner)))
+		case isOpen != nil && isOpen(inner):
+			return nil
+		}
+		v, tagged = inner, len(inner) < len(v) && !rawjson.HasKey(inner, rawjson.TagKey) // not only escaped
+	}
 	switch t.Kind {
 	case KindAny:
 		return nil
@@ -49,7 +64,7 @@ func (t *Type) checkOpen(v []byte, isOpen func([]byte) bool) *mismatch {
 			return nil
 		}
 	case KindOptional:
-		if string(v) == "null" {
+		if inner, _ := rawjson.Untag(v); string(inner) == "null" {
 			return nil
 		}
 		return t.Of.checkOpen(v, isOpen)
@@ -79,7 +94,7 @@ func (t *Type) checkOpen(v []byte, isOpen func([]byte) bool) *mismatch {
 		}
 	case KindObject:
 		if v[0] == '{' {
-			return t.checkObject(v, isOpen)
+			return t.checkObject(v, isOpen, tagged)
 		}
 	case KindFile:
 		if f, ok := parseFile(v); ok {
@@ -90,6 +105,23 @@ func (t *Type) checkOpen(v []byte, isOpen func([]byte) bool) *mismatch {
 		}
 	}
 	return &mismatch{code: CodeType, got: classOf(v)}
+}
+
+// checkStandIn checks a tagged value of which only the kind is known; see rawjson.Tag.
+func (t *Type) checkStandIn(as string) *mismatch {
+	fits := as == string(t.Kind) || as == string(KindAny)
+	switch t.Kind {
+	case KindFloat:
+		fits = fits || as == string(KindInt)
+	case KindObject:
+		fits = fits || as == string(KindDict)
+	case KindDatetime:
+		fits = fits || as == string(KindStr)
+	}
+	if fits {
+		return nil
+	}
+	return &mismatch{code: CodeType, got: fmt.Sprintf("<class '%.20s'>", as)}
 }
 
 func (t *Type) checkList(v []byte, isOpen func([]byte) bool) *mismatch {
@@ -136,8 +168,9 @@ func (t *Type) checkUnion(v []byte, isOpen func([]byte) bool) *mismatch {
 	return &best
 }
 
-// checkObject returns the first mismatch, in the order in which Spec.Check lists faults.
-func (t *Type) checkObject(v []byte, isOpen func([]byte) bool) *mismatch {
+// checkObject returns the first mismatch, in the order in which Spec.Check lists faults. A tagged
+// object may have more fields, because it may be of a subclass.
+func (t *Type) checkObject(v []byte, isOpen func([]byte) bool, tagged bool) *mismatch {
 	var inline [inlineParams][]byte
 	values, unknown, _ := match(t.Fields, v, inline[:])
 	for i := range t.Fields {
@@ -152,7 +185,7 @@ func (t *Type) checkObject(v []byte, isOpen func([]byte) bool) *mismatch {
 			return &mismatch{code: CodeType, got: "nothing", at: "." + field.Name}
 		}
 	}
-	if unknown != nil {
+	if unknown != nil && !tagged {
 		return &mismatch{code: CodeType, got: "a field that is not declared", at: "." + unknown[0]}
 	}
 	return nil

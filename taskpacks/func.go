@@ -18,6 +18,7 @@ type Func struct {
 	Spec
 	Offline bool // the code cannot use the network, so it gets no token to call the cluster
 	Stacks  bool // Call.Stack can read the stack trace of the running func
+	Tags    bool // the code reads and writes tags, see package rawjson; other code gets the plain view
 	run     Run
 }
 
@@ -45,6 +46,9 @@ type Option func(*Spec)
 // Protected requires callers to have a token that allows the func.
 func Protected() Option { return func(s *Spec) { s.Protected = true } }
 
+// RunsCode requires callers to have the scope packs:write; see Spec.RunsCode.
+func RunsCode() Option { return func(s *Spec) { s.RunsCode = true } }
+
 // Timeout limits each attempt. Zero means the node's default.
 func Timeout(d time.Duration) Option { return func(s *Spec) { s.Timeout = d } }
 
@@ -57,9 +61,15 @@ func Doc(text string) Option { return func(s *Spec) { s.Doc = text } }
 // Call describes the attempt that a func is running for.
 type Call struct {
 	ID      string   // the task's id, the same in every attempt
+	Type    string   // the task's type, which a func with a pattern as its name cannot know otherwise
 	Attempt int      // 1 is the first
 	Node    string   // the name of the node that runs the attempt
 	Env     []string // "KEY=value", environment variables of the call, which are not in os.Environ of Go code
+
+	Owner     string // the user who submitted the task; "" for a caller without an account
+	Tagged    bool   // the arguments may contain tags, and so may the result; see Func.Tags
+	PassedOn  bool   // other tasks may get the result, through a workflow or the cache
+	MaxResult int64  // the largest result, in bytes; 0 outside a node
 
 	CPU    float64  // how many CPUs the attempt may use; 0 outside a node
 	Memory int64    // how much memory it asked for, in bytes; 0 means no limit of its own

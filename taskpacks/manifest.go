@@ -62,6 +62,11 @@ type Manifest struct {
 	// installed like other packs: it stays, and its schedules work.
 	Script string `json:"script,omitempty"`
 
+	// Calls means that a script also serves calls of any of its functions, as "<pack>.call.<function>". Such a
+	// script needs no tasks, and runs only for callers who name its release. In the file, it is "calls": true.
+	// A command pack without tasks can have it too: it runs any command, and counts as a script.
+	Calls bool `json:"-"`
+
 	// Tasks are the tasks of a command or WASM pack by their short names: "sum" is the func
 	// "<pack>.main.sum". Python packs define their tasks in code.
 	Tasks map[string]TaskManifest `json:"tasks,omitempty"`
@@ -86,8 +91,29 @@ func (m *Manifest) CheckInstall(hasLevel3 bool) error {
 		if task.Cache != "" && !hasLevel3 {
 			return fmt.Errorf("%s: older nodes do not know the option cache; finish the upgrade of the cluster", ManifestFile)
 		}
+		switch {
+		case !task.hasFiles():
+		case m.Kind == PackWASM:
+			return fmt.Errorf("%s: a WASM module cannot take or return files; use a command or Python pack", ManifestFile)
+		case !hasLevel3:
+			return fmt.Errorf("%s: older nodes cannot pass files to commands; finish the upgrade of the cluster", ManifestFile)
+		}
 	}
 	return nil
+}
+
+// hasFiles reports whether a task declares files in its params or its result.
+func (t *TaskManifest) hasFiles() bool {
+	isFile := func(text string) bool {
+		typ, err := ParseType(text)
+		return err == nil && typ.hasFile()
+	}
+	return t.Output == "file" || t.Output == "files" || isFile(t.Returns) ||
+		slices.ContainsFunc(t.Params, func(p ParamManifest) bool { return isFile(p.Type) })
+}
+
+func (t Type) hasFile() bool {
+	return t.Kind == KindFile || t.Of != nil && t.Of.hasFile() || slices.ContainsFunc(t.AnyOf, Type.hasFile)
 }
 
 // ParamManifest is one parameter of a TaskManifest.
@@ -115,7 +141,7 @@ func ReadManifest(dir, name, fallback string) (*Manifest, error) {
 	case m.Name == "":
 		m.Name = fallback
 	}
-	if m.Script != "" {
+	if m.Script != "" || m.Calls {
 		m.Version = cmp.Or(m.Version, scriptVersion)
 	}
 	m.Version = cmp.Or(m.Version, "0")
@@ -147,9 +173,15 @@ func (m *Manifest) read(file []byte) error {
 	}
 	var raw struct {
 		Tasks json.RawMessage `json:"tasks"`
+		Calls json.RawMessage `json:"calls"` // other programs may use this key for other values
 	}
-	if err := json.Unmarshal(text, &raw); err != nil || raw.Tasks == nil {
+	if err := json.Unmarshal(text, &raw); err != nil {
 		return err
+	}
+	m.Calls = string(raw.Calls) == "true" && cmp.Or(m.Version, scriptVersion) == scriptVersion &&
+		(m.Script != "" || m.Kind == PackCommand && len(m.Tasks) == 0)
+	if raw.Tasks == nil {
+		return nil
 	}
 	strict := json.NewDecoder(bytes.NewReader(raw.Tasks))
 	strict.DisallowUnknownFields()
@@ -286,11 +318,11 @@ func (m *Manifest) validate() error {
 		return fmt.Errorf("pack %s: version %q: use at most %d letters, digits and . _ + -", m.Name, m.Version, maxText)
 	case m.Kind != PackPython && m.Kind != PackCommand && m.Kind != PackWASM:
 		return fmt.Errorf("pack %s: kind %q: use %q, %q or %q", m.Name, m.Kind, PackPython, PackCommand, PackWASM)
-	case m.Version == scriptVersion && m.Script == "":
+	case m.Version == scriptVersion && m.Script == "" && !m.Calls:
 		return fmt.Errorf("pack %s: only scripts have the version %q; use another one", m.Name, m.Version)
 	case m.Script != "" && (m.Kind != PackPython || !filepath.IsLocal(m.Script) || path.Ext(m.Script) != ".py"):
 		return fmt.Errorf("pack %s: script %q: use the path of a Python file in the pack", m.Name, m.Script)
-	case m.Kind != PackPython && len(m.Tasks) == 0:
+	case m.Kind != PackPython && len(m.Tasks) == 0 && !m.Calls:
 		return fmt.Errorf("pack %s: a pack of kind %q must list its tasks in %s", m.Name, m.Kind, ManifestFile)
 	}
 	return nil

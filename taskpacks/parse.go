@@ -13,11 +13,11 @@ import (
 const maxTypeText = 4 << 10
 
 // knownTypes is the advice at the end of ParseType's errors.
-const knownTypes = "use int, float, str, bool, list, dict, datetime, Any, None, list[T], dict[str, T], Optional[T], " +
+const knownTypes = "use int, float, str, bool, list, dict, datetime, File, Any, None, list[T], dict[str, T], Optional[T], " +
 	"Union[A, B], A | B or Literal[1, 'a']"
 
 // ParseType parses a type in the format of a Python annotation: int, float, str, bool, list, dict,
-// datetime, Any, None, list[T], dict[str, T], Optional[T], Union[A, B], A | B and Literal[1, 'a',
+// datetime, File, Any, None, list[T], dict[str, T], Optional[T], Union[A, B], A | B and Literal[1, 'a',
 // True]. Names may start with "typing.". As in Python, Optional[T] and T | None are the same type,
 // nested unions are flattened, and duplicate members are removed.
 //
@@ -94,7 +94,7 @@ func (p *typeParser) single(depth int) (Type, error) {
 var nameKinds = map[string]Kind{
 	"int": KindInt, "float": KindFloat, "str": KindStr, "bool": KindBool, "list": KindList, "dict": KindDict,
 	"List": KindList, "Dict": KindDict, "any": KindAny, "Any": KindAny, "None": KindNull,
-	"datetime": KindDatetime, "datetime.datetime": KindDatetime,
+	"datetime": KindDatetime, "datetime.datetime": KindDatetime, "File": KindFile, "pytasks.File": KindFile,
 	"Optional": KindOptional, "Union": KindUnion, "Literal": KindLiteral,
 }
 

@@ -12,6 +12,10 @@ type Pack struct {
 	Name    string // letters, digits and underscores; must not start with a digit
 	Version string
 	Funcs   []Func // their names start with "<Name>."
+
+	// Fallback serves the types that its pattern covers and Funcs lacks. It is not listed, and may be nil. Only
+	// Python packs have one; see CallSpec.
+	Fallback *Func
 }
 
 // Registry holds the packs of a node. It never changes, so it is safe for concurrent use.
@@ -81,11 +85,8 @@ func (r *Registry) add(f *Func, pack string) error {
 	return nil
 }
 
-// Func returns the func with this full name.
-func (r *Registry) Func(name string) (*Func, bool) {
-	f, ok := r.funcs[name]
-	return f, ok
-}
+// Func returns the func with this full name, or with a pattern that covers it.
+func (r *Registry) Func(name string) (*Func, bool) { return Find(r.funcs, name) }
 
 // Packs returns the packs, sorted by name. The caller must not change them.
 func (r *Registry) Packs() []Pack { return slices.Clone(r.packs) }

@@ -96,26 +96,37 @@ func (t *Type) appendBounds(dst []byte) []byte {
 	return strconv.AppendUint(append(dst, `,"maximum":`...), high, 10)
 }
 
-// appendFields appends the schema of an object that has these fields and no others.
+// appendFields appends the schema of an object that has these fields, and others only for **kwargs.
 func appendFields(dst []byte, params []Param) []byte {
 	dst = append(dst, `"type":"object","properties":{`...)
+	n := 0
 	for i := range params {
 		p := &params[i]
-		dst = append(append(comma(dst, i), rawjson.Quote(p.Name)...), ':', '{')
+		if p.Variadic == VariadicKwargs {
+			continue
+		}
+		n++
+		dst = append(append(comma(dst, n-1), rawjson.Quote(p.Name)...), ':', '{')
 		start := len(dst)
 		dst = p.Type.appendRules(dst)
 		if p.Default != nil {
 			dst = append(append(comma(dst, len(dst)-start), `"default":`...), p.Default...)
 		}
+		if p.Variadic == VariadicArgs {
+			dst = append(comma(dst, len(dst)-start), `"x-variadic":true`...)
+		}
 		dst = append(dst, '}')
 	}
 	dst = append(dst, `},"required":[`...)
-	n := 0
+	n = 0
 	for i := range params {
-		if params[i].Required {
+		if params[i].Required && params[i].Variadic != VariadicKwargs {
 			dst = append(comma(dst, n), rawjson.Quote(params[i].Name)...)
 			n++
 		}
+	}
+	if others := kwargsOf(params); others != nil {
+		return others.appendSchema(append(dst, `],"additionalProperties":`...))
 	}
 	return append(dst, `],"additionalProperties":false`...)
 }

@@ -2,6 +2,7 @@ package taskpacks
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"slices"
 	"time"
@@ -27,7 +28,7 @@ const inlineParams = 12
 // Spec is the signature of a task type, and how to run it. Nodes send it to each other as JSON,
 // with the timeout in nanoseconds.
 type Spec struct {
-	Name   string  `json:"name"`   // "<pack>.main.<function>", for example "test.main.add"
+	Name   string  `json:"name"`   // "<pack>.main.<function>", for example "test.main.add"; see also IsPattern
 	Params []Param `json:"params"` // in order of declaration
 
 	// Returns is the type of the results that the author promises. It helps callers, but results are
@@ -45,6 +46,16 @@ type Spec struct {
 	Secrets     []string      `json:"secrets,omitempty"`      // names of the environment variables that it needs
 	RetryOn     []string      `json:"retry_on,omitzero"`      // the failures after which it is tried again, see RetryReasons; nil means all
 
+	// RunsCode means that the arguments are code, or can become code, as a pickle or a command line does.
+	// Callers need the scope packs:write.
+	RunsCode bool `json:"runs_code,omitempty"`
+
+	// Exact means that a Python function returns exact values, instead of converting them to JSON.
+	Exact bool `json:"exact,omitempty"`
+
+	// Settings means that the arguments may contain SettingsKey. That is so for Python scripts.
+	Settings bool `json:"-"`
+
 	Schedule *Schedule `json:"schedule,omitempty"` // nil if it runs only when called
 
 	// Code changes whenever code or data changes that may matter to the task. For Python, it is a
@@ -55,6 +66,9 @@ type Spec struct {
 
 	Resources // what a node must have to run it
 }
+
+// SettingsKey is the argument with which a script's caller sets its global variables; see Spec.Settings.
+const SettingsKey = rawjson.SettingsKey
 
 // AnyAge is Spec.Cache if a result may be of any age.
 const AnyAge time.Duration = -1
@@ -69,6 +83,29 @@ type Param struct {
 	Type     Type            `json:"type"`
 	Required bool            `json:"required,omitempty"`
 	Default  json.RawMessage `json:"default,omitempty"` // nil means the zero value of the function's Go type
+
+	// Variadic is VariadicArgs, VariadicKwargs or "".
+	Variadic string `json:"variadic,omitempty"`
+}
+
+// The values of Param.Variadic.
+const (
+	// VariadicArgs marks Python's *args. Callers send a list under the name of the param.
+	VariadicArgs = "args"
+	// VariadicKwargs marks Python's **kwargs. The param is a dict of all arguments that are not declared.
+	VariadicKwargs = "kwargs"
+)
+
+// Kwargs returns the type of the arguments that are not declared, or nil if the function takes none.
+func (s *Spec) Kwargs() *Type { return kwargsOf(s.Params) }
+
+func kwargsOf(params []Param) *Type {
+	for i := range params {
+		if p := &params[i]; p.Variadic == VariadicKwargs {
+			return cmp.Or(p.Type.Of, &Type{Kind: KindAny})
+		}
+	}
+	return nil
 }
 
 // Fault is one thing that is wrong with the arguments of a call.
@@ -96,6 +133,12 @@ func (s *Spec) Check(args json.RawMessage) error { return s.CheckOpen(args, nil)
 // CheckOpen is Check for args in which some values are still open. It accepts such a value in place of
 // any other. isOpen reports whether a JSON value is open.
 func (s *Spec) CheckOpen(args json.RawMessage, isOpen func(value []byte) bool) error {
+	return s.CheckTagged(rawjson.EscapeMembers(args), isOpen)
+}
+
+// CheckTagged is CheckOpen for args that may contain tags; see package rawjson. It checks the value of a tag,
+// or only the kind of a stand-in. isOpen may be nil.
+func (s *Spec) CheckTagged(args json.RawMessage, isOpen func(value []byte) bool) error {
 	if isOpen != nil && isOpen(args) {
 		return nil
 	}
@@ -109,6 +152,8 @@ func (s *Spec) CheckOpen(args json.RawMessage, isOpen func(value []byte) bool) e
 	for i := range s.Params {
 		p := &s.Params[i]
 		switch {
+		case p.Variadic == VariadicKwargs:
+			faults, unknown = append(faults, s.checkKwargs(args, isOpen)...), nil
 		case values[i] != nil:
 			if m := p.Type.checkOpen(values[i], isOpen); m != nil {
 				faults = append(faults, p.fault(m))
@@ -121,6 +166,9 @@ func (s *Spec) CheckOpen(args json.RawMessage, isOpen func(value []byte) bool) e
 		}
 	}
 	for _, name := range unknown {
+		if name == SettingsKey && s.Settings {
+			continue
+		}
 		faults = append(faults, Fault{
 			Param: name, Code: CodeUnknown,
 			Message: "the passed param " + name + " is not required.",
@@ -130,6 +178,23 @@ func (s *Spec) CheckOpen(args json.RawMessage, isOpen func(value []byte) bool) e
 		return nil
 	}
 	return &FaultsError{Faults: faults}
+}
+
+// checkKwargs returns the faults of the arguments that are not declared, at most maxUnknown.
+func (s *Spec) checkKwargs(args []byte, isOpen func([]byte) bool) (faults []Fault) {
+	typ := s.Kwargs()
+	for key, value := range rawjson.Members(args) {
+		declares := func(p Param) bool { return p.Name == string(key) && p.Variadic != VariadicKwargs }
+		if len(faults) == maxUnknown || slices.ContainsFunc(s.Params, declares) || s.Settings && string(key) == SettingsKey {
+			continue
+		}
+		if name := string(key); name == rawjson.TagKey || name == SettingsKey {
+			faults = append(faults, Fault{Param: name, Code: CodeUnknown, Message: "the name " + name + " is reserved."})
+		} else if m := typ.checkOpen(value, isOpen); m != nil {
+			faults = append(faults, (&Param{Name: string(key), Type: *typ}).fault(m))
+		}
+	}
+	return faults
 }
 
 // WithDefaults returns args plus the default of each parameter that is missing there. It keeps the
@@ -147,7 +212,7 @@ func (s *Spec) WithDefaults(args json.RawMessage) (json.RawMessage, error) {
 	var full []byte // nil while no default is needed
 	for i := range s.Params {
 		p := &s.Params[i]
-		if values[i] != nil || p.Default == nil {
+		if values[i] != nil || p.Default == nil || p.Variadic == VariadicKwargs {
 			continue
 		}
 		if full == nil {
@@ -208,4 +273,22 @@ func (p *Param) fault(m *mismatch) Fault {
 		f.Message = "the passed param " + p.Name + " doesnt match the required type: " + f.Want + "."
 	}
 	return f
+}
+
+// CheckPlain returns a *FaultsError if args have a value that only Python can read, because its plain view is
+// a stand-in; see rawjson.Tag. Check the args of all other task types with it.
+func CheckPlain(taskType string, args json.RawMessage) error {
+	if !rawjson.HasTags(args) {
+		return nil
+	}
+	for key, value := range rawjson.Members(args) {
+		if kind, found := rawjson.FindStandIn(value); found {
+			return &FaultsError{Faults: []Fault{{
+				Param: string(key), Code: CodeType, Got: kind,
+				Message: "the passed param " + string(key) + " has a value that JSON cannot represent (" + kind + "), and " +
+					taskType + " is not written in Python. Pass plain JSON, or a file.",
+			}}}
+		}
+	}
+	return nil
 }

@@ -131,6 +131,9 @@ func literalText(value json.RawMessage) string {
 // anything.
 func (s *Spec) Validate() error {
 	err := cmp.Or(validateParams("param", s.Params, 0), checkSecrets(s.Secrets), s.Resources.Validate())
+	if err == nil && s.IsPattern() && s.Schedule != nil {
+		err = errors.New("a name that ends in .* cannot have a schedule")
+	}
 	if err == nil && s.Returns != nil {
 		if err = s.Returns.validate(0); err != nil {
 			err = fmt.Errorf("its result: %w", err)

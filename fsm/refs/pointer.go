@@ -50,20 +50,7 @@ func Index(key string) (i int, ok bool) {
 
 // Find returns the part of a JSON value to which a path leads, as it was sent. The error says where
 // the path ends, as in "the list has 3 items".
-func Find(value []byte, path string) ([]byte, error) {
-	value = bytes.TrimSpace(value)
-	for {
-		key, rest, ok := SplitPath(path)
-		if !ok {
-			return value, nil
-		}
-		next, err := child(value, key)
-		if err != nil {
-			return nil, err
-		}
-		value, path = next, rest
-	}
-}
+func Find(value []byte, path string) ([]byte, error) { return FindIn(value, path, false) }
 
 func child(value []byte, key string) ([]byte, error) {
 	switch typ := rawjson.PythonType(value); typ {

@@ -42,6 +42,9 @@ func (r Ref) IsItem() bool { return r.Step == "" }
 
 // Template is a JSON text with references.
 type Template struct {
+	// Tagged means that the items for FillItem and FillArgs may have tags.
+	Tagged bool
+
 	text []byte
 	refs []placedRef // in the order of the text
 }
@@ -81,12 +84,13 @@ func IsRef(value []byte) bool {
 func ParseEach(text []byte) (*Template, error) {
 	text = bytes.TrimSpace(text)
 	t, err := Parse(text)
+	list, _ := rawjson.Untag(text)
 	switch {
 	case err != nil:
 		return nil, err
 	case t.HasItem():
 		return nil, errors.New(`"$item" works only in "args"`)
-	case len(text) > 0 && text[0] == '[', len(t.refs) == 1 && t.refs[0].end-t.refs[0].start == len(text):
+	case len(list) > 0 && list[0] == '[', t.IsWhole():
 		return t, nil
 	}
 	return nil, fmt.Errorf(
@@ -206,7 +210,7 @@ func (t *Template) FillItem(item []byte, limit int) ([]byte, error) {
 		if !r.IsItem() {
 			continue
 		}
-		value, err := Find(item, r.Path)
+		value, err := FindIn(item, r.Path, t.Tagged)
 		if err != nil {
 			return nil, fmt.Errorf("the item has no %q: %w", r.Path, err)
 		}
@@ -223,6 +227,9 @@ func (t *Template) FillItem(item []byte, limit int) ([]byte, error) {
 // FillArgs is FillItem for the arguments of a task, which must be a dict.
 func (t *Template) FillArgs(item []byte, limit int) ([]byte, error) {
 	args, err := t.FillItem(item, limit)
+	if err == nil && t.IsWhole() && t.HasItem() {
+		args, err = AsArgs(args, t.Tagged)
+	}
 	if typ := rawjson.PythonType(args); err == nil && typ != "dict" {
 		return nil, fmt.Errorf("the item must be a dict with the arguments, but is of type %s", typ)
 	}

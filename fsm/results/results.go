@@ -89,7 +89,14 @@ func (r *Reader) Args(ctx context.Context, t *fsm.Task, args []byte, limit int) 
 	if err != nil {
 		return nil, fmt.Errorf("read the workflow: %w", err)
 	}
-	return r.Fill(ctx, w, template, limit)
+	filled, err := r.Fill(ctx, w, template, limit)
+	if err != nil || !template.IsWhole() {
+		return filled, err
+	}
+	if filled.JSON, err = refs.AsArgs(filled.JSON, t.Tagged); err != nil {
+		return nil, Wrong("%v", err)
+	}
+	return filled, nil
 }
 
 // Fill returns a text of a step with the results of earlier steps in place of the references to
@@ -153,9 +160,12 @@ func (f *filler) addResult(ctx context.Context, w *fsm.Workflow, ref refs.Ref) e
 		err = f.addStep(ctx, t, ref.Path)
 	}
 	var nowhere *nowhereError
+	var opaque *refs.OpaqueError
 	switch {
 	case errors.Is(err, errDeleted):
 		return Wrong("the result of step %s is no longer kept; start the workflow anew", ref.Step)
+	case errors.As(err, &opaque):
+		return Wrong("%q in the result of step %s: %v", ref.Path, ref.Step, opaque)
 	case errors.As(err, &nowhere):
 		return &InputError{fmt.Sprintf("the result of step %s has no %q: %v", ref.Step, ref.Path, nowhere.error), true}
 	case err != nil && !errors.Is(err, ErrTooLarge):
@@ -208,6 +218,8 @@ var errDeleted = errors.New("deleted")
 
 // nowhereError means that a result has no value at a path. It says where the path ends.
 type nowhereError struct{ error }
+
+func (e *nowhereError) Unwrap() error { return e.error }
 
 // addStep appends the value at a path of a step's result. If the step has parts, its result is the
 // list of their results, with null for parts that have none.
@@ -291,7 +303,7 @@ func (f *filler) valueIn(ctx context.Context, t *fsm.Task, path string) ([]byte,
 		}
 		result = f.content
 	}
-	value, err := refs.Find(result, path)
+	value, err := refs.FindIn(result, path, t.Tagged)
 	if err != nil {
 		return nil, &nowhereError{err}
 	}

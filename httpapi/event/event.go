@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/rawjson"
 )
 
 // MaxResult is the size of the largest result that an event contains, in bytes.
@@ -84,8 +85,12 @@ func ofTask(t *fsm.Task, status fsm.Status, attempt uint32, from Records) Event 
 		if t.Error != nil {
 			v.Error = &Failure{Type: t.Error.Type, Message: t.Error.Message}
 		}
-		if status == fsm.Status_SUCCESS && len(t.Result) <= MaxResult {
-			v.Result = t.Result
+		result := t.Result
+		if t.Tagged {
+			result = rawjson.Plain(result)
+		}
+		if status == fsm.Status_SUCCESS && len(result) <= MaxResult {
+			v.Result = result
 		}
 	case attempt > 0:
 		for _, p := range t.PastAttempts {

@@ -9,6 +9,13 @@ import (
 // the cluster.
 const StaleHeader = "Pytasks-Stale"
 
+// ValuesHeader with the value ValuesExact says that a request has tags for values that JSON lacks, and asks for
+// them in the answer; see package rawjson. The answer has the same header if the cluster supports tags.
+const (
+	ValuesHeader = "Pytasks-Values"
+	ValuesExact  = "exact"
+)
+
 // Cluster is the answer to GET /cluster.
 type Cluster struct {
 	Leader *string `json:"leader" doc:"Null if no leader is known."`

@@ -22,21 +22,24 @@ type Pack struct {
 
 // PackTask is one task type of a pack.
 type PackTask struct {
-	Type        string          `json:"type"`
-	Doc         string          `json:"doc,omitempty"`
-	Protected   bool            `json:"require_authorization,omitempty"`
-	Timeout     float64         `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
-	Expires     float64         `json:"expires,omitempty" doc:"How long a task waits for its first attempt before it is revoked, in seconds."`
-	Deadline    float64         `json:"deadline,omitempty" doc:"Time limit for all attempts together, in seconds."`
-	Cache       any             `json:"cache,omitempty" doc:"Equal calls share one result. true, or how old the result may be, in seconds."`
-	Version     string          `json:"version,omitempty" doc:"Set by the author. The cache compares it instead of the code of the function."`
-	MaxAttempts int             `json:"max_attempts,omitempty"`
-	RetryOn     []string        `json:"retry_on,omitzero" doc:"Failures after which the task is retried. Absent if it is retried after every failure."`
-	Secrets     []string        `json:"secrets,omitempty" doc:"Environment variables that the task needs, see POST /env."`
-	Schedule    any             `json:"schedule,omitempty" doc:"A schedule that runs the task while the pack is installed, written like the body of POST /schedules."`
-	Schema      json.RawMessage `json:"schema" doc:"JSON Schema 2020-12 of the args."`
-	Returns     json.RawMessage `json:"returns,omitempty" doc:"JSON Schema of the result; absent if it can be any value."`
-	Code        string          `json:"code,omitempty" doc:"Changes whenever the code that the task uses changes."`
+	Type        string            `json:"type" doc:"If it ends in .*, it stands for all types that begin with the text before the star."`
+	Doc         string            `json:"doc,omitempty"`
+	Protected   bool              `json:"require_authorization,omitempty"`
+	RunsCode    bool              `json:"runs_code,omitempty" doc:"The args are code, so callers need the scope packs:write."`
+	Timeout     float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
+	Expires     float64           `json:"expires,omitempty" doc:"How long a task waits for its first attempt before it is revoked, in seconds."`
+	Deadline    float64           `json:"deadline,omitempty" doc:"Time limit for all attempts together, in seconds."`
+	Cache       any               `json:"cache,omitempty" doc:"Equal calls share one result. true, or how old the result may be, in seconds."`
+	Version     string            `json:"version,omitempty" doc:"Set by the author. The cache compares it instead of the code of the function."`
+	MaxAttempts int               `json:"max_attempts,omitempty"`
+	RetryOn     []string          `json:"retry_on,omitzero" doc:"Failures after which the task is retried. Absent if it is retried after every failure."`
+	Secrets     []string          `json:"secrets,omitempty" doc:"Environment variables that the task needs, see POST /env."`
+	Schedule    any               `json:"schedule,omitempty" doc:"A schedule that runs the task while the pack is installed, written like the body of POST /schedules."`
+	Schema      json.RawMessage   `json:"schema" doc:"JSON Schema 2020-12 of the args."`
+	Annotations map[string]string `json:"annotations,omitempty" doc:"The type of each param as Python writes it. The key ** stands for all other arguments."`
+	Exact       bool              `json:"exact,omitempty" doc:"Python callers get the exact result, instead of its conversion to JSON."`
+	Returns     json.RawMessage   `json:"returns,omitempty" doc:"JSON Schema of the result; absent if it can be any value."`
+	Code        string            `json:"code,omitempty" doc:"Changes whenever the code that the task uses changes."`
 }
 
 // PackNode is the state of a release on one node.

@@ -9,6 +9,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
 )
 
 const (
@@ -139,7 +140,8 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if err != nil {
 		return failure(err, nil)
 	}
-	if err := a.checkInput(code); err != nil {
+	args, err := a.argsFor(code)
+	if err != nil {
 		return &fsm.Finish{Reason: fsm.ReasonInput, Permanent: true, Error: &fsm.Failure{Type: "InputError", Message: err.Error()}}
 	}
 	env := secrets
@@ -155,12 +157,14 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
 	defer files.release()
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
-		ID: a.task.ID(), Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
-		CPU: float64(a.share.needs.CPU) / 1000, Memory: a.share.needs.Memory, GPUs: a.share.gpus,
+		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
+		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
+		PassedOn: a.task.Step != nil || a.task.Cache != nil,
+		CPU:      float64(a.share.needs.CPU) / 1000, Memory: a.share.needs.Memory, GPUs: a.share.gpus,
 		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text)) },
 		Items:    a.items, Stack: stack, Files: files,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
-	}), a.args)
+	}), args)
 	log.end()
 	var returned []*fsm.File
 	if err == nil {
@@ -168,13 +172,21 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	}
 	switch {
 	case err != nil && errors.Is(context.Cause(ctx), errTimeout):
-		return a.decideRetry(a.timedOut(), err)
+		f := a.timedOut()
+		if code, ok := errors.AsType[*taskpacks.Error](err); ok && code.Type == "ExitStatus" {
+			f.Error.Exception = mask.hideInJSON(code.Exception) // what a command wrote until then
+		}
+		return a.decideRetry(withFiles(f, files), err)
 	case err != nil:
-		return a.decideRetry(failure(err, mask), err)
+		return a.decideRetry(withFiles(failure(err, mask), files), err)
 	case int64(len(result)) > e.cfg.MaxResult:
 		return failure(taskpacks.Permanent(fmt.Errorf("the result is larger than %d bytes (--max-result); "+
 			"return less, or store the data elsewhere and return its location", e.cfg.MaxResult)), nil)
-	case len(result) > e.cfg.MaxInline:
+	}
+	if a.task.Tagged && !code.Tags {
+		result = rawjson.Escape(result)
+	}
+	if len(result) > e.cfg.MaxInline {
 		f := e.storeResult(a, result)
 		if f.Error == nil {
 			f.Files = returned
@@ -182,6 +194,28 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		return f
 	}
 	return &fsm.Finish{Result: result, Files: returned}
+}
+
+// withFiles makes a failure keep the files that its exception refers to.
+func withFiles(f *fsm.Finish, files *attemptFiles) *fsm.Finish {
+	f.Files, _ = files.inResult([]byte(f.Error.Exception)) // without them, the failure is still reported
+	return f
+}
+
+// argsFor returns the arguments of an attempt in the form that its code reads, or what is wrong with them.
+func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
+	if !a.task.Tagged || a.wrongInput != nil {
+		return a.args, a.checkInput(code)
+	}
+	if a.task.Step != nil { // the API could check them only without the results and items in them
+		if err := code.CheckTagged(a.args, nil); err != nil {
+			return nil, err
+		}
+	}
+	if code.Tags {
+		return a.args, nil
+	}
+	return rawjson.Plain(a.args), taskpacks.CheckPlain(a.task.Type, a.args)
 }
 
 // storeResult stores a result that is too large for the log and returns an outcome that refers to

@@ -32,8 +32,9 @@ type Catalog struct {
 
 // releaseSpecs are the task types of an installed release.
 type releaseSpecs struct {
-	index uint64                            // log index of its installation
-	specs func() map[string]*taskpacks.Spec // by name; reads them when they are first needed
+	index    uint64                            // log index of its installation
+	specs    func() map[string]*taskpacks.Spec // by name; reads them when they are first needed
+	unlisted map[string]*taskpacks.Spec        // see taskpacks.Pack.Fallback
 }
 
 type taskType struct {
@@ -85,7 +86,7 @@ func (c *Catalog) Update(nodes []*fsm.Node, packs []*fsm.Pack) {
 		compiled[taskpacks.PackOf(name)] = true
 	}
 	for _, p := range packs {
-		if taskpacks.IsScript(p.Current) && !compiled[p.Name] {
+		if taskpacks.IsScript(p.Current) && !compiled[p.Name] && !isUnlisted(p, p.Current) {
 			addCurrent(p)
 		}
 	}
@@ -111,8 +112,13 @@ func (c *Catalog) Installed() uint64 { return c.installed.Load() }
 // Spec returns the signature of a task type and the release of its pack, which is empty if the pack
 // is compiled in.
 func (c *Catalog) Spec(name string) (*taskpacks.Spec, string, bool) {
-	t, ok := (*c.types.Load())[name]
-	return t.spec, t.release, ok
+	t, ok := taskpacks.Find(*c.types.Load(), name)
+	return t.spec.For(name), t.release, ok
+}
+
+// isUnlisted reports whether a release serves only the tasks that name it.
+func isUnlisted(p *fsm.Pack, release string) bool {
+	return slices.ContainsFunc(p.GetReleases(), func(r *fsm.PackRelease) bool { return r.Release == release && r.Unlisted })
 }
 
 // updateReleases lists the installed releases. It keeps what it has already read, because a log entry
@@ -127,9 +133,15 @@ func (c *Catalog) updateReleases(packs []*fsm.Pack) {
 				releases[key] = known
 				continue
 			}
-			releases[key] = releaseSpecs{r.InstalledIndex, sync.OnceValue(func() map[string]*taskpacks.Spec {
+			var unlisted map[string]*taskpacks.Spec
+			if r.Kind == taskpacks.PackPython {
+				calls := taskpacks.CallSpec(p.Name)
+				unlisted = map[string]*taskpacks.Spec{calls.Name: calls}
+			}
+			releases[key] = releaseSpecs{index: r.InstalledIndex, unlisted: unlisted, specs: sync.OnceValue(func() map[string]*taskpacks.Spec {
 				specs := map[string]*taskpacks.Spec{}
 				for _, s := range validSpecs(infoOf(r, p.Name, c.log).Specs, c.log) {
+					s.Settings = r.Script && r.Kind == taskpacks.PackPython
 					specs[s.Name] = s
 				}
 				return specs
@@ -152,7 +164,11 @@ func (r releaseSpecs) all() map[string]*taskpacks.Spec {
 // not have it. installed is false if the cluster does not have the release.
 func (c *Catalog) SpecIn(name, release string) (spec *taskpacks.Spec, installed bool) {
 	r, installed := (*c.releases.Load())[fsm.PackKey(name, release)]
-	return r.all()[name], installed
+	spec, ok := taskpacks.Find(r.all(), name)
+	if !ok {
+		spec, _ = taskpacks.Find(r.unlisted, name)
+	}
+	return spec.For(name), installed
 }
 
 // NewerScript returns the version of a script that has the task type and that the user has run or sent
@@ -162,6 +178,10 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 	p := (*c.packs.Load())[taskpacks.PackOf(name)]
 	if c.Records != nil {
 		p = c.Records.Pack(taskpacks.PackOf(name))
+	}
+	if spec, _ := c.SpecIn(name, release); isUnlisted(p, release) || spec != nil && spec.RunsCode {
+		// Such a call was made for exactly this code, and another script may lack its function.
+		return ""
 	}
 	releases := p.GetReleases()
 	if user == "" {
@@ -182,7 +202,7 @@ func (c *Catalog) NewerScript(name, release, user string) string {
 			break
 		}
 		i := slices.IndexFunc(releases, func(r *fsm.PackRelease) bool { return r.Release == version })
-		if spec, _ := c.SpecIn(name, version); spec != nil && !releases[i].Removing {
+		if spec, _ := c.SpecIn(name, version); spec != nil && !releases[i].Removing && !releases[i].Unlisted {
 			return version
 		}
 	}

@@ -30,6 +30,10 @@ const (
 	maxInfo = 1 << 20
 )
 
+// errCallsNeedUpgrade refuses a release that older nodes would serve without checking the scope packs:write.
+var errCallsNeedUpgrade = fsm.ErrUpgradeNeeded.WithMessage("Calls of arbitrary functions need the new release on " +
+	"all nodes. Finish the upgrade of the cluster; `pytasks cluster status` shows what is missing.")
+
 // InstallerConfig configures an Installer. All fields are required, except Fault and WatchPacks.
 type InstallerConfig struct {
 	Node       string // name of this node, for errors
@@ -128,6 +132,9 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 		return httpapi.PackView{}, packError(err)
 	}
 	defer i.loader.endInstall(r)
+	if slices.ContainsFunc(info.Specs, (*taskpacks.Spec).NeedsLevel3) && i.cfg.Level() < fsm.Level3 {
+		return httpapi.PackView{}, errCallsNeedUpgrade
+	}
 	warnings := i.loader.warningsOf(r)
 	infoJSON, err := encodeInfo(info)
 	if err != nil {
@@ -150,7 +157,7 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	}
 	err = i.cfg.Queue.PackPut(fsm.WithActor(commit, actor), &fsm.PackPut{
 		Name: r.pack, Release: r.id, Version: info.Version, Digest: digest[:], Size: size, Kind: info.Kind, Info: infoJSON,
-		Script: taskpacks.IsScript(r.id),
+		Script: taskpacks.IsScript(r.id), Unlisted: i.loader.hasCalls(r),
 	})
 	if err != nil {
 		return httpapi.PackView{}, err
@@ -243,6 +250,9 @@ func (i *Installer) openNew(
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
 	}
+	if m.Calls && i.cfg.Level() < fsm.Level3 {
+		return nil, nil, errCallsNeedUpgrade
+	}
 	r := i.loader.beginInstall(m.Name, releaseOf(m, d), d, size)
 	if err := i.loader.prepare(taskpacks.WithCall(ctx, taskpacks.Call{Node: i.cfg.Node}), r, u); err != nil {
 		i.loader.endInstall(r)
@@ -298,6 +308,13 @@ func (l *Loader) warningsOf(r *release) []string {
 		return nil
 	}
 	return r.opened.Warnings
+}
+
+// hasCalls reports whether a release is a script for calls; see taskpacks.Manifest.Calls.
+func (l *Loader) hasCalls(r *release) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return r.opened != nil && r.opened.Manifest.Calls
 }
 
 func encodeInfo(info *taskpacks.PackInfo) ([]byte, error) {
@@ -401,13 +418,13 @@ func (e *busyError) Error() string {
 }
 
 // packError turns err into an httpapi.PackError, which means that the pack is wrong. It does not
-// change errors with other causes: a cancelled request, a release that was closed again, and disk
-// errors.
+// change errors with other causes: a cancelled request, a release that was closed again, an
+// unfinished upgrade, and disk errors.
 func packError(err error) error {
 	var path *fs.PathError
 	var bad *archive.Error
 	switch {
-	case errors.Is(err, context.Canceled), errors.Is(err, errNotReady):
+	case errors.Is(err, context.Canceled), errors.Is(err, errNotReady), errors.Is(err, errCallsNeedUpgrade):
 		return err
 	case errors.As(err, &path) && !errors.As(err, &bad) && !errors.Is(err, fs.ErrNotExist):
 		return err

@@ -140,7 +140,7 @@ func (l *Loader) Func(taskType, release string) (*taskpacks.Func, error) {
 	if r == nil || r.opened == nil {
 		return nil, errNotReady
 	}
-	if f := r.funcs[taskType]; f != nil {
+	if f, ok := taskpacks.Find(r.funcs, taskType); ok {
 		return f, nil
 	}
 	return nil, taskpacks.Permanent(fmt.Errorf("release %s of pack %s has no task type %s", release, r.pack, taskType))
@@ -282,6 +282,9 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	}
 	opened.Warnings = append(opened.Warnings, warnings...)
 	funcs := make(map[string]*taskpacks.Func, len(opened.Pack.Funcs))
+	if f := opened.Pack.Fallback; f != nil {
+		funcs[f.Name] = f
+	}
 	for i := range opened.Pack.Funcs {
 		funcs[opened.Pack.Funcs[i].Name] = &opened.Pack.Funcs[i]
 	}

@@ -22,13 +22,26 @@ type nodePack struct {
 	Release string `json:"release,omitempty"` // empty if the pack is compiled in
 	Status  string `json:"status,omitempty"`  // of a release: ready, preparing, failed or ineligible
 	Error   string `json:"error,omitempty"`
+
+	// Level3Specs has the specs that older nodes must not see; see taskpacks.Spec.NeedsLevel3. packsOf moves
+	// them to Specs.
+	Level3Specs []*taskpacks.Spec `json:"level3_specs,omitempty"`
 }
 
 // NodePacks returns the packs of this node and their status, as JSON for the record of the node.
 func (l *Loader) NodePacks() ([]byte, error) {
 	var list []nodePack
 	for _, info := range l.cfg.Compiled.PackInfos() {
-		list = append(list, nodePack{PackInfo: info})
+		p := nodePack{PackInfo: info}
+		p.Specs = []*taskpacks.Spec{}
+		for _, s := range info.Specs {
+			if s.NeedsLevel3() {
+				p.Level3Specs = append(p.Level3Specs, s)
+			} else {
+				p.Specs = append(p.Specs, s)
+			}
+		}
+		list = append(list, p)
 	}
 	for _, pack := range l.cfg.State.Packs() {
 		for _, r := range pack.Releases {
@@ -78,7 +91,7 @@ func packsOf(n *fsm.Node, log *slog.Logger) []nodePack {
 		log.Warn("could not read the packs of a node", "node", n.Name, "err", err)
 	}
 	for i := range packs {
-		packs[i].Specs = validSpecs(packs[i].Specs, log)
+		packs[i].Specs = validSpecs(append(packs[i].Specs, packs[i].Level3Specs...), log)
 	}
 	return packs
 }

@@ -129,10 +129,21 @@ func taskViews(specs []*taskpacks.Spec) []httpapi.PackTask {
 	out := []httpapi.PackTask{}
 	for _, s := range specs {
 		task := httpapi.PackTask{
-			Type: s.Name, Doc: s.Doc, Protected: s.Protected,
+			Type: s.Name, Doc: s.Doc, Protected: s.Protected, RunsCode: s.RunsCode,
 			Timeout: s.Timeout.Seconds(), Expires: s.Expires.Seconds(), Deadline: s.Deadline.Seconds(),
 			Cache: cacheView(s.Cache), Version: s.Version, MaxAttempts: s.MaxAttempts, RetryOn: s.RetryOn,
 			Secrets: s.Secrets, Schema: s.Schema(), Code: s.Code,
+		}
+		task.Exact = s.Exact
+		for i := range s.Params {
+			if task.Annotations == nil {
+				task.Annotations = map[string]string{}
+			}
+			if p := &s.Params[i]; p.Variadic == taskpacks.VariadicKwargs {
+				task.Annotations["**"] = s.Kwargs().String()
+			} else {
+				task.Annotations[p.Name] = p.Type.String()
+			}
 		}
 		if s.Schedule != nil {
 			task.Schedule = s.Schedule

@@ -152,6 +152,7 @@ func (d *Driver) readParts(
 	if p.args, err = refs.Parse(args); err != nil {
 		return nil, results.Wrong("%v", err)
 	}
+	p.args.Tagged = t.Tagged
 	for i := range p.items {
 		if t.Parts.GetCreated() > 0 || !p.args.HasItem() {
 			break
@@ -177,7 +178,7 @@ func (p *newParts) readItems(ctx context.Context, w *fsm.Workflow, step *fsm.Ste
 	case list.Missing && string(list.JSON) == "null": // the step before it was allowed to fail, or skipped
 		return nil
 	}
-	if p.items, err = refs.Items(list.JSON, fsm.MaxParts+1); err != nil {
+	if p.items, err = refs.ItemsIn(list.JSON, fsm.MaxParts+1, p.step.Tagged); err != nil {
 		return results.Wrong(`"each" needs a list: %v`, err)
 	}
 	if len(p.items) > fsm.MaxParts {

@@ -183,7 +183,7 @@ func (d *Driver) decideByResults(
 		return failStep(step, err.Error()), nil
 	}
 	if condition.Value != nil {
-		holds, err := d.holds(ctx, limit, w, condition)
+		holds, err := d.holds(ctx, limit, w, condition, t.Tagged)
 		if err != nil {
 			return nil, err
 		}
@@ -202,7 +202,7 @@ func (d *Driver) decideByResults(
 
 // holds reports whether the results of earlier steps meet a condition. If its path leads nowhere,
 // that is like null: {"$from": "orders", "path": "/0"} means that there is an order.
-func (d *Driver) holds(ctx context.Context, limit int, w *fsm.Workflow, c *refs.Condition) (bool, error) {
+func (d *Driver) holds(ctx context.Context, limit int, w *fsm.Workflow, c *refs.Condition, tagged bool) (bool, error) {
 	// The value itself must be small, because comparing it takes many times its size in memory.
 	value, err := d.within(limit).Fill(ctx, w, c.Value, smallInput)
 	var wrong *results.InputError
@@ -214,7 +214,11 @@ func (d *Driver) holds(ctx context.Context, limit int, w *fsm.Workflow, c *refs.
 	case err != nil:
 		return false, err
 	}
-	return c.Holds(value.JSON), nil
+	holds, err := c.HoldsIn(value.JSON, tagged)
+	if err != nil {
+		return false, results.Wrong(`"if": %v`, err)
+	}
+	return holds, nil
 }
 
 // within returns a reader that loads only results of at most limit bytes.

@@ -39,13 +39,18 @@ type Request struct {
 	Task    string          // the full name, "<pack>.main.<function>"
 	Args    json.RawMessage // a JSON object; empty means {}
 	Env     []string        // "KEY=value", environment variables for this call
+	Tags    bool            // Args may contain tags, and the worker may write them; see package rawjson
+
+	Step      bool  // other tasks may get the result
+	RunsCode  bool  // the caller may send code in Args; see taskpacks.Spec.RunsCode
+	MaxResult int64 // the largest result, in bytes; 0 if it is not known
 }
 
 // frame encodes the request. dir is the call's working directory, and tmp its folder for temporary
 // files. files are the paths of the files in the arguments. They come first, so that arguments cannot
 // pretend to be this list.
 func (r *Request) frame(dir, tmp string, files []string) []byte {
-	b := make([]byte, 4, 4+len(r.ID)+len(r.Node)+len(r.Task)+len(dir)+len(tmp)+len(r.Args)+96)
+	b := make([]byte, 4, 4+len(r.ID)+len(r.Node)+len(r.Task)+len(dir)+len(tmp)+len(r.Args)+160)
 	b = append(b, '{')
 	if len(files) > 0 {
 		list, _ := json.Marshal(files) // cannot fail for strings
@@ -57,6 +62,18 @@ func (r *Request) frame(dir, tmp string, files []string) []byte {
 	b = appendString(append(b, `,"task":`...), r.Task)
 	b = appendString(append(b, `,"dir":`...), dir)
 	b = appendString(append(b, `,"tmp":`...), tmp)
+	if r.Tags {
+		b = append(b, `,"tags":true`...)
+	}
+	if r.Step {
+		b = append(b, `,"step":true`...)
+	}
+	if r.RunsCode {
+		b = append(b, `,"runs_code":true`...)
+	}
+	if r.MaxResult > 0 {
+		b = strconv.AppendInt(append(b, `,"max_result":`...), r.MaxResult, 10)
+	}
 	between := `,"env":{`
 	for _, variable := range r.Env {
 		name, value, _ := strings.Cut(variable, "=")

@@ -15,6 +15,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/rawjson"
 )
 
 // Options configure Open.
@@ -102,6 +103,7 @@ type Pack struct {
 
 	dir    string
 	script string // Manifest.Script
+	calls  bool   // Manifest.Calls
 	host   *process.Host
 	base   interpreter
 	env    environment
@@ -152,7 +154,8 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	}
 	p := &Pack{
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
-		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, host: o.Host, base: base, env: env,
+		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
+		host: o.Host, base: base, env: env,
 	}
 	specs, err := p.describe(ctx)
 	if err != nil {
@@ -166,11 +169,17 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	}
 	p.pool = o.Host.NewPool(p.program("serve"))
 	for _, spec := range specs {
-		f := taskpacks.NewFunc(spec, p.run(&spec))
-		f.Stacks = true
-		p.Funcs = append(p.Funcs, f)
+		spec.Settings = p.script != ""
+		p.Funcs = append(p.Funcs, p.newFunc(spec))
 	}
+	p.Fallback = new(p.newFunc(*taskpacks.CallSpec(p.Name)))
 	return p, nil
+}
+
+func (p *Pack) newFunc(spec taskpacks.Spec) taskpacks.Func {
+	f := taskpacks.NewFunc(spec, p.run(&spec))
+	f.Stacks, f.Tags = true, true
+	return f
 }
 
 // Close ends each of the pack's workers as soon as it is idle, and does not wait for that. Later
@@ -224,6 +233,9 @@ func (p *Pack) program(mode string) process.Program {
 		path := cmp.Or(lookup(p.host.Env(), "PATH"), os.Getenv("PATH"))
 		vars = []string{"VIRTUAL_ENV=" + p.env.path, "PATH=" + p.env.programs() + ":" + path}
 	}
+	if p.calls {
+		vars = append(vars, "_PYTASKS_CALLS=1")
+	}
 	return process.Program{
 		Argv: []string{python, "-I", "-u", "-B", p.base.Runner, mode, p.dir, p.Name, p.script}, Env: vars,
 		Read: slices.DeleteFunc(
@@ -271,12 +283,18 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 
 func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 	return func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
-		if err := spec.Check(args); err != nil { // they may have been checked against another release
+		call, _ := taskpacks.CallFrom(ctx)
+		check := spec.CheckOpen
+		if call.Tagged {
+			check = spec.CheckTagged
+		}
+		if err := check(args, nil); err != nil { // they may have been checked against another release
 			return nil, taskpacks.Permanent(err)
 		}
-		call, _ := taskpacks.CallFrom(ctx)
-		result, err := p.pool.Call(ctx, process.Request{
-			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: spec.Name, Args: args, Env: call.Env,
+		result, err := p.pool.CallFor(ctx, workerGroup(spec, call.Owner, args), process.Request{
+			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
+			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
+			MaxResult: call.MaxResult,
 		})
 		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {
 			failed.Message += " (" + p.where(call.Node) + ")"
@@ -286,4 +304,21 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		}
 		return result, err
 	}
+}
+
+// workerGroup returns which calls may share workers with this one. Code that a caller sends can change its worker,
+// so only the same user gets that worker again, and only with the same first argument "workers".
+func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) string {
+	const maxName = 64 // bytes
+	if !spec.RunsCode {
+		return ""
+	}
+	var name []byte
+	for key, value := range rawjson.Members(args) {
+		if string(key) == "workers" {
+			name = value[:min(len(value), maxName)]
+		}
+		break
+	}
+	return owner + " " + string(name)
 }

@@ -77,6 +77,10 @@ type Sender struct {
 	Claims       *auth.Claims     // of the caller's token; nil if there is none
 	TokenProblem *problem.Problem // why the caller's token was ignored; nil if it was not
 	Task         *fsm.Task        // the running task that sent the request with its own token, or nil
+	// OwnerSendsCode means that the owner of Task has the scope packs:write.
+	OwnerSendsCode bool
+	// SendsTags means that the values in the request may contain tags; see wire.ValuesHeader.
+	SendsTags bool
 
 	Warnings []string // for the answer
 }

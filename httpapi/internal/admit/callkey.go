@@ -63,7 +63,7 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 	switch {
 	case r.isOpen == nil:
 		n.Cache = c.ForArgs(r.Args)
-	case s.rules.State == nil || s.rules.State.Level() >= fsm.Level3:
+	case s.rules.hasLevel3():
 		r.stepCache = c
 	case r.hasEach || hasRefs(r.Args):
 		s.Warn("steps of " + spec.Name + " with each or with references do not use the cache " +
@@ -91,13 +91,16 @@ func (r *Rules) CacheOf(spec *taskpacks.Spec, release string, options *fsm.Cache
 	}
 	sum := sha256.New()
 	fmt.Fprintf(sum, "%q %q", spec.Name, code)
+	if spec.Exact {
+		fmt.Fprint(sum, " exact")
+	}
 	for _, v := range r.VariablesOf(spec) {
 		// Unlike its version, this stays the same when the value is encrypted with a new secret.
 		fmt.Fprintf(sum, " %q %q %d", v.Name, v.Pack, v.ChangedMs)
 	}
 	return &fsm.StepCache{
 		Options:  &fsm.Cache{Key: sum.Sum(nil), MaxAgeMs: options.MaxAgeMs, Renew: options.Renew},
-		AnyOrder: r.passesByName(spec, release),
+		AnyOrder: r.passesByName(spec, release) && spec.Kwargs() == nil, // **kwargs shows the order
 	}
 }
 
@@ -117,13 +120,5 @@ func (r *Rules) VariablesOf(spec *taskpacks.Spec) (variables []*fsm.EnvVariable)
 // passesByName reports whether a function gets its arguments as parameters, as in Go and Python. Programs read
 // the JSON themselves, and see the order in it.
 func (r *Rules) passesByName(spec *taskpacks.Spec, release string) bool {
-	if release == "" || r.State == nil {
-		return release == ""
-	}
-	for _, installed := range r.State.Pack(fsm.PackOf(spec.Name)).GetReleases() {
-		if installed.Release == release {
-			return installed.Kind == taskpacks.PackPython
-		}
-	}
-	return false
+	return release == "" || r.kindOf(spec, release) == taskpacks.PackPython
 }

@@ -17,6 +17,7 @@ import (
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
+	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/cron"
 	"pytasks/taskpacks/forms"
@@ -105,11 +106,13 @@ func (p *Planner) Start(s *fsm.Schedule, f *fsm.ScheduleFire, now time.Time) err
 	default:
 		caller = p.Anonymous.Principal()
 	}
-	by := p.rules.For(&access.Sender{Caller: caller})
+	by := p.rules.For(&access.Sender{Caller: caller, SendsTags: s.Plan.Tagged})
 	refused := by.StartPlan(context.Background(), s.Plan, f, now)
 	switch {
 	case refused == nil:
 		return nil
+	case refused.Scope != "" && s.Owner != "":
+		return fmt.Errorf("%s does not have the scope %s any more, which this schedule needs", s.Owner, refused.Scope)
 	case refused.Code == wire.CodeForbidden && f.Task != nil:
 		return fmt.Errorf("%s may not run %s any more; to change that, run `pytasks user allow %[1]s %[2]s`",
 			s.Owner, f.Task.Type)
@@ -145,6 +148,25 @@ func (s *Submitter) StartPlan(
 		return &problem.Problem{Code: wire.CodeInvalid, Message: "The task of a schedule cannot have the option " + names[0] + "."}
 	}
 	return s.NewTask(ctx, &r, f.Task)
+}
+
+// MayRunCodeOf returns nil unless a plan has tasks whose arguments are code, which the caller may not send.
+func (s *Submitter) MayRunCodeOf(plan *fsm.SchedulePlan) *problem.Problem {
+	requests := []Request{ReadTask(plan.Task)}
+	if len(plan.Workflow) > 0 {
+		definition, _ := workflow.Parse(plan.Workflow, fsm.MaxSteps) // it was valid when it was stored
+		for _, step := range definition.Steps {
+			requests = append(requests, stepRequest(step))
+		}
+	}
+	for _, r := range requests {
+		name, _ := rawjson.Text(r.TaskType)
+		release, _ := rawjson.Text(r.Options[wire.OptionRelease])
+		if s.rules.runsCode(string(name), string(release)) {
+			return s.mayRunCode(string(name), string(release))
+		}
+	}
+	return nil
 }
 
 // newPlan returns a plan without a task.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"net/url"
 	"regexp"
 	"slices"
@@ -28,6 +27,9 @@ const MaxDepth = 100
 type Request struct {
 	TaskType, Args []byte
 	Options        [len(wire.TaskOptions)][]byte
+
+	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
+	Repeats *fsm.Task
 
 	unknown []unknownField // at most maxUnknown
 
@@ -185,15 +187,10 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 	if p != nil {
 		return p
 	}
-	if err := spec.CheckOpen(r.Args, r.isOpen); err != nil {
-		p := &problem.Problem{Code: wire.CodeInvalid, Message: err.Error()}
-		var faults *taskpacks.FaultsError
-		if errors.As(err, &faults) {
-			p.Faults = faults.Faults
-		}
+	if p := s.checkValues(r, spec, release); p != nil {
 		return p
 	}
-	n.Type, n.Release, n.Args = spec.Name, release, r.Args
+	n.Type, n.Release, n.Args, n.Tagged = spec.Name, release, r.Args, s.rules.hasLevel3()
 	if n.Files, p = s.filesIn(ctx, r.Args); p != nil {
 		return p
 	}
@@ -220,7 +217,7 @@ func (s *Submitter) SpecOf(
 	if ok {
 		// This also applies if the caller names another release. Otherwise, they could choose one
 		// from before the task was protected.
-		if p := s.mayRun(spec); p != nil {
+		if p := s.mayRun(spec, release); p != nil {
 			return nil, "", p
 		}
 	}
@@ -230,7 +227,7 @@ func (s *Submitter) SpecOf(
 			return nil, "", problem.Invalid("release", "a release of a pack is a string, such as 1.0+5e40b02c08e6")
 		}
 		if spec, p = s.specIn(ctx, name, release); p == nil {
-			p = s.mayRun(spec)
+			p = s.mayRun(spec, release)
 		}
 		return spec, release, p
 	}

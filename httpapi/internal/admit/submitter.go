@@ -53,8 +53,13 @@ type fileFinder interface {
 // catchUpLimit is how long a check waits for a release that this node does not know yet.
 const catchUpLimit = time.Second
 
-// mayRun returns nil if the caller may run tasks of a type, otherwise the reason.
-func (s *Submitter) mayRun(spec *taskpacks.Spec) *problem.Problem {
+// mayRun returns nil if the caller may run tasks of a type on a release, otherwise the reason.
+func (s *Submitter) mayRun(spec *taskpacks.Spec, release string) *problem.Problem {
+	if spec.RunsCode {
+		if p := s.mayRunCode(spec.Name, release); p != nil {
+			return p
+		}
+	}
 	switch {
 	case !spec.Protected && s.Caller.MaySubmit(spec.Name), spec.Protected && s.Caller.MayRun(spec.Name):
 		return nil

@@ -3,6 +3,7 @@ package admit
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -31,6 +32,12 @@ func (s *Submitter) NewWorkflow(ctx context.Context, object []byte) (*fsm.Workfl
 	refused := &problem.Problem{Code: wire.CodeInvalid}
 	w := &fsm.WorkflowStart{Name: definition.Name}
 	for _, step := range definition.Steps {
+		for _, value := range []*json.RawMessage{&step.Each, &step.If} {
+			var p *problem.Problem
+			if *value, p = s.asStored(*value, s.SendsTags, rawjson.Escape); p != nil {
+				return nil, p
+			}
+		}
 		n, cache, p := s.newStepTask(ctx, step)
 		switch {
 		case p == nil:
@@ -38,7 +45,7 @@ func (s *Submitter) NewWorkflow(ctx context.Context, object []byte) (*fsm.Workfl
 			return nil, p
 		default:
 			if faults == nil { // the first fault decides the status
-				refused.Code, refused.Detail, refused.Challenge = p.Code, p.Detail, p.Challenge
+				refused.Code, refused.Detail, refused.Challenge, refused.Scope = p.Code, p.Detail, p.Challenge, p.Scope
 			}
 			for _, f := range p.AsFaults() {
 				faults = append(faults, workflow.Fault{Step: step.Name, Fault: f})
@@ -71,13 +78,19 @@ func SetStepFaults(p *problem.Problem, faults []workflow.Fault) {
 	}
 }
 
-// newStepTask checks the fields that a step has in common with other tasks, and returns the task of
-// the step and its option cache.
-func (s *Submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.NewTask, *fsm.StepCache, *problem.Problem) {
+// stepRequest returns the fields that a step has in common with other tasks.
+func stepRequest(step *workflow.Step) Request {
 	request := Request{isOpen: refs.IsRef, hasEach: step.Each != nil}
 	for _, o := range step.Options {
 		request.set(o.Name, o.Value)
 	}
+	return request
+}
+
+// newStepTask checks the fields that a step has in common with other tasks, and returns the task of
+// the step and its option cache.
+func (s *Submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.NewTask, *fsm.StepCache, *problem.Problem) {
+	request := stepRequest(step)
 	faults := request.unknownInStep()
 	request.unknown = nil
 	if request.Args == nil {
@@ -101,12 +114,12 @@ func (s *Submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 		refuse(option, "steps have no "+option+": a step starts when the steps before it have finished")
 	}
 	if step.Each != nil {
-		if len(request.Args) > MaxEachArgs {
+		if exceeds(request.Args, MaxEachArgs) {
 			refuse("args", fmt.Sprintf("the args have %d bytes, but each part of the step gets a copy, so the limit is %d; "+
 				`let another step return the large values, and refer to its result with "$from"`,
 				len(request.Args), MaxEachArgs))
 		}
-		if len(step.Each) > MaxItems {
+		if exceeds(step.Each, MaxItems) {
 			refuse("each", fmt.Sprintf(`the list has %d bytes, but the limit is %d; let another step return the list, `+
 				`and refer to its result with "$from"`, len(step.Each), MaxItems))
 		}
@@ -161,7 +174,7 @@ func (r *Request) unknownInStep() (faults []taskpacks.Fault) {
 func (s *Submitter) suggestType(p *problem.Problem, value []byte) {
 	var types []string
 	for _, spec := range s.rules.Catalog.Specs() {
-		if s.mayRun(spec) == nil {
+		if s.mayRun(spec, "") == nil && !spec.IsPattern() {
 			types = append(types, spec.Name)
 		}
 	}

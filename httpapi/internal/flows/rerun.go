@@ -16,6 +16,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/httpapi/workflow"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
 )
 
 // maxReruns is how often a workflow can run again. The tasks of all its runs are kept until the
@@ -230,7 +231,10 @@ func (r *rerun) checkStep(step *fsm.RerunStep) *problem.Problem {
 		return &problem.Problem{Err: err}
 	}
 	if p == nil {
-		if err := spec.CheckOpen(args, refs.IsRef); err != nil {
+		if !t.Tagged {
+			args = rawjson.EscapeMembers(args)
+		}
+		if err := spec.CheckTagged(args, refs.IsRef); err != nil {
 			p = problem.New(wire.CodeInvalid, "its args do not fit the current release of its pack: "+err.Error())
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/taskpacks/rawjson"
 )
 
 // sendWorkflow answers with a workflow and the state of its steps.
@@ -30,7 +31,7 @@ func (a *API) sendWorkflow(c *rest.Call, w *fsm.WorkflowState, status int, resul
 			b = append(b, ',')
 		}
 		var err error
-		if b, err = a.appendStep(b, w, i, results, &left); err != nil {
+		if b, err = a.appendStep(c, b, w, i, results, &left); err != nil {
 			return nil, err
 		}
 	}
@@ -47,7 +48,9 @@ const (
 
 // appendStep writes a step of a workflow, with its result on request. left is how many bytes of
 // results the answer may still contain; appendStep reduces it.
-func (a *API) appendStep(b []byte, w *fsm.WorkflowState, i int, results bool, left *int64) ([]byte, error) {
+func (a *API) appendStep(
+	c *rest.Call, b []byte, w *fsm.WorkflowState, i int, results bool, left *int64,
+) ([]byte, error) {
 	s, state := w.Steps[i], &w.States[i]
 	t := state.Task
 	b = jsonbuf.String(append(b, `{"name":`...), s.Name)
@@ -61,7 +64,7 @@ func (a *API) appendStep(b []byte, w *fsm.WorkflowState, i int, results bool, le
 	}
 	b = jsonbuf.Strings(append(b, `,"after":`...), after)
 	if s.Condition != nil {
-		b = append(append(b, `,"if":`...), s.Condition...)
+		b = append(append(b, `,"if":`...), c.Values(s.Condition, t.GetTagged())...)
 	}
 	if s.ContinueOnFailure {
 		b = jsonbuf.Text(b, "on_failure", "continue")
@@ -89,11 +92,13 @@ func (a *API) appendStep(b []byte, w *fsm.WorkflowState, i int, results bool, le
 		b = append(tasks.AppendTaskError(b, t.Error), '}')
 	}
 	if results && t.Status == fsm.Status_SUCCESS {
-		result, err := a.smallResult(t, min(*left, maxStepResult))
+		limit := min(*left, maxStepResult)
+		result, err := a.smallResult(t, limit*rawjson.MaxGrowth)
+		result = c.Values(result, t.Tagged)
 		switch {
 		case err != nil:
 			return nil, err
-		case result == nil:
+		case result == nil, int64(len(result)) > limit:
 			b = jsonbuf.Text(b, "result_at", "/task/"+t.ID())
 		default:
 			*left -= int64(len(result))

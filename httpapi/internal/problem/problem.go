@@ -21,6 +21,7 @@ type Problem struct {
 	// For a 400, the wrong field of the body, and the Python implementation's message about it.
 	Field, Text string
 	Challenge   string            // for a 401, the WWW-Authenticate header
+	Scope       string            // for a 403, the scope that a task type needs
 	Faults      []taskpacks.Fault // for a 422, everything that is wrong with the task
 	PartFaults  any               // the faults of the steps of a workflow, or of the tasks of a batch
 

@@ -275,7 +275,7 @@ func (c *Call) decodeJSON(body []byte, depth int) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("the body: %w", err)
 	}
-	if rawjson.Depth(text) > depth {
+	if c.tooDeep(text, depth) {
 		return nil, errTooDeep
 	}
 	if !json.Valid(text) {

@@ -29,6 +29,7 @@ type Call struct {
 
 	Wait        time.Duration // ?wait=; 0 means no waiting
 	Consistency Consistency   // ?consistency=
+	Exact       bool          // values in the answer keep their tags; see Values
 
 	BodyLimit int64 // the largest body that readBody accepts; 0 means Options.MaxBody
 	Reserved  int64 // bytes of Server.largeBodies that the body takes up
@@ -45,6 +46,7 @@ type Call struct {
 }
 
 func (c *Call) handle(rt *Route) {
+	c.readValuesHeader()
 	err := c.prepare(rt)
 	reads := rt.Method == http.MethodGet || rt.Reads
 	switch {

@@ -185,7 +185,7 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c.Task = t
+	c.Task, c.OwnerSendsCode = t, c.Server.principal(u.Name, access.RightsOf(u)).May(auth.PacksWrite)
 	claims := &auth.Claims{Sub: u.Name, Allowed: []string{"*"}}
 	return claims, c.Server.principal(u.Name, claims.Rights(), access.RightsOf(u)), nil
 }

@@ -183,7 +183,7 @@ func (c *cors) setOrigin(h http.Header, origin string) bool {
 		}
 		h["Access-Control-Allow-Origin"] = []string{origin}
 	}
-	h["Access-Control-Expose-Headers"] = []string{"Location, Retry-After, " + wire.StaleHeader}
+	h["Access-Control-Expose-Headers"] = []string{"Location, Retry-After, " + wire.StaleHeader + ", " + wire.ValuesHeader}
 	return true
 }
 

@@ -34,6 +34,7 @@ type Options struct {
 	}
 	Keys     interface{ Set() *auth.KeySet }
 	CatchUp  func(context.Context) error
+	Level    func() uint32 // returns the cluster level; nil means the highest
 	TaskOf   func(token string) (t *fsm.Task, ok bool)
 	LendCPUs func(ctx context.Context, t *fsm.Task) (resume func())
 

@@ -12,6 +12,7 @@ import (
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/rawjson"
 )
 
 // Schedules are the schedules of the cluster. Errors carry the codes of package fsm.
@@ -39,7 +40,8 @@ func (a *API) view(c *rest.Call, s *fsm.Schedule, maxNext, maxLast int) wire.Sch
 		zone = time.UTC
 	}
 	v := wire.Schedule{
-		Name: s.Name, Cron: s.Plan.Cron, Timezone: zone.String(), Task: s.Plan.Task, Workflow: s.Plan.Workflow,
+		Name: s.Name, Cron: s.Plan.Cron, Timezone: zone.String(),
+		Task: c.Values(s.Plan.Task, s.Plan.Tagged), Workflow: c.Values(s.Plan.Workflow, s.Plan.Tagged),
 		Missed: s.Plan.Missed, Overlap: s.Plan.Overlap, Paused: s.Paused, Pack: s.Plan.Pack, Owner: s.Owner,
 		Problem: s.Problem(), NextRuns: []time.Time{}, LastRuns: []wire.ScheduleRun{},
 	}
@@ -164,6 +166,7 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 	if p := a.Rules.For(&c.Sender).StartPlan(c.Request.Context(), plan, new(fsm.ScheduleFire), c.Server.Now()); p != nil {
 		return nil, p
 	}
+	plan.Tagged = c.Exact && (rawjson.HasTags(plan.Task) || rawjson.HasTags(plan.Workflow))
 	put := &fsm.SchedulePut{Name: change.Name, Plan: plan, Owner: c.Caller.Sub}
 	c.CatchUp()
 	if old := a.Schedules.Schedule(change.Name); old != nil {
@@ -266,6 +269,11 @@ func (a *API) setPaused(c *rest.Call, paused bool) (any, error) {
 	s, err := a.scheduleToChange(c)
 	if err != nil {
 		return nil, err
+	}
+	if !paused && s.Plan.Pack == "" {
+		if p := a.Rules.For(&c.Sender).MayRunCodeOf(s.Plan); p != nil {
+			return nil, p
+		}
 	}
 	return a.sendSchedulePut(c, &fsm.SchedulePut{
 		Name: s.Name, Plan: s.Plan, Owner: s.Owner, Paused: paused, Version: s.Version,

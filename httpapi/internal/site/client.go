@@ -89,7 +89,7 @@ func (s *clients) latestTyped() (*clientVersion, error) {
 	}
 	specs := slices.DeleteFunc(slices.Clone(catalog.Specs()), func(spec *taskpacks.Spec) bool {
 		_, release, _ := catalog.Spec(spec.Name)
-		return taskpacks.IsScript(release) // scripts change all the time, and their authors have them
+		return spec.IsPattern() || taskpacks.IsScript(release) // scripts change all the time, and their authors have them
 	})
 	stubs := client.Stubs(specs)
 	wheel, err := client.NewWheel(s.program, stubs, catalog.Installed())

@@ -102,6 +102,9 @@ func writeDocument(s *rest.Server, catalog admit.Catalog, kind documentKind) ([]
 	if kind.types {
 		ids := map[string]bool{}
 		for _, spec := range catalog.Specs() {
+			if spec.IsPattern() { // it has no path of its own
+				continue
+			}
 			op, err := typeOperation(run, spec, ids)
 			if err != nil {
 				return nil, err
@@ -152,6 +155,10 @@ func typeOperation(run openapi.Operation, spec *taskpacks.Spec, taken map[string
 			return op, fmt.Errorf("schema of the result of %s: %w", spec.Name, err)
 		}
 		op.Answers = withResult(op.Answers, result)
+	}
+	if spec.RunsCode {
+		op.Anonymous = false
+		op.Doc = strings.TrimPrefix(op.Doc+"\n\nThis task runs code that you send: you need the scope packs:write.", "\n\n")
 	}
 	if spec.Protected {
 		op.Anonymous = false

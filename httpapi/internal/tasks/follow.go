@@ -8,11 +8,13 @@ import (
 	"net/http"
 	"unicode/utf8"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/rawjson"
 )
 
 // This file sends what a task prints and yields, also while the task runs.
@@ -85,7 +87,17 @@ var ErrNoItems = errors.New("the result of the task is not a list")
 func (a *API) taskItems(c *rest.Call) (any, error) {
 	return a.followTask(c, rest.TypeLines, func(ctx context.Context, id string, follow bool, out *rest.Stream) error {
 		last := uint32(0)
+		var stored *fsm.Task // read only if it matters how its items are stored
 		t, err := a.Tasks.Items(ctx, id, follow, func(attempt uint32, lines []byte) error {
+			if rawjson.MayNeedEscape(lines) {
+				if stored == nil {
+					var err error
+					if stored, err = a.Tasks.Task(ctx, id, rest.Default); err != nil {
+						return err
+					}
+				}
+				lines = c.Values(lines, stored.Tagged)
+			}
 			b := c.Buf[:0]
 			if last != 0 && attempt != last {
 				b = append(jsonbuf.Int(append(b, `{"attempt":`...), int64(attempt)), "}\n"...)

@@ -72,7 +72,7 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	if p != nil || err != nil {
 		return nil, p, err
 	}
-	request := admit.Request{TaskType: jsonbuf.Quoted(old.Type), Args: args}
+	request := admit.Request{TaskType: jsonbuf.Quoted(old.Type), Args: args, Repeats: old}
 	release := a.releaseFor(c, old)
 	if release != "" {
 		request.Options[wire.OptionRelease] = jsonbuf.Quoted(release)

@@ -157,7 +157,7 @@ func (a *API) listTypes(c *rest.Call) (any, error) {
 		}
 		b = jsonbuf.String(b, spec.Name)
 		b = append(b, `:{"require_authorization":`...)
-		b = strconv.AppendBool(b, spec.Protected)
+		b = strconv.AppendBool(b, spec.Protected || spec.RunsCode)
 		b = append(b, `,"args":{`...)
 		for j := range spec.Params {
 			if j > 0 {

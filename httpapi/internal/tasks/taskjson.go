@@ -12,6 +12,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/taskpacks/rawjson"
 )
 
 // This file writes tasks as JSON. Large args and results stay on disk until they are sent:
@@ -32,6 +33,9 @@ type gap struct {
 	at   int       // offset in Call.Buf
 	blob *fsm.Blob // nil if it is a list
 	list *fsm.Task // a workflow step with parts: the list of their results belongs here
+
+	tagged    bool // see rest.Call.Values
+	converted bool // the value is sent in another form than it is stored, so its size is not known
 }
 
 // appendTask writes a task with all its fields, but the args only on request. It leaves out fields
@@ -57,7 +61,7 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = AppendTaskError(b, t.Error)
 		b = jsonbuf.Text(b, "traceback", t.Error.Traceback)
 		if t.Error.Exception != "" {
-			b = append(append(b, `,"exception":`...), t.Error.Exception...)
+			b = append(append(b, `,"exception":`...), e.Values([]byte(t.Error.Exception), t.Tagged)...)
 		}
 		b = append(b, '}')
 	}
@@ -85,7 +89,11 @@ type shownFields struct {
 func (e *encoder) appendSummary(b []byte, t *fsm.Task, show shownFields) []byte {
 	b = e.appendHead(b, t, show.args, show.result && t.Parts == nil) // the parts are in the list, with their results
 	if show.preview {
-		text := t.Args[:min(len(t.Args), previewBytes)]
+		text := t.Args
+		if t.Tagged {
+			text = rawjson.Readable(text)
+		}
+		text = text[:min(len(text), previewBytes)]
 		b = jsonbuf.Text(b, "preview", strings.ToValidUTF8(string(text), ""))
 	}
 	b = e.appendFields(b, t)
@@ -123,24 +131,24 @@ func (e *encoder) appendHead(b []byte, t *fsm.Task, args, result bool) []byte {
 		b = append(b, `,"result":`...)
 		switch {
 		case t.ResultBlob != nil:
-			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ResultBlob})
+			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ResultBlob, tagged: t.Tagged})
 		case t.Status != fsm.Status_SUCCESS:
 			b = append(b, "{}"...)
 		case t.Parts != nil:
-			e.gaps = append(e.gaps, gap{at: len(b), list: t})
+			e.gaps = append(e.gaps, gap{at: len(b), list: t, tagged: t.Tagged})
 		case len(t.Result) == 0:
 			b = append(b, "null"...)
 		default:
-			b = append(b, t.Result...)
+			b = append(b, e.Values(t.Result, t.Tagged)...)
 		}
 	}
 	b = jsonbuf.Text(b, "type", t.Type)
 	if args {
 		b = append(b, `,"args":`...)
 		if t.ArgsBlob != nil {
-			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ArgsBlob})
+			e.gaps = append(e.gaps, gap{at: len(b), blob: t.ArgsBlob, tagged: t.Tagged})
 		}
-		b = append(b, t.Args...)
+		b = append(b, e.Values(t.Args, t.Tagged)...)
 	}
 	return b
 }
@@ -306,12 +314,12 @@ func (e *encoder) sendTasks(status int, b []byte) (any, error) {
 }
 
 // gapBytes returns the size of the blobs that belong in the gaps. known is false if there are also
-// lists, whose size is not known before they are sent.
+// lists or converted values, whose size is not known before they are sent.
 func (e *encoder) gapBytes() (size int64, known bool) {
 	known = true
 	for _, g := range e.gaps {
 		size += g.blob.GetSize()
-		known = known && g.blob != nil
+		known = known && g.blob != nil && !g.converted
 	}
 	return size, known
 }
@@ -330,7 +338,7 @@ func (e *encoder) openBlobs() (blobs []io.Reader, closeBlobs func(), err error) 
 		}
 		cancel()
 	}
-	for _, g := range e.gaps {
+	for i, g := range e.gaps {
 		open := func() (io.ReadCloser, error) { return e.tasks.Tasks.Blob(ctx, g.blob) }
 		if g.list != nil {
 			open = func() (io.ReadCloser, error) { return e.tasks.Tasks.Result(ctx, g.list) }
@@ -340,7 +348,13 @@ func (e *encoder) openBlobs() (blobs []io.Reader, closeBlobs func(), err error) 
 			closeBlobs()
 			return nil, nil, err
 		}
-		blobs, opened = append(blobs, r), append(opened, r)
+		opened = append(opened, r)
+		values, converted, err := e.ValuesReader(r, g.tagged)
+		if err != nil {
+			closeBlobs()
+			return nil, nil, err
+		}
+		blobs, e.gaps[i].converted = append(blobs, values), converted
 	}
 	return blobs, closeBlobs, nil
 }
