@@ -172,6 +172,9 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	if err == nil && a.Result != nil {
 		a.Result, fileErr = w.files.collect(a.Result) // now, because the folders are removed below
 	}
+	if err == nil && a.Result == nil && a.Error != nil && len(a.Error.Exception) > 0 {
+		a.Error.Exception, fileErr = w.files.collect(a.Error.Exception) // an Executor's other results
+	}
 	if err == nil && a.Result == nil && a.Error == nil {
 		err = badFrame("%w: it has neither a result nor an error", errFrame)
 	}
