@@ -1,5 +1,6 @@
 """Imports a pack or a script, and collects its tasks."""
 
+import json
 import os
 import sys
 
@@ -84,6 +85,21 @@ class Pack:
         self.is_loaded = False
         self.tasks = {}
         self.warnings = []
+        self.has_calls = False  # whether an Executor has sent it
+        self._variables = None
+
+    def variables(self):
+        """Returns the pytasks._program.state.Variables of this worker."""
+        if self._variables is None:
+            from pytasks._program.state import Variables
+
+            self._variables = Variables()
+        return self._variables
+
+    def prepare(self, settings):
+        """Gives the modules the caller's settings for the next call. settings is its argument $settings, or None."""
+        if settings is not None or self._variables is not None:
+            self.variables().prepare(settings)
 
     def load(self, warn=False):
         """Imports the pack and collects its tasks. With warn, it also imports files whose tasks a worker finds later,
@@ -172,6 +188,20 @@ class Script(Pack):
 
     shown_folder = ""
 
+    def __init__(self, folder, name, script):
+        super().__init__(folder, name, script)
+        try:
+            with open(os.path.join(folder, "package.json"), "rb") as file:
+                manifest = json.load(file)
+        except (OSError, ValueError):
+            manifest = {}
+        self.has_calls = bool(manifest.get("calls"))
+        self.modules.plans = manifest.get("plans", {})
+        if "left_out" in manifest:
+            from pytasks._program.loader import LeftOut
+
+            sys.meta_path.append(LeftOut(manifest["left_out"]))
+
     def import_tasks(self):
         from pytasks._workdir import open_for
 
@@ -185,7 +215,11 @@ class Script(Pack):
             self.workdir.keep_changes()
         with open(os.path.join(self.folder, self.script), "rb") as file:
             _logs.configure_as_main(file.read())
-        if not self.tasks:
+        if self.has_calls:
+            from .calls import add_spec
+
+            add_spec(self)
+        elif not self.tasks:
             raise PackError(
                 "%s has no tasks: add the decorator @task (from pytasks import task) to a function at its top level"
                 % self.script

@@ -1,22 +1,25 @@
-"""Finds the files that a script needs: the modules that it imports from its own folder, and the files in its
-include list (see included).
+"""Finds the files that a script needs: the modules that it imports from its own folder and from the rest of its
+project, the data of their packages, and the files in its include list (see included).
 
 It reads the source and runs nothing. So "python sim.py" and "pytasks run sim.py" find the same files."""
 
 import ast
 import glob
 import os
+import re
 import sys
 import time
 
 from ._header import script_header
 from ._parts import is_main_check
+from ._program import project
+from ._program.notes import tell
 from ._stdlib import hidden_by, modules_in
 from ._text import decode_source
 
 METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
 FILE_CLOCK = 20_000_000  # ns; the times of files may advance only this often
-PACKAGE_FOLDERS = ("site-packages", "dist-packages")
+DATA_CHECK = 1_000_000_000  # ns; how often to look for changes in the data of packages, which may be many files
 
 
 class Files:
@@ -36,9 +39,15 @@ class Files:
         self.included = set()  # the paths that match it
         self.states, self.read_at = {}, 0  # the result of read_states before the files were read, and its time in ns
         self.libraries = set()  # names that mean a library, although a module beside the script has them
+        self.roots = []  # more folders with modules, for a script that does not run in this process
+        self.elsewhere = {}  # the full paths of the files that are not below base, by path
+        self.left_out = {}  # why some modules of the project are not sent, by name
+        self.required = set()  # the script's dependencies, as names of modules
+        self.data, self.data_read_at = {}, 0  # the state of each data file of a package, and the time of that in ns
 
-    def add_script(self, name, source=None):
-        """Adds a script and everything that it needs. source is for a script that is no file."""
+    def add_script(self, name, source=None, modules=()):
+        """Adds a script and everything that it needs. source is for a script that is no file. modules are the names
+        of more modules to add."""
         self.script, self.file = name, os.path.join(self.folder, name)
         if source is None:
             source = self.add(name)
@@ -54,19 +63,102 @@ class Files:
         self.states = self.read_states()
         for pattern in self.patterns:
             self.add_pattern(pattern)
-        todo = [path]
+        self.required = required_by(text, path)
+        self.add_modules([*self.names_in(path), *modules])
+        self.add_packages()
+
+    def names_in(self, path):
+        """Returns the modules that a file needs. Its own name is for the packages above it."""
+        names = imported_modules(self.contents[path], path, path == self.script)
+        return [*names, path[:-len(".py")].replace("/", ".")]
+
+    def add_modules(self, names):
+        """Adds the modules of the project that some names mean, and those that they import."""
+        todo, seen = list(names), set()
         while todo:
-            path = todo.pop()
-            names = list(imported_modules(self.contents[path], path, path == self.script))
-            for name in names + [path[:-len(".py")].replace("/", ".")]:  # its own name is for the packages above it
-                for found in self.find(name):
-                    if found not in self.contents:
-                        self.add(found)
-                        todo.append(found)
+            name = todo.pop()
+            if name not in seen:
+                seen.add(name)
+                for path in [*self.find(name), *self.find_elsewhere(name)]:
+                    if path not in self.contents:
+                        self.add(path)
+                        todo += self.names_in(path)
+
+    def find_elsewhere(self, name):
+        """Returns the files of a module that find does not see, as in src/ or in an editable install."""
+        top = name.partition(".")[0]
+        if not all(name.split(".")) or top == "pytasks" or top in self.left_out or top.lower() in self.required:
+            return []
+        if any(path not in self.elsewhere for path in self.find(top)) and name not in sys.modules:
+            return []  # the package is beside the script
+        found = list(project.find_module(name, [*self.roots, self.folder]))
+        compiled = [full for path, full in found if not path.endswith(".py")]
+        if found and found[0][0].endswith("/__init__.py") and not self.path_of(found[0][1]):
+            package = os.path.dirname(found[0][1])
+            if not project.is_too_wide(package) and not full_in(package, self.base):
+                compiled += [full for full in project.files_in(package) if is_extension(full)]
+        if compiled:
+            self.left_out[top if found[0][1] not in map(self.full_path, self.find(top)) else name] = (
+                "it is not sent, because %s is compiled for one platform: build a wheel, and list it in the script's"
+                " dependencies, or install it on the nodes" % os.path.basename(compiled[0])
+            )
+            return []
+        near = set(map(self.full_path, self.find(name))) | {self.file}
+        found = [(path, full) for path, full in found if full not in near and path not in self.contents]
+        self.elsewhere.update(found)
+        return [path for path, _ in found]
+
+    def add_packages(self):
+        """Adds what the code of packages finds without an import statement: data files, and modules by their names."""
+        for top in sorted({path.partition("/")[0] for path in self.contents if "/" in path} - {".."}):
+            code = {path: text for path, text in self.contents.items() if path.startswith(top + "/")}
+            code = {path: text for path, text in code.items() if path.endswith(".py") and path not in self.included}
+            is_elsewhere = any(path in self.elsewhere for path in code)
+            if not code or not is_elsewhere and top + "/__init__.py" not in code:
+                continue
+            text = b"\n".join(code.values())
+            has_data, has_plugins = project.READS_DATA.search(text), project.IMPORTS_BY_NAME.search(text)
+            folders = {self.full_path(path)[:-len(path) + len(top)] for path in code} if has_data or has_plugins else ()
+            for folder in sorted(folder for folder in folders if not project.is_too_wide(folder)):
+                for full in project.files_in(folder):
+                    path = top + full[len(folder):].replace(os.sep, "/")
+                    if path in self.contents or project.PRIVATE_FILE.fullmatch(os.path.basename(full)):
+                        continue
+                    if full.endswith(".py") and has_plugins and is_elsewhere:
+                        self.add_modules([re.sub(r"(/__init__)?\.py$", "", path).replace("/", ".")])
+                    elif has_data and not full.endswith((".py", *project.COMPILED)):
+                        # A package around the script may also hold its output, so there the code must name the file.
+                        if is_elsewhere or os.path.basename(full).encode() in text:
+                            self.add_data(path, full)
+        self.data_read_at = time.time_ns()
+
+    def add_data(self, path, full):
+        info = os.stat(full)
+        if info.st_size + sum(map(len, self.contents.values())) > self.max_size * 0.9:
+            tell("%s is not sent, because the script would be larger than %d MB: pass it as an argument, such as"
+                 ' File("%s")' % (path, self.max_size >> 20, os.path.basename(path)))
+            return
+        if full != self.full_path(path):
+            self.elsewhere[path] = full
+        self.data[full] = info.st_mtime_ns, info.st_size
+        self.add(path)
+
+    def full_path(self, path):
+        return self.elsewhere.get(path) or os.path.normpath(os.path.join(self.base, path))
+
+    def path_of(self, full):
+        """Returns the path of a file in the archive, or "" if it is not there."""
+        return next((path for path in self.contents if self.full_path(path) == full), "")
+
+    def names_of_script(self):
+        """Returns the names under which a worker may import the script: see Modules.script_module."""
+        *folders, stem = self.script[:-len(".py")].split("/")
+        stems = stem, re.sub(r"\W|^(?=\d)", "_", stem) + "_script"
+        return {".".join([*parents, stem]) for stem in stems for parents in (folders, [])} - sys.modules.keys()
 
     def add(self, path):
         """Adds a file and returns its content."""
-        full = os.path.normpath(os.path.join(self.base, path))
+        full = self.full_path(path)
         content = self.imported.get(full)
         size = os.path.getsize(full) if content is None else len(content)
         if size + sum(map(len, self.contents.values())) > self.max_size:
@@ -120,12 +212,16 @@ class Files:
     def has_new_data(self):
         """Reports whether the included files may have changed since they were read. A local call would see that."""
         is_recent = any(abs(self.read_at - changed) < FILE_CLOCK for changed, _ in self.states.values())
+        if self.data and time.time_ns() - self.data_read_at > DATA_CHECK:
+            if any(state_of(full) != state for full, state in self.data.items()):
+                return True
+            self.data_read_at = time.time_ns()
         return is_recent or self.read_states() != self.states
 
     def code(self):
         """Returns the contents of the Python files, by their full paths."""
         paths = [path for path in self.contents if path.endswith(".py")]
-        return {os.path.normpath(os.path.join(self.base, path)): self.contents[path] for path in paths}
+        return {self.full_path(path): self.contents[path] for path in paths}
 
     def find(self, name):
         """Yields the files of a module and of the packages that contain it, if they are beside the script or
@@ -137,7 +233,7 @@ class Files:
         is_beside = inside and not self.in_package and parts[0] not in self.libraries and parts[0] != inside[0]
         if is_beside and self.exists(inside + parts[:1]):
             parts = inside + parts
-        if os.path.basename(self.base) in PACKAGE_FOLDERS and parts[0] != self.script.split("/")[0]:
+        if os.path.basename(self.base) in project.PACKAGE_FOLDERS and parts[0] != self.script.split("/")[0]:
             return  # the script is part of an installed package, and the others there are not part of it
         for end in range(1, len(parts) + 1):
             path = "/".join(parts[:end])
@@ -153,6 +249,26 @@ class Files:
         """Reports whether there is a module or package."""
         path = os.path.join(self.base, *parts)
         return os.path.isfile(path + ".py") or os.path.isdir(path)
+
+
+def state_of(file):
+    info = os.stat(file) if os.path.exists(file) else None
+    return info and (info.st_mtime_ns, info.st_size)
+
+
+def full_in(path, folder):
+    return (path + os.sep).startswith(os.path.join(folder, ""))
+
+
+def is_extension(file):
+    return file.endswith((".so", ".pyd"))
+
+
+def required_by(source, path):
+    """Returns the dependencies in the header of a script. The nodes install them, even if the project has them."""
+    listed = script_header(source, path).get("dependencies")
+    texts = [text for text in listed if isinstance(text, str)] if isinstance(listed, list) else []
+    return {re.match(r"[\w.-]*", text.strip()).group().lower().replace("-", "_") for text in texts}
 
 
 def base_of(folder, source, name):
@@ -220,8 +336,8 @@ def included(source, path):
     table = tools.get("pytasks", {}) if isinstance(tools, dict) else {}
     if not isinstance(table, dict):
         raise ValueError("%s: tool.pytasks must be a table: write [tool.pytasks] in a line of its own" % path)
-    for key in table.keys() - {"include"}:
-        print("pytasks: %s: [tool.pytasks] has no setting %s, only include" % (path, key), file=sys.stderr)
+    for key in table.keys() - {"include", "exact"}:
+        print("pytasks: %s: [tool.pytasks] has no setting %s, only include and exact" % (path, key), file=sys.stderr)
     patterns = table.get("include", [])
     if not isinstance(patterns, list) or not all(isinstance(pattern, str) and pattern for pattern in patterns):
         raise ValueError('%s: include: use a list of patterns, such as ["data/*.csv"]' % path)

@@ -39,6 +39,7 @@ class Modules:
         self.members: Set[str] = set()  # modules whose plain name means a library: see find_members
         self.names: Dict[str, List[str]] = {}  # under which each file was imported, by its path
         self.files: Dict[str, str] = {}  # files that Python would not find by their names, by name
+        self.plans: Dict[str, Any] = {}  # for files that are not simply run, by path: see _program/loader.py
 
     def install(self) -> None:
         """Makes it possible to import the pack."""
@@ -111,8 +112,14 @@ class Modules:
         first = next((other for other in names if other in sys.modules), None)
         if first is not None and name not in sys.modules:  # otherwise, it is being reloaded
             spec.loader = Alias(name, spec.origin, first)
-        elif name not in names:
+            return spec
+        if name not in names:
             names.append(name)
+        inside = os.path.relpath(spec.origin, self.folder).replace(os.sep, "/") if self.plans else ""
+        if self.plans.get(inside):
+            from ._program.loader import Loader
+
+            spec.loader = Loader(name, spec.origin, inside, self.plans[inside])
         return spec
 
     def redirect_imports(self) -> None:

@@ -12,6 +12,7 @@ import os
 import re
 import sys
 
+from . import _project
 from ._runtime import original, sources, started
 
 MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives up to 64 MiB
@@ -23,18 +24,20 @@ INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
 class Script:
     """One version of a script."""
 
-    def __init__(self, name, path, files, version=None, included=()):
+    def __init__(self, name, path, files, version=None, included=(), extra=None):
         """path is that of the script in files, which maps paths to contents. With a version, the cluster installs
-        the script like any other pack. included are the paths that match its include list."""
+        the script like any other pack. included are the paths that match its include list. extra has more fields
+        for the manifest."""
         import hashlib  # not at the top: tasks that call other tasks load this file, but need no hashes
 
-        manifest = {"name": name, "script": path, **({"version": version} if version else {})}
+        manifest = {"name": name, "script": path, **({"version": version} if version else {}), **(extra or {})}
         data = sorted(path for path in included if not path.endswith(".whl"))
         if data:
             manifest["include"] = data  # for the working directory of its tasks: see _workdir.py
         if "package.json" in files:
             raise ValueError("%s: a script cannot include a file package.json beside it: rename it" % path)
         self.name, self.path, self.source = name, path, files[path]
+        self.exact = _project.is_exact(files.get, path)
         self.checked = set()  # functions whose settings were compared, and tasks whose wrappers were checked
         self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
@@ -105,6 +108,11 @@ def locate(task):
     return type, script.release
 
 
+def settings_for(task, queue):
+    """Returns the argument $settings for a call of a pytasks._task.Task as JSON, or "" if it needs none."""
+    return ""
+
+
 def check_wrapper(task, checked, source=None):
     """Raises a TypeError if a program calls a task through a decorator that the cluster would leave out."""
     if task.is_copy and task not in checked:
@@ -143,7 +151,7 @@ class Imported:
 
     def __init__(self, files):
         self.files = files
-        self.paths = [os.path.join(files.base, *path.split("/")) for path in files.contents]
+        self.paths = [files.full_path(path) for path in files.contents]
         self.times = self.read_times()
         paths, modules = set(self.paths), list(sys.modules.items())
         self.specs = {name: module.__spec__ for name, module in modules if getattr(module, "__file__", None) in paths}
@@ -201,26 +209,30 @@ class CellScript:
 
         self.fn, self.cells = fn, Cells(fn)
         files = read_files(CELLS + ".py", self.cells.source.encode())
-        self.script = Script(CELLS, CELLS + ".py", files.contents, included=files.included)
+        self.script = make_script(files, name=CELLS)
         self.imported = Imported(files)
 
     def is_outdated(self):
         return self.imported.is_outdated() or self.imported.files.has_new_data() or self.cells.is_outdated()
 
 
-def read_files(file, source=None, in_package=False, code=None):
+def read_files(file, source=None, in_package=False, code=None, modules=(), roots=()):
     """Returns the Files of a script. source is the code of a script that is not in a file. code has contents to use
-    instead of those on the disk, by path."""
+    instead of those on the disk, by path. modules are the names of more modules to send, and roots more folders to
+    search."""
     from ._imports import Files
 
     folder, name = os.path.split(os.path.abspath(file))
     files = Files(folder, MAX_SIZE, code or ({} if AUTORELOAD in sys.modules else sources), in_package)
-    files.add_script(name, source)
+    files.roots = list(roots)
+    files.add_script(name, source, modules)
     return files
 
 
-def make_script(files, version=None):
-    return Script(pack_name(files.file), files.script, files.contents, version, files.included)
+def make_script(files, version=None, name=None, extra=None):
+    contents = {**files.contents, **_project.files_for(files.folder)}
+    extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {})}
+    return Script(name or pack_name(files.file), files.script, contents, version, files.included, extra)
 
 
 def pack_name(file):
@@ -253,8 +265,10 @@ def zip_of(files):
 
 def main(file, version=None):
     """Prints the name and the release of a script as a line of JSON, then its archive."""
+    from ._program.project import likely_roots
+
     try:
-        script = make_script(read_files(file), version)
+        script = make_script(read_files(file, roots=likely_roots(os.path.abspath(file))), version)
     except (OSError, ValueError, SyntaxError) as err:
         sys.exit(str(err))
     header = json.dumps({"name": script.name, "release": script.release})

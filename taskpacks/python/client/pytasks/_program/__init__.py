@@ -1,0 +1,69 @@
+"""Decides which code and which variables of a program reach the worker.
+
+Code travels as source, in a script (see _script.py). A worker imports it, but the import does not give it what the
+caller has computed since: options from the command line, or values that the main block has changed. So a call also
+carries the global variables that its functions use.
+
+    project.py      finds the program's own modules, wherever they are
+    definitions.py  takes definitions out of a notebook, or out of a script that must not run
+    reach.py        finds the variables that a function uses
+    origins.py      finds out whether the worker's import gives a variable the same value
+    calls.py        puts these together for an Executor, whose variables are pickled
+    settings.py     does so for @task, whose variables must be data
+    loader.py and state.py are the worker's side
+
+Workers import this file to look up classes, so it imports little."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from .. import _runtime
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import ModuleType
+    from typing import Any, Dict, Optional
+
+NOTEBOOK = "notebook"  # the name of scripts from notebooks
+SCRIPT_PACKAGE = "pytasks_script."  # see _modules.SCRIPT
+
+
+class NoSource(ValueError):
+    """Python has not kept the source of a function or class."""
+
+
+def module_for(name: str, load: bool = False) -> Optional[ModuleType]:
+    """Returns the module that the other side calls name, on a worker or in the caller. If it is not loaded, the result
+    is None, unless load allows importing it."""
+    pack = getattr(_runtime.runtime, "pack", None)
+    if pack is None:
+        if name.startswith(SCRIPT_PACKAGE):
+            name = name[len(SCRIPT_PACKAGE):]
+        if name in _runtime.main_names or is_main(name):
+            name = "__main__"
+    elif pack.script and name == "__main__":
+        name = pack.modules.script_module()
+    elif name.partition(".")[0] in pack.modules.hiding:
+        own = pack.modules.package + "." + name
+        name = own if load or own in sys.modules else name
+    if load and name not in sys.modules:
+        __import__(name)
+    return sys.modules.get(name)
+
+
+def is_main(name: str) -> bool:
+    """Reports whether a worker would import this program's main module under a name."""
+    main = sys.modules.get("__main__")
+    file = getattr(main, "__file__", None)
+    if not file:
+        return name == NOTEBOOK and name not in sys.modules
+    other = getattr(sys.modules.get(name), "__file__", file)
+    return other == file and (os.sep + os.path.splitext(file)[0]).endswith(os.sep + name.replace(".", os.sep))
+
+
+def apply(state: Dict[str, Dict[str, Any]]) -> None:
+    """Gives a worker the variables in Program.state."""
+    pack = getattr(_runtime.runtime, "pack")
+    pack.variables().apply(state)

@@ -1,0 +1,253 @@
+"""The code and the variables for the calls of an Executor.
+
+A function sees what it would see in a forked process. So all variables that it uses travel, with these exceptions,
+which the worker's import makes by itself: what cannot be pickled, what describes the machine, and large tables that
+nothing changes."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+import threading
+import types
+from typing import Any, Iterable
+
+from .. import _runtime, _script
+from . import NOTEBOOK, NoSource, project
+from .definitions import Definitions, header_in, main_block
+from .notes import tell
+from .origins import MACHINE_VARIABLE, Origins, environment_in, is_code
+from .reach import UNSET, Reach, Scope, Variable
+from .sources import Source, file_of, is_own, own_scopes
+from .syntax import first_line
+from .values import fingerprint, is_per_process, looks_secret, reference_to, secret_in
+
+LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
+MAX_PROGRAMS = 64  # how many are kept for the next call
+
+__all__ = ["NoSource", "Program", "program_of"]
+
+
+def program_of(objects: Iterable[object]) -> Program:
+    """Returns the Program for the functions and classes that a pickle names."""
+    objects = tuple(objects)
+    key = tuple(map(id, objects))  # the Program keeps the objects, so that their ids stay taken
+    with _lock:
+        program = _programs.get(key)
+        if program is None or program.is_outdated():
+            program = _programs[key] = Program(objects)
+            if len(_programs) > MAX_PROGRAMS:
+                del _programs[next(iter(_programs))]
+        return program
+
+
+_programs: dict[tuple[int, ...], Program] = {}
+_lock = threading.RLock()
+
+
+class Program:
+    """What a worker needs to run some functions."""
+
+    def __init__(self, objects: tuple[object, ...]) -> None:
+        self.objects, self.main = objects, vars(sys.modules["__main__"])
+        self.in_task = hasattr(_runtime.runtime, "pack")
+        self.reach = Reach(is_own)
+        self.reach.add(objects)
+        self.cell_count = len(self.main.get("In", ())) if not file_of(self.main) else 0
+        self.block: list[ast.stmt] | None = None  # what has run below the main guard, if the worker imports the script
+        self.definitions: Definitions | None = None  # those of the main module
+        self.files: _script.Imported | None = None
+        self.script: Any = None  # a Script; inside a task, calls use the release of that task
+        uses_main = "__main__" in self.reach.scopes
+        if uses_main and file_of(self.main):
+            self.block = main_block(Source(self.main, False).cells[0], current_line(self.main))
+        self.origins = Origins(is_own, lambda scope: scope is not self.main or self.block is not None)
+        self.origins.watch(self.reach.scopes.values())
+        if not self.in_task:
+            self.script = self.make_script()
+        self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
+        self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
+        self.environment = self.read_environment()
+
+    def is_outdated(self) -> bool:
+        """Reports whether the program has other code now, or variables that may lead to other code."""
+        for variable, known in self.known:
+            if identity(variable.read()) is not known:
+                return True
+        if self.cell_count and self.cell_count != len(self.main.get("In", ())):
+            return True
+        return self.files is not None and (self.files.is_outdated() or self.files.files.has_new_data())
+
+    @property
+    def state(self) -> dict[str, dict[str, Any]]:
+        """The variables as they are now, by module and name. The module "" has the environment variables."""
+        state: dict[str, dict[str, Any]] = {}
+        for variable in self.sent:
+            value = variable.read()
+            state.setdefault(variable.module, {})[variable.name] = value
+        for name in self.environment:
+            state.setdefault("", {})[name] = os.environ.get(name)
+        return state
+
+    def make_script(self) -> _script.Script:
+        file = file_of(self.main) if is_own(self.main) else ""
+        source, plan = self.main_source(file)
+        name = file or NOTEBOOK + ".py"
+        if not is_own(self.main):  # as with pytest
+            others = [scope for scope in self.reach.scopes.values() if file_of(scope)]
+            name = "calls.py" if not others else _script.pack_name(file_of(others[0])) + "_calls.py"
+        modules = [name for name in self.reach.scopes if name != "__main__"]
+        modules += [module for module in map(module_name, self.objects) if module not in ("", "__main__")]
+        files = _script.read_files(name, source, modules=sorted(set(modules)))
+        plans = {files.script: plan}
+        for scope in own_scopes():
+            path = files.path_of(file_of(scope)) if scope is not self.main else ""
+            if path and path != files.script:
+                is_test = "@pytest_ar" in scope or "pytest" in scope  # the nodes need not have pytest
+                lines = [first_line(node) for node in self.origins.input_statements(self.origins.source(scope))]
+                if is_test or lines:
+                    plans[path] = {"optional": is_test or lines}
+        self.files = _script.Imported(files)
+        _runtime.main_names.update(files.names_of_script())
+        pack = _script.pack_name(name)
+        if not is_own(self.main) and pack.endswith("_calls"):
+            pack = pack[:-len("_calls")]
+        return _script.make_script(files, name=pack, extra={"calls": True, "plans": plans})
+
+    def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
+        """Returns the worker's main module, and its plan for loader.Loader."""
+        if not is_own(self.main):
+            return b"", {}
+        source = self.origins.source(self.main)
+        before = header_in(cell.text for cell in source.cells)
+        if "__main__" not in self.reach.scopes and not self.reach.scopes:
+            return before.encode(), {}
+        given = [name for name in self.main if source.makers_of(name) and not self.is_defined_again(source, name)]
+        found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given)
+        if self.block is not None:
+            before = source.cells[0].text.rstrip("\n") + "\n"
+            found.add_options(self.block, source.cells[0])
+        else:
+            line = current_line(self.main) if file else None
+            for cell in source.cells:
+                found.add_options([node for node in cell.body if line is None or node.lineno < line], cell)
+        for variable in self.reach.variables.values():
+            if variable.scope is self.main:
+                chains = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
+                found.add(chains or [variable.path[:1]])
+        text, places = found.text(before)
+        plan = {"optional": True, "places": places, "absent": sorted(found.absent)}
+        return without_coding(text).encode(), plan
+
+    def is_defined_again(self, source: Source, name: str) -> bool:
+        """Reports whether the main block has given a name of the import to another function, class or module."""
+        is_set = any(name in (getattr(node, "name", ""), getattr(node, "asname", "")) for top in source.local
+                     for node in ast.walk(top))
+        return is_set and is_code(self.main[name])
+
+    def travels(self, variable: Variable) -> bool:
+        value, is_member = variable.value, len(variable.path) > 1
+        if variable.scope is self.main and self.definitions and not is_member:
+            if variable.name in self.definitions.sources:
+                return False
+        is_made = is_member or bool(self.origins.source(variable.scope).makers_of(variable.name))
+        if isinstance(value, types.ModuleType) or is_made and is_per_process(value):
+            return False
+        if is_made and reference_to(value) == (variable.module, variable.name):
+            return False
+        origin = self.origins.of_variable(variable)
+        if is_made and not origin.is_input:
+            is_own_kind = origin.machine or is_code(value) or self.origins.is_imported_again(variable)
+            if (is_own_kind or is_member and has_metaclass(variable)) and not self.origins.is_changed(variable):
+                return False
+        secret = secret_in(variable.name, value)
+        if secret and self.origins.source(variable.scope).constant(variable.name) is not UNSET:
+            return self.origins.is_changed(variable)
+        if secret and (origin.variables or is_from_environment(value)):
+            tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
+                 " as an argument if that is fine, or use @task(secrets=[...])" % secret)
+            return False
+        if not is_made:
+            return True
+        content = fingerprint(value)
+        if content is None:
+            if origin.is_input or self.is_changed_outside(variable) and is_rebound(self.origins, variable):
+                return True  # cloudpickle may manage it; otherwise the Executor says that it cannot
+            return False
+        is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
+        return content.size < LARGE or not is_fixed or self.origins.is_changed(variable)
+
+    def is_changed_outside(self, variable: Variable) -> bool:
+        """Is like Origins.is_changed, but leaves out what the functions themselves do, such as filling a cache."""
+        return self.origins.is_changed(variable, frozenset(fn.__code__.co_firstlineno for fn in self.reach.functions))
+
+    def read_environment(self) -> list[str]:
+        """Returns the environment variables that the functions read by name, and that may travel."""
+        names = set()
+        for scope in self.reach.scopes.values():
+            names |= read_by(self.origins.source(scope), self.reach.functions)
+        names = {name for name in names if name and not MACHINE_VARIABLE.fullmatch(name)}
+        for name in sorted(names):
+            if name in os.environ and looks_secret(name, os.environ[name]):
+                names.remove(name)
+                tell("the environment variable %s is not sent, because it looks like a secret: pass its value as an"
+                     ' argument, or use @task(secrets=["%s"])' % (name, name))
+        return sorted(names)
+
+
+def read_by(source: Source, functions: list[types.FunctionType]) -> set[str]:
+    """Returns the environment variables that some functions read in a module."""
+    wanted = {(fn.__code__.co_name, fn.__code__.co_firstlineno) for fn in functions if fn.__globals__ is source.scope}
+    names: set[str] = set()
+    for cell in source.cells:
+        if "env" in cell.text:
+            for node in (node for top in cell.body for node in ast.walk(top)):
+                if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)) and (node.name, first_line(node)) in wanted:
+                    names |= environment_in(list(ast.walk(node)), source.scope)
+    return names
+
+
+def identity(value: object) -> object:
+    """Returns what must stay the same for the analysis to hold. Another number needs no new one."""
+    return type(value) if type(value) in (bool, int, float, complex, type(None)) else value
+
+
+def is_rebound(origins: Origins, variable: Variable) -> bool:
+    changes = origins.changes()
+    return variable.path[-1] in changes.assigned | changes.attributes or type(variable.value) in (dict, list)
+
+
+def is_from_environment(value: object) -> bool:
+    return isinstance(value, str) and value in os.environ.values() or isinstance(value, dict) and "PATH" in value
+
+
+def has_metaclass(variable: Variable) -> bool:
+    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
+    owner = Variable(variable.scope, variable.path[:-1], None).read()
+    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
+
+
+def module_name(item: object) -> str:
+    """Returns the module of a function or class, if it is from the project. That may be a compiled one."""
+    name = getattr(item, "__module__", None)
+    file = getattr(sys.modules.get(name), "__file__", None) if isinstance(name, str) else None
+    return str(name) if file and project.is_own(file) else ""
+
+
+def current_line(main: Scope) -> int | None:
+    """Returns the line that the top level of the main module is at, or None if it has ended."""
+    frame: types.FrameType | None = sys._current_frames().get(threading.main_thread().ident or 0)
+    line = None
+    while frame is not None:
+        if frame.f_globals is main and frame.f_code.co_name == "<module>":
+            line = frame.f_lineno
+        frame = frame.f_back
+    return line
+
+
+def without_coding(text: str) -> str:
+    """Returns a text that can be saved as UTF-8, although its file has named another encoding."""
+    lines = text.split("\n")
+    lines[:2] = ["#" if line.lstrip().startswith("#") and "coding" in line else line for line in lines[:2]]
+    return "\n".join(lines)

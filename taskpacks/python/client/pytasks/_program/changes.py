@@ -1,0 +1,90 @@
+"""Finds the variables that a program may change after the import. It goes by names, whatever module they are in, so it
+may find too many. That only makes a call carry a value that the worker has anyway."""
+
+from __future__ import annotations
+
+import ast
+from typing import AbstractSet, Iterable
+
+from .._uses import FUNCTIONS
+from .sources import Source
+from .syntax import HARMLESS, bound_by, called, names_in, run_now
+
+REMOTE = ("remote", "submit", "map", "stream", "options")  # f.remote() does not run f here
+SETTERS = ("setattr", "globals", "vars", "exec", "setitem", "patch", "object")  # the last is patch.object
+
+
+class Changes:
+    """What some code may change."""
+
+    def __init__(self) -> None:
+        self.assigned: set[str] = set()  # global variables
+        self.attributes: set[str] = set()  # as in config.X = 1
+        self.touched: set[str] = set()  # objects, as in X[0] = 1, X.load() and load(X)
+        self.mentioned: set[str] = set()
+        self.sets_any = False  # as in setattr(config, name, value)
+
+    def add(self, nodes: Iterable[ast.AST]) -> None:
+        nodes = list(nodes)
+        only_read: set[int] = set()
+        for node in nodes:
+            if isinstance(node, ast.Call):
+                only_read.update(map(id, self.add_call(node)))
+            elif isinstance(node, (ast.Attribute, ast.Subscript)):
+                only_read.add(id(node.value))
+                if not isinstance(node.ctx, ast.Load):
+                    self.add_store(node)
+            elif isinstance(node, (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.If, ast.Assert)):
+                only_read.update(map(id, ast.iter_child_nodes(node)))
+            elif isinstance(node, ast.Global):
+                self.assigned.update(node.names)
+            elif isinstance(node, ast.AugAssign):
+                self.touched.update(names_in(node.target))
+        remote = {id(node.value) for node in nodes if isinstance(node, ast.Attribute) and node.attr in REMOTE}
+        for node in nodes:
+            if isinstance(node, (ast.Name, ast.Attribute)) and id(node) not in remote:
+                self.mentioned.add(node.id if isinstance(node, ast.Name) else node.attr)
+            if isinstance(node, (ast.Name, ast.Attribute, ast.Subscript)) and id(node) not in only_read:
+                self.touched.update(names_in(node))  # the object gets another name, or goes to a function
+
+    def add_call(self, call: ast.Call) -> list[ast.expr]:
+        """Returns the parts of a call that it does not change."""
+        name = called(call)
+        if name in SETTERS:
+            texts = [arg.value for arg in call.args[:2] if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
+            self.attributes.update(text.rpartition(".")[2] for text in texts)
+            self.sets_any |= not texts and name != "object" and not (name == "vars" and call.args)
+        return [call.func, *call.args, *(item.value for item in call.keywords)] if name in HARMLESS else []
+
+    def add_store(self, place: ast.Attribute | ast.Subscript) -> None:
+        names = names_in(place)
+        self.touched.update(names)
+        self.sets_any |= "__dict__" in names or isinstance(place.value, ast.Call) and called(place.value) == "vars"
+        if isinstance(place, ast.Attribute) and names[:-1] != ["self"]:
+            self.attributes.add(place.attr)
+
+
+def changes_of(sources: list[Source], others: list[ast.stmt], skipped: AbstractSet[int] = frozenset()) -> Changes:
+    """Returns what the code changes that only the caller runs. others are more statements of that kind. skipped has
+    the first lines of functions that do not count."""
+    changes = Changes()
+    definitions: dict[str, list[ast.stmt]] = {}
+    for source in sources:
+        for node in source.local:
+            changes.assigned |= bound_by(node) if source.imported else set()
+        for name, makers in source.makers.items():
+            definitions.setdefault(name, []).extend(makers)
+    for node in [node for source in sources for node in source.local] + others:
+        changes.add(ast.walk(node))
+    entered: set[str] = set()
+    while (changes.mentioned & definitions.keys()) - entered:
+        name = min((changes.mentioned & definitions.keys()) - entered)
+        entered.add(name)
+        for node in definitions[name]:
+            now = list(run_now(node))
+            changes.mentioned.update(inner.id for inner in now if isinstance(inner, ast.Name))
+            changes.mentioned.update(inner.name for inner in now if isinstance(inner, ast.alias))
+            for function in (inner for inner in now if isinstance(inner, FUNCTIONS)):
+                if min(item.lineno for item in (function, *function.decorator_list)) not in skipped:
+                    changes.add(inner for part in function.body for inner in ast.walk(part))
+    return changes

@@ -1,0 +1,323 @@
+"""Takes definitions out of a notebook, or out of a script whose top level must not run on a worker.
+
+Whole cells may load data or run for hours. The result has only the functions and classes that are needed, the imports
+that they use, and variables with simple values such as N = 100, as they are now."""
+
+from __future__ import annotations
+
+import __future__
+import ast
+import inspect
+import linecache
+import os
+import re
+import sys
+import types
+from typing import Any, Iterable, Iterator, NamedTuple
+
+from .._hints import is_alias
+from .._parts import is_main_check
+from .._uses import Uses
+from . import NoSource
+from .reach import Scope, attributes_of
+from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now, same_scope
+from .values import literal, reference_to, secret_in
+
+METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
+# What these calls return cannot be copied, but calling them again is harmless.
+FACTORIES = frozenset((
+    "namedtuple", "NamedTuple", "TypedDict", "make_dataclass", "Enum", "IntEnum", "Flag", "IntFlag", "StrEnum", "type",
+    "TypeVar", "NewType", "ParamSpec", "Lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition", "local",
+    "ContextVar", "getLogger", "object", "vectorize", "compile",
+))
+
+
+class Cell:
+    """A cell of a notebook, or a whole script."""
+
+    def __init__(self, label: str, text: str) -> None:
+        self.label, self.text = label, text  # label is for tracebacks, and "" for the script itself
+        self.lines = text.split("\n")
+        try:
+            self.body = ast.parse(text).body
+        except (SyntaxError, ValueError):
+            self.body = []
+        self.statements = [node for top in self.body for node in same_scope(top) if isinstance(node, ast.stmt)]
+
+
+class Piece(NamedTuple):
+    text: str  # ends with a line break
+    label: str | None = None  # of its Cell; None if it is generated
+    line: int = 0  # of its start in the Cell
+
+
+def cells_of(scope: Scope) -> list[Cell]:
+    """Returns the cells of a notebook, the latest last."""
+    history = scope.get("In")
+    if isinstance(history, list):
+        texts = [("Cell In[%d]" % number, text) for number, text in enumerate(history) if isinstance(text, str)]
+    else:
+        texts = [(name, "".join(linecache.getlines(name))) for name in list(linecache.cache) if not os.path.isfile(name)]
+    cells = []
+    for key in texts:
+        if key not in _cells:
+            cell = Cell(*key)
+            _cells[key] = [cell] + [Cell(cell.label, text) for text in inside_magics(cell)]
+        cells += _cells[key]
+    return cells
+
+
+_cells: dict[tuple[str, str], list[Cell]] = {}  # by label and text
+
+
+def inside_magics(cell: Cell) -> Iterator[str]:
+    """Yields the code below %%time and the like, which IPython has turned into a string."""
+    for node in cell.body:
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and called(node.value) == "run_cell_magic":
+            magic, *_, text = [getattr(arg, "value", "") for arg in node.value.args]
+            if magic in ("time", "capture", "prun"):
+                yield text
+
+
+def header_in(texts: Iterable[str]) -> str:
+    """Returns the last block with dependencies in some texts, or ""."""
+    matches = [re.search(METADATA, text + "\n") for text in texts if "# /// script" in text]
+    return next((match.group(0) + "\n" for match in reversed(matches) if match), "")
+
+
+class Definitions:
+    """The pieces of source that some variables need, in an order in which they can run."""
+
+    def __init__(self, scope: Scope, cells: list[Cell], all_values: bool, given: Iterable[str] = ()) -> None:
+        """With all_values, all simple values become source, and not only those that a definition needs to run. given
+        are names that the worker has anyway."""
+        self.scope, self.cells, self.all_values = scope, cells, all_values
+        self.pieces: list[Piece] = []
+        self.done = set(given)
+        self.sources: dict[str, object] = {}  # the variables that are in the pieces, with their values
+        self.literals: dict[str, str] = {}  # those of them that are simple values, with their text
+        self.absent: dict[str, str] = {}  # variables that calls must bring, with the definition that uses them
+        self.later: list[tuple[Chain, str]] = []  # what is needed only when a function is called, and by which
+
+    def add(self, chains: Iterable[Chain], user: str = "the program") -> None:
+        self.later += [(chain, user) for chain in chains]
+        while self.later:
+            self.add_chain(*self.later.pop(0), is_needed_now=False)
+
+    def add_options(self, statements: Iterable[ast.stmt], cell: Cell) -> None:
+        """Adds the statements that set an option of a library, such as getcontext().prec = 50."""
+        for node in statements:
+            chain = configures(node)
+            if not chain or chain[-1].endswith("seed"):  # all workers would draw the same numbers
+                continue
+            reads = {name: self.scope[name] for name, *_ in chains_in(ast.walk(node)) if name in self.scope}
+            is_imported = {name: bool(self.import_of(name, value)) for name, value in reads.items()}
+            if is_imported.get(chain[0]) and all(is_imported[name] or literal(reads[name]) for name in reads):
+                if not any(name in ("plt", "matplotlib", "sns", "sys") for name in reads) or "limit" in chain[-1]:
+                    self.add_statement(cell, node, "the program")
+
+    def add_chain(self, chain: Chain, user: str, is_needed_now: bool) -> None:
+        name = chain[0]
+        if name not in self.scope or name.startswith("__") and name.endswith("__"):
+            return
+        value = self.scope[name]
+        if name not in self.done:
+            self.done.add(name)
+            self.add_variable(name, value, user)
+        text = literal(value) if name in self.absent and (is_needed_now or self.all_values) else None
+        if text is not None and not secret_in(name, value):
+            del self.absent[name]
+            self.literals[name] = text
+            self.write("%s = %s" % (name, text))
+        if isinstance(value, types.ModuleType):  # "import a" leaves out a.b
+            for end in range(2, len(chain) + 1):
+                inner = ".".join((value.__name__, *chain[1:end]))
+                if inner in sys.modules and inner not in self.done:
+                    self.done.add(inner)
+                    self.write("import %s as _" % inner if name != value.__name__ else "import " + inner)
+
+    def add_variable(self, name: str, value: Any, user: str) -> None:
+        if name == "get_ipython":
+            raise ValueError("%s uses a magic or a shell command of IPython, which the cluster does not have" % user)
+        if literal(value) is not None:
+            self.absent[name] = user
+            return
+        self.sources[name] = value
+        statement = self.import_of(name, value)
+        if statement:
+            self.write(statement)
+            return
+        found = self.find(name, value)
+        if found is None:
+            del self.sources[name]
+            self.absent[name] = user
+            return
+        cell, node = found
+        defined = name if name in bound_by(node) else min(bound_by(node))
+        if defined == name:
+            self.check_bases(value)
+            self.add_statement(cell, node, name)
+        elif self.scope.get(defined) is value:
+            self.add_chain((defined,), user, is_needed_now=True)
+            self.write("%s = %s" % (name, defined))
+        else:  # the name in its definition now means something else
+            self.write("_kept = globals().get(%r)" % defined)
+            self.add_statement(cell, node, name)
+            self.write("%s, %s = %s, _kept" % (name, defined, defined))
+
+    def check_bases(self, value: object) -> None:
+        for base in value.__bases__ if isinstance(value, type) else ():
+            if base.__module__ == self.scope["__name__"] and self.scope.get(base.__name__, base) is not base:
+                raise ValueError("the class %s is based on an earlier definition of %s: run its cell again" % (
+                    getattr(value, "__name__"), base.__name__,
+                ))
+
+    def add_statement(self, cell: Cell, node: ast.stmt, user: str) -> None:
+        """Adds a statement after what it needs to run."""
+        used = Uses(node).variables | hinted_names(node)
+        for chain in sorted(self.needed_now(node, set())):
+            self.add_chain(chain, user, is_needed_now=True)
+        chains = chains_in(ast.walk(node)) | {(name,) for name in used}
+        self.later += [(chain, user) for chain in sorted(chains) if chain[0] in used]
+        start = first_line(node)
+        if isinstance(node, DEFINITIONS):
+            text = "\n".join(cell.lines[start - 1:node.end_lineno])
+        else:  # other statements may share its line
+            text = ast.get_source_segment(cell.text, node) or ""
+        if text[:1].isspace():
+            self.write("if True:")
+        self.pieces.append(Piece(text + "\n", cell.label, start))
+
+    def needed_now(self, node: ast.stmt, entered: set[str]) -> set[Chain]:
+        """Returns what a statement reads while it runs, also through the functions that it calls."""
+        nodes = list(ast.walk(node) if entered else run_now(node))
+        used = Uses(node).variables
+        chains = {chain for chain in chains_in(nodes) if chain[0] in used}
+        calls = [inner.func for inner in nodes if isinstance(inner, ast.Call)]
+        calls += [decorator for inner in nodes for decorator in getattr(inner, "decorator_list", ())]
+        for name in {getattr(call, "id", "") for call in calls} & self.scope.keys() - entered:
+            found = None if self.import_of(name, self.scope[name]) else self.find(name, self.scope[name])
+            entered.add(name)
+            chains |= self.needed_now(found[1], entered) if found else set()
+        return chains
+
+    def write(self, statement: str) -> None:
+        self.pieces.append(Piece(statement + "\n"))
+
+    def import_of(self, name: str, value: object) -> str:
+        """Returns a statement that imports a value under a name, or ""."""
+        if isinstance(value, types.ModuleType):
+            return "import %s" % name if value.__name__ == name else "import %s as %s" % (value.__name__, name)
+        for cell in reversed(self.cells):
+            for node in cell.statements:
+                if isinstance(node, ast.ImportFrom):
+                    package = (self.scope.get("__package__") or "").rsplit(".", node.level - 1)[0] if node.level else ""
+                    module = ".".join(filter(None, [package, node.module]))
+                    for alias in node.names:
+                        inner = name if alias.name == "*" else alias.name
+                        if attributes_of(sys.modules.get(module)).get(inner, self) is value:
+                            return "from %s import %s as %s" % (module, inner, name)
+        module, inner = reference_to(value) or ("", ".")
+        if module != self.scope["__name__"] and "." not in inner:
+            return "from %s import %s as %s" % (module, inner, name)
+        return ""
+
+    def find(self, name: str, value: Any) -> tuple[Cell, ast.stmt] | None:
+        """Returns the statement that has defined a value, or None if it is data."""
+        codes = self.codes_in(value)
+        for cell in reversed(self.cells):
+            for node in reversed(cell.statements):
+                if isinstance(node, DEFINITIONS) and node.name in (name, getattr(value, "__name__", None) if codes else ""):
+                    if codes and has_made(cell, node, codes) or not codes and is_made_by(value, node):
+                        return cell, node
+                elif type(node).__name__ in ("Assign", "AnnAssign", "TypeAlias") and bound_by(node) == {name}:
+                    if is_definition(getattr(node, "value"), value, codes):
+                        return cell, node
+        is_here = (isinstance(value, type) or codes) and getattr(value, "__module__", "") == self.scope["__name__"]
+        if is_here and "<" not in getattr(value, "__qualname__", "<"):
+            raise no_source(name)
+        return None
+
+    def codes_in(self, value: Any, depth: int = 0) -> list[types.CodeType]:
+        """Returns the code of this module in a function, a class, or what a decorator has made of them."""
+        if depth > 5 or not callable(value) and not hasattr(type(value), "__get__"):
+            return []
+        codes = []
+        if isinstance(value, types.FunctionType):
+            is_here = value.__globals__ is self.scope and value.__code__.co_filename != "<string>"
+            codes = [value.__code__] if is_here else []
+            inside = [cell.cell_contents for cell in value.__closure__ or () if cell != types.CellType()]  # type: ignore
+            inside = [item for item in (*inside, vars(value).get("__wrapped__")) if not isinstance(item, type)]
+        elif isinstance(value, type):
+            inside = list(vars(value).values()) if depth == 0 else []
+        else:
+            inside = [*attributes_of(value).values(), *(getattr(value, name, None) for name in ("__func__", "fget"))]
+        return codes + [code for item in inside for code in self.codes_in(item, depth + 1)]
+
+    def text(self, before: str) -> tuple[str, list[list[Any]]]:
+        """Returns a text followed by the pieces. It also returns where each piece is from: its first line in the
+        result, its number of lines, its label, and its first line there."""
+        if self.scope.get("annotations") is __future__.annotations and "import annotations" not in before:
+            before += "from __future__ import annotations\n"
+        line, places = before.count("\n") + 1, []
+        for piece in self.pieces:
+            places.append([line, piece.text.count("\n"), piece.label, piece.line])
+            line += piece.text.count("\n")
+        return before + "".join(piece.text for piece in self.pieces), places
+
+
+def no_source(name: str) -> NoSource:
+    return NoSource(
+        "the source of %s is not available, so the cluster cannot run it: define it at the top level of a file or of a"
+        " notebook's cell. Python does not keep the source of python -c, standard input and exec" % name
+    )
+
+
+def has_made(cell: Cell, node: ast.stmt, codes: list[types.CodeType]) -> bool:
+    """Reports whether a definition contains one of some functions. A notebook may have several with the same name."""
+    functions = {
+        (inner.name, first_line(inner)) for inner in ast.walk(node)
+        if isinstance(inner, (ast.FunctionDef, ast.AsyncFunctionDef))
+    }
+    for code in codes:
+        if (code.co_name, code.co_firstlineno) in functions:
+            known = "".join(linecache.getlines(code.co_filename)) if cell.label else ""
+            if not known or known.strip() == cell.text.strip():
+                return True
+    return not functions and isinstance(node, ast.ClassDef)
+
+
+def is_made_by(value: object, node: ast.stmt) -> bool:
+    """Reports whether a definition may have made a value in which no function of the module can be seen."""
+    if isinstance(node, ast.ClassDef):
+        return isinstance(value, type)
+    return bool(getattr(node, "decorator_list")) and callable(value) and not inspect.isclass(value)
+
+
+def is_definition(made: ast.expr | None, value: object, codes: list[types.CodeType]) -> bool:
+    """Reports whether an assigned expression defines a value in the way that def and class do."""
+    if isinstance(made, ast.Lambda):
+        return any(code.co_name == "<lambda>" and code.co_firstlineno == made.lineno for code in codes[:1])
+    if isinstance(made, ast.Call):
+        is_wrapper = bool(codes) and "__wrapped__" in attributes_of(value)  # as in fast = lru_cache()(slow)
+        is_made = isinstance(value, type) or not hasattr(value, "__len__") and type(value).__module__ != "__main__"
+        return is_wrapper or called(made) in FACTORIES and is_made and not isinstance(value, re.Pattern)
+    return made is not None and (is_alias(value) or type(value).__module__ in ("typing", "types") and not codes
+                                 and type(value) is not types.SimpleNamespace)
+
+
+def hinted_names(node: ast.stmt) -> set[str]:
+    """Returns the words in annotations that are written as strings."""
+    hints = [getattr(inner, field, None) for inner in ast.walk(node) for field in ("annotation", "returns")]
+    texts = [inner.value for hint in hints if hint for inner in ast.walk(hint) if isinstance(inner, ast.Constant)]
+    return {word for text in texts if isinstance(text, str) for word in re.findall(r"\w+", text)}
+
+
+def main_block(cell: Cell, line: int | None) -> list[ast.stmt] | None:
+    """Returns the statements below a script's main guard that have run. line is where its top level is now, if it
+    has not ended. The result is None if importing the script would run the program."""
+    for node in cell.body:
+        if isinstance(node, ast.If) and is_main_check(node.test):
+            if line is None or node.lineno <= line <= (node.end_lineno or 0):
+                return [inner for inner in node.body if line is None or (inner.end_lineno or 0) < line]
+    return None

@@ -1,0 +1,131 @@
+"""Imports the files of a script on a worker, if the client has left instructions for them in the manifest.
+
+Some statements work only on the caller's machine, such as parse_args() with a required option. If one of these fails,
+the import continues, and its variables are Missing until a call brings the caller's values."""
+
+from __future__ import annotations
+
+import __future__
+import ast
+import linecache
+import types
+from importlib.machinery import SourceFileLoader
+from importlib.util import decode_source
+from typing import Any, Iterator
+
+from .. import _runtime
+from .._uses import has_docstring
+from .syntax import bound_by, changed_by, first_line
+
+
+class Missing:
+    """Stands for a value that the worker does not have. During the import, it passes for anything that is merely
+    handed on, as in def f(n=flags.n). Any other use raises an error that says why the value is missing."""
+
+    def __init__(self, reason: str, cause: BaseException | None = None) -> None:
+        vars(self).update(_reason=reason, _cause=cause)
+
+    def _fail(self, *args: object, **kwargs: object) -> Any:
+        raise RuntimeError(vars(self)["_reason"]) from vars(self)["_cause"]
+
+    def _pass(self, *args: object, **kwargs: object) -> Any:
+        return self if _runtime.runtime.importing else self._fail()
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return self._pass()
+
+    def __repr__(self) -> str:
+        return "..." if _runtime.runtime.importing else str(self._fail())
+
+
+for _name in "add sub mul truediv floordiv mod pow matmul and or".split():
+    setattr(Missing, "__%s__" % _name, Missing._pass)
+    setattr(Missing, "__r%s__" % _name, Missing._pass)
+for _name in "call getitem setitem setattr neg".split():
+    setattr(Missing, "__%s__" % _name, Missing._pass)
+for _name in "bool str format int float index len iter contains eq ne lt le gt ge enter fspath reduce_ex array".split():
+    setattr(Missing, "__%s__" % _name, Missing._fail)
+setattr(Missing, "__exit__", Missing._fail)
+setattr(Missing, "__mro_entries__", Missing._fail)
+
+
+class Loader(SourceFileLoader):
+    """Runs a file statement by statement."""
+
+    def __init__(self, name: str, path: str, shown: str, plan: dict[str, Any]) -> None:
+        """shown is the path for messages. plan may have these keys:
+
+        optional: the first lines of the statements that may fail, or true for all
+        absent:   variables that the file uses, but does not set
+        places:   where the parts of the file are from: see Definitions.text"""
+        super().__init__(name, path)
+        self.shown, self.plan = shown, plan
+
+    def exec_module(self, module: types.ModuleType) -> None:
+        scope, optional = vars(module), self.plan.get("optional", ())
+        for name in self.plan.get("absent", ()):
+            scope[name] = Missing("%s is a variable of the program that has sent %s, and this call lacks its value" % (
+                name, self.shown,
+            ))
+        for line, node, code in self.statements():
+            try:
+                exec(code, scope)
+            except (Exception, SystemExit) as err:
+                if optional is not True and line not in optional:
+                    raise
+                self.leave_out(node, scope, err)
+
+    def statements(self) -> Iterator[tuple[int, ast.stmt, types.CodeType]]:
+        """Yields each statement with its line in the file, and its code."""
+        text = decode_source(self.get_data(self.path))
+        tree, flags = ast.parse(text, self.path), 0
+        lines = [line + "\n" for line in text.split("\n")]
+        originals = {self.path: list(lines)}
+        for index, node in enumerate(tree.body):
+            if isinstance(node, ast.ImportFrom) and node.module == "__future__":
+                flags |= sum(getattr(__future__, alias.name).compiler_flag for alias in node.names)
+            if has_docstring(ast.Module([node], [])) and index > 0:
+                continue
+            line, file = first_line(node), self.path
+            for start, count, label, origin in self.plan.get("places", ()):
+                if label is not None and start <= (node.end_lineno or 0) < start + count:
+                    file = label or self.path
+                    ast.increment_lineno(node, origin - start)
+                    node.lineno = max(node.lineno, 1)  # of the line "if True:" before a piece
+                    known = originals.setdefault(file, [])
+                    known += ["\n"] * (origin - 1 + count - len(known))
+                    known[origin - 1:origin - 1 + count] = lines[start - 1:start - 1 + count]
+                    linecache.cache[file] = 0, None, known, file
+                    break
+            yield line, node, compile(ast.Module([node], []), file, "exec", flags, dont_inherit=True)
+
+    def leave_out(self, node: ast.stmt, scope: dict[str, Any], err: BaseException) -> None:
+        """Marks the variables that a failed statement should have set or changed."""
+        changed = {name for name in changed_by(node) & scope.keys() if is_data(scope[name])}
+        if isinstance(node, (ast.Import, ast.ImportFrom)):
+            names = bound_by(node) - scope.keys()  # in "import a, b", a may have worked
+        else:
+            names = bound_by(node) | changed
+        cause = err.__cause__ if isinstance(err, RuntimeError) and err.__cause__ else err
+        for name in names:
+            scope[name] = Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s" % (
+                name, node.lineno, self.shown, type(cause).__name__, cause,
+            ), cause)
+
+
+def is_data(value: object) -> bool:
+    return not isinstance(value, (types.ModuleType, type, types.FunctionType)) and type(value).__module__ != "logging"
+
+
+class LeftOut:
+    """Says why the client has not sent a module. It is the last entry of sys.meta_path, so a node that has the module
+    uses its own."""
+
+    def __init__(self, reasons: dict[str, str]) -> None:
+        self.reasons = reasons
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        if name in self.reasons:
+            raise ModuleNotFoundError("No module named %r: %s" % (name, self.reasons[name]), name=name)

@@ -1,0 +1,217 @@
+"""Finds out where the import of a module gets the value of a variable, and so whether a worker gets the same."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import sys
+import types
+from typing import Callable, Iterable, Iterator
+
+from .._parts import chain_of
+from .changes import Changes, changes_of
+from .reach import UNSET, Scope, Variable
+from .sources import Source, file_of, imports_in, own_scopes, read
+from .syntax import DEFINITIONS, Chain, called, chains_in, run_now, same_scope
+from .values import is_immutable
+
+# Code with these names gives each process or machine its own answer, and means to.
+MACHINE = frozenset((
+    "__file__", "__name__", "__path__", "__version__", "getpid", "getppid", "getuid", "getuser", "gethostname",
+    "getfqdn", "uname", "platform", "cpu_count", "sched_getaffinity", "getcwd", "cwd", "home", "expanduser", "abspath",
+    "resolve", "which", "tempfile", "mkdtemp", "mkstemp", "gettempdir", "TemporaryDirectory", "executable", "prefix",
+    "version_info", "modules", "monotonic", "perf_counter", "cuda", "mps", "devices", "resources",
+))
+MACHINE_VARIABLE = re.compile(
+    r"PATH|HOME|USER|LOGNAME|SHELL|PWD|TMPDIR|TE?MP|HOSTNAME|LANG|TERM|DISPLAY|VIRTUAL_ENV|\w*_VISIBLE_DEVICES"
+    r"|\w*_NUM_THREADS|(?i:\w*_proxy)|(_?PYTASKS|PYTHON|PYTEST|LC|LD|XDG|CONDA|SSH|SLURM)\w*"
+)
+ARGUMENTS = frozenset(("argv", "parse_args", "parse_known_args", "parse_intermixed_args", "docopt"))
+CHANCE = re.compile(
+    r"random|rand[nib].*|rand|urandom|choices?|shuffle|sample|uniform|normal|uuid[14]|token_(hex|bytes|urlsafe)"
+    r"|time|time_ns|now|utcnow|today|strftime|exists|is_?file|is_?dir|i?glob|rglob|listdir|iterdir"
+)
+READS_FILE = re.compile(r"open|read.*|load.*|fromfile|genfromtxt|connect")
+
+
+class Origin:
+    """What a value depends on, apart from the source."""
+
+    def __init__(self) -> None:
+        self.arguments = False  # the command line, if there is one
+        self.variables: set[str] = set()  # those of the environment that the caller has
+        self.typed = False  # standard input, or environment variables whose names are not in the source
+        self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
+        self.files = False
+        self.machine = False
+        self.reads: list[tuple[Scope, Chain]] = []  # the variables of the project that it is made of
+
+    @property
+    def is_input(self) -> bool:
+        return self.arguments or self.typed or bool(self.variables)
+
+
+class Origins:
+    """The analysis of one program. It keeps what it has found, so make a new one if the code changes."""
+
+    def __init__(self, is_sent: Callable[[Scope], bool], is_imported: Callable[[Scope], bool]) -> None:
+        """is_sent reports whether a worker has a module of the project, and is_imported whether it runs all of it."""
+        self.is_sent, self.is_imported = is_sent, is_imported
+        self.sources: dict[int, Source] = {}
+        self.origins: dict[tuple[int, ...], Origin] = {}
+        self.found: dict[frozenset[int], Changes] = {}
+        self.scopes: list[Scope] = []  # the modules whose variables matter
+
+    def source(self, scope: Scope) -> Source:
+        if id(scope) not in self.sources:
+            self.sources[id(scope)] = Source(scope, self.is_imported(scope))
+        return self.sources[id(scope)]
+
+    def watch(self, scopes: Iterable[Scope]) -> None:
+        for scope in scopes:
+            if not any(scope is known for known in self.scopes):
+                self.scopes.append(scope)
+                self.found.clear()
+
+    def changes(self, skipped: frozenset[int] = frozenset()) -> Changes:
+        if skipped not in self.found:
+            names = {os.path.basename(re.sub(r"(/__init__)?\.py$", "", file_of(scope))) for scope in self.scopes}
+            near = [
+                scope for scope in own_scopes()
+                if scope["__name__"] == "__main__" or any(name.encode() in read(file_of(scope)) for name in names if name)
+            ]
+            sources = list({id(scope): self.source(scope) for scope in self.scopes + near}.values())
+            inputs = [node for source in sources for node in self.input_statements(source)]
+            self.found[skipped] = changes_of(sources, inputs, skipped)
+        return self.found[skipped]
+
+    def input_statements(self, source: Source) -> list[ast.stmt]:
+        """Returns the statements of an import that depend on how the program was started."""
+        text = "".join(cell.text for cell in source.cells)
+        if not source.imported or not re.search(r"argv|parse_|docopt|env|input|stdin|getpass|import", text):
+            return []
+        return [node for node in source.imported if self.of_statements(source.scope, [node]).is_input]
+
+    def is_changed(self, variable: Variable, skipped: frozenset[int] = frozenset()) -> bool:
+        """Reports whether the program has code that may change a variable after the import."""
+        changes, name = self.changes(skipped), variable.path[-1]
+        if "__defaults__" in variable.path or "__kwdefaults__" in variable.path:
+            return not changes.attributes.isdisjoint(variable.path[-2:-1])
+        if changes.sets_any or name in changes.attributes or len(variable.path) == 1 and name in changes.assigned:
+            return True
+        is_fixed = is_immutable(variable.value) or isinstance(variable.value, (type, types.FunctionType))
+        if is_fixed or isinstance(variable.value, types.ModuleType):
+            return False
+        aliases = {
+            other for source in self.sources.values() for other, value in list(source.scope.items())
+            if value is variable.value
+        }
+        return not changes.touched.isdisjoint(aliases | {name})
+
+    def of_variable(self, variable: Variable) -> Origin:
+        makers = self.source(variable.scope).makers_of(variable.path[0])
+        origin = self.of_statements(variable.scope, makers)
+        if not origin.is_input and not origin.chance and origin.reads:
+            # As in "from config import N" after "config.N = 5" in a module that the worker does not import.
+            origin.chance = any(chain[0] in self.changes().attributes for _, chain in origin.reads)
+        return origin
+
+    def of_statements(self, scope: Scope, nodes: list[ast.stmt]) -> Origin:
+        key = tuple(map(id, nodes))
+        if key not in self.origins:
+            origin = self.origins[key] = Origin()
+            todo = [(scope, node, False) for node in nodes]
+            seen = {(id(node), False) for node in nodes}
+            while todo:
+                scope, node, is_called = todo.pop()
+                for home, chain, calls in self.read_statement(origin, scope, node, is_called):
+                    origin.reads.append((home, chain))
+                    for maker in self.source(home).makers_of(chain[0]):
+                        if (id(maker), calls) not in seen:
+                            seen.add((id(maker), calls))
+                            todo.append((home, maker, calls))
+        return self.origins[key]
+
+    def read_statement(
+        self, origin: Origin, scope: Scope, statement: ast.stmt, is_called: bool,
+    ) -> Iterator[tuple[Scope, Chain, bool]]:
+        """Adds what a statement itself depends on. It yields the variables that it reads, and whether it calls them.
+        is_called is True if the functions in it run, too."""
+        nodes = list(ast.walk(statement) if is_called else run_now(statement))
+        calls = [node for node in nodes if isinstance(node, ast.Call)]
+        targets = {chain_of(call.func) for call in calls}
+        variables = environment_in(nodes, scope)
+        origin.variables |= {name for name in variables if name in os.environ and not MACHINE_VARIABLE.fullmatch(name)}
+        origin.machine |= any(MACHINE_VARIABLE.fullmatch(name) for name in variables)
+        origin.typed |= "" in variables
+        for name in map(called, calls):
+            origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
+            origin.machine |= name in MACHINE
+            origin.chance |= bool(CHANCE.fullmatch(name))
+            origin.files |= bool(READS_FILE.fullmatch(name))
+        for chain in sorted(chains_in(nodes)):
+            home, rest = self.resolve(scope, chain)
+            value = home.get(rest[0], UNSET)
+            if chain in targets and chain in (("input",), ("getpass",), ("getpass", "getpass")) or "stdin" in chain:
+                origin.typed = True
+            if value is sys.argv or value is sys and "argv" in rest:
+                origin.arguments |= len(sys.argv) > 1
+            if isinstance(value, type) and chain in targets:  # pydantic reads the environment
+                origin.typed |= any(base.__name__ == "BaseSettings" for base in value.__mro__)
+            if isinstance(value, types.ModuleType) or chain[0].startswith("__"):
+                origin.machine |= not MACHINE.isdisjoint(chain) or value is sys and chain[-1] == "version"
+            elif value is not UNSET and (chain in targets or is_called or not is_code(value)):
+                yield home, rest, chain in targets or is_called
+        for _, inner, alias in imports_in(statement, scope) if not isinstance(statement, DEFINITIONS) else ():
+            if self.is_sent(inner):
+                for name in [alias.name] if alias.name != "*" else [name for name in inner if name in scope]:
+                    if is_called or not is_code(inner.get(name)):
+                        yield inner, (name,), is_called
+
+    def resolve(self, scope: Scope, chain: Chain) -> tuple[Scope, Chain]:
+        """Returns the scope of config and ("N",) for config.N."""
+        while len(chain) > 1 and isinstance(scope.get(chain[0]), types.ModuleType):
+            inner = vars(scope[chain[0]])
+            if not self.is_sent(inner) and inner.get("__file__", "") is not None or chain[1].startswith("__"):
+                break
+            scope, chain = inner, chain[1:]
+        return scope, chain
+
+    def is_imported_again(self, variable: Variable) -> bool:
+        """Reports whether only imports set a variable, and it has the value of one of them."""
+        name, makers = variable.name, self.source(variable.scope).makers_of(variable.path[0])
+        for maker in makers:
+            for _, inner, alias in imports_in(maker, variable.scope):
+                is_named = (alias.asname or alias.name) in (name, "*")
+                if is_named and inner.get(name if alias.name == "*" else alias.name, UNSET) is variable.value:
+                    return not self.is_sent(inner) or is_code(variable.value)
+            for node in same_scope(maker) if isinstance(variable.value, types.ModuleType) else ():
+                for alias in node.names if isinstance(node, ast.Import) else ():
+                    if sys.modules.get(alias.name if alias.asname else alias.name.partition(".")[0]) is variable.value:
+                        return (alias.asname or alias.name.partition(".")[0]) == name
+        return False
+
+
+def is_code(value: object) -> bool:
+    return isinstance(value, (type, types.FunctionType, types.ModuleType))
+
+
+def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:
+    """Returns the environment variables that some nodes read. It has "" if they compute a name."""
+    names = set()
+    for node in nodes:
+        if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
+            chain, key = chain_of(node.value), node.slice
+            key = getattr(key, "value") if type(key).__name__ == "Index" else key  # Python 3.8
+        elif isinstance(node, ast.Call) and node.args:
+            chain, key = chain_of(node.func), node.args[0]
+            chain = chain[:-1] if chain[-1:] in (("get",), ("setdefault",), ("pop",)) else chain
+        elif isinstance(node, ast.Compare):
+            chain, key = chain_of(node.comparators[0]), node.left
+        else:
+            continue
+        if chain and (chain[-1] in ("environ", "getenv") or scope.get(chain[-1]) is os.environ):
+            name = scope.get(key.id) if isinstance(key, ast.Name) else getattr(key, "value", None)
+            names.add(name if isinstance(name, str) else "")
+    return names

@@ -1,0 +1,165 @@
+"""Says what kind of thing a variable holds: a name from a library, a small constant, a secret, or a resource."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import math
+import os
+import pathlib
+import pickle
+import re
+import sys
+import types
+from typing import Any, NamedTuple
+
+from .reach import ATOMS, MAX_ITEMS, attributes_of
+
+MAX_LITERAL = 10_000  # characters
+SECRET_NAME = re.compile(
+    r"(?i)secret|passw(or)?d|passphrase|credential|(api|access|private|auth|license)_?key"
+    r"|(?<![a-z])(pwd|pass|auth|dsn)(?![a-z])"
+)
+VAGUE_NAME = re.compile(r"(?i)(token|key)$")  # also in PAD_TOKEN and SORT_KEY, so the value decides
+SECRET_TEXT = re.compile(
+    r"://[^/\s:@]*:[^/\s@]+@|-----BEGIN [A-Z ]*PRIVATE KEY|\b(sk-|ghp_|github_pat_|xox[bp]-|hf_|AKIA|Bearer )[\w-]{12}"
+)
+
+
+def reference_to(value: object) -> tuple[str, str] | None:
+    """Returns the module and the dotted name by which another process finds a module, function or class."""
+    if isinstance(value, types.ModuleType):
+        return value.__name__, ""
+    if not callable(value):
+        return None
+    name = getattr(value, "__qualname__", None) or getattr(value, "__name__", None) or getattr(value, "_name", None)
+    if not isinstance(name, str):
+        return None
+    # random.random is a method of a hidden object, and numpy.sqrt does not know its module.
+    homes = getattr(value, "__module__", None), type(getattr(value, "__self__", value)).__module__
+    for home in filter(None, homes):
+        for module, path in (home, name), (home, name.rpartition(".")[2]), (home.partition(".")[0], name):
+            found: object = sys.modules.get(module)
+            for step in path.split("."):
+                found = getattr(found, step, None)
+            if found is value:
+                return module, path
+    return None
+
+
+def is_namespace(value: object) -> bool:
+    return (type(value).__module__, type(value).__name__) in (
+        ("argparse", "Namespace"), ("types", "SimpleNamespace"), ("optparse", "Values"),
+    )
+
+
+def literal(value: Any) -> str | None:
+    """Returns an expression that gives a small, simple value back, whatever variables there are. Otherwise None."""
+    room = MAX_LITERAL
+
+    def write(value: Any) -> str:
+        nonlocal room
+        kind = type(value)
+        room -= len(value) + 2 if kind in (str, bytes) else value.bit_length() // 3 + 1 if kind is int else 2
+        if room < 0:
+            raise ValueError
+        if kind is float and not math.isfinite(value):
+            return "(1e999 - 1e999)" if math.isnan(value) else "1e999" if value > 0 else "-1e999"
+        if kind is complex and not math.isfinite(abs(value)):
+            raise ValueError
+        if kind in ATOMS:
+            return repr(value)
+        if kind is dict:
+            return "{%s}" % ", ".join("%s: %s" % (write(key), write(item)) for key, item in value.items())
+        if kind is set:
+            return "{%s}" % (", ".join(sorted(map(write, value))) or "*()")
+        if kind in (list, tuple):
+            text = ", ".join(map(write, value))
+            return "[%s]" % text if kind is list else "(%s%s)" % (text, "," * (len(value) == 1))
+        if kind is range:
+            return '__import__("builtins").%r' % (value,)
+        if kind is pathlib.PosixPath:
+            return '__import__("pathlib").Path(%r)' % str(value)
+        raise ValueError
+
+    try:
+        return write(value)
+    except (ValueError, RecursionError, OverflowError):
+        return None
+
+
+def is_immutable(value: object) -> bool:
+    if type(value) in (tuple, frozenset):
+        return all(map(is_immutable, value))  # type: ignore[call-overload]
+    return type(value) in ATOMS or isinstance(value, (range, pathlib.PurePath, re.Pattern))
+
+
+def is_per_process(value: object) -> bool:
+    """Reports whether a copy of a value would be wrong or useless: a logger, or a marker such as object()."""
+    kind = type(value)
+    if kind is object or kind.__module__ in ("logging", "dataclasses", "loguru._logger") or value is os.environ:
+        return True
+    return kind.__module__.startswith("pytasks") and kind.__name__ != "File"
+
+
+def secret_in(name: str, value: Any, depth: int = 0) -> str:
+    """Returns the name of the part of a value that looks like a password or holds the environment, or ""."""
+    if isinstance(value, (str, bytes)):
+        text = value[:MAX_LITERAL] if isinstance(value, str) else value[:MAX_LITERAL].decode("latin-1")
+        if looks_secret(name.rpartition(".")[2], text):
+            return name
+        if len(text) >= 8 and depth <= 2:
+            return name if any(len(other) >= 8 and other in text for other in secret_variables().values()) else ""
+        return ""
+    if depth > 4 or type(value) in ATOMS or callable(value) or isinstance(value, types.ModuleType):
+        return ""
+    if isinstance(value, (list, tuple, set, frozenset)):
+        parts = [(name, item) for item, _ in zip(value, range(MAX_ITEMS))]
+        parts = list(zip((name + "." + field for field in getattr(value, "_fields", ())), value)) or parts
+    else:
+        members = value if isinstance(value, dict) else attributes_of(value)
+        if isinstance(members.get("PATH"), str) and members["PATH"] == os.environ.get("PATH"):
+            return name
+        parts = [("%s.%s" % (name, key), item) for (key, item), _ in zip(members.items(), range(MAX_ITEMS))]
+    depth += 1 if len(parts) < 50 else 3  # a large table is no place for settings, so it gets the quick test
+    return next(filter(None, (secret_in(part, item, depth) for part, item in parts)), "")
+
+
+def looks_secret(name: str, text: str) -> bool:
+    if SECRET_TEXT.search(text):
+        return True
+    if not text or re.search(r"(?i)_(file|path|dir|name|url|mode|type|method)$", name) or name == "PWD":
+        return False
+    is_random = len(text) >= 8 and re.search(r"\d", text) and " " not in text or len(text) >= 24
+    return bool(SECRET_NAME.search(name) or VAGUE_NAME.search(name) and (is_random or os.environ.get(name) == text))
+
+
+def secret_variables() -> dict[str, str]:
+    """Returns the environment variables that look like secrets."""
+    return {name: text for name, text in os.environ.items() if looks_secret(name, text)}
+
+
+class Fingerprint(NamedTuple):
+    digest: bytes
+    size: int  # in bytes
+
+
+class Hasher(io.RawIOBase):
+    def __init__(self) -> None:
+        self.hash, self.size = hashlib.sha1(), 0
+
+    def write(self, data: Any) -> int:
+        view = data.raw() if isinstance(data, pickle.PickleBuffer) else memoryview(data)
+        self.hash.update(view)
+        self.size += view.nbytes
+        return view.nbytes
+
+
+def fingerprint(value: object) -> Fingerprint | None:
+    """Returns something that changes when a value does, or None if it cannot be pickled. The pickle goes nowhere."""
+    hasher = Hasher()
+    try:
+        pickle.Pickler(hasher, 5).dump(value)
+    except Exception:
+        return None
+    return Fingerprint(hasher.hash.digest(), hasher.size)
