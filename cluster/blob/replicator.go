@@ -100,8 +100,7 @@ func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func(
 	return nil
 }
 
-// Open returns a blob after verifying all of its bytes. If the blob is missing or damaged on this
-// node, Open fetches it.
+// Open is like Store.Open, but fetches a blob that is missing or damaged on this node.
 func (r *Replicator) Open(ctx context.Context, d Digest, size int64) (*os.File, error) {
 	for tries := 1; ; tries++ {
 		if err := r.Fetch(ctx, d, size); err != nil {

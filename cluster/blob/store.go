@@ -8,11 +8,15 @@ import (
 	"hash"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/singleflight"
 )
 
 // ErrTooLarge means that a blob exceeds the allowed or announced size.
@@ -20,6 +24,9 @@ var ErrTooLarge = errors.New("the blob is too large")
 
 // ErrDigest means that the bytes of a blob do not match its name.
 var ErrDigest = errors.New("the SHA-256 of the bytes is wrong: they were damaged or changed")
+
+// ErrNotMoved means that Adopt did not get the file. Put can still store its content.
+var ErrNotMoved = errors.New("the file cannot be moved into the store")
 
 // Digest is the SHA-256 of a blob's bytes, which serves as its name.
 type Digest [sha256.Size]byte
@@ -41,10 +48,14 @@ type Store struct {
 	dir  string
 	temp atomic.Uint64 // number of the last unfinished file
 
-	// mu guards unused and the names in the folder. Without it, RemoveUnused could delete a blob that
+	buffers buffers
+	hashing singleflight.Group // by digest
+
+	// mu guards the maps and the names in the folder. Without it, RemoveUnused could delete a blob that
 	// a caller has just asked for, and removeDamaged one that has just replaced a damaged file.
-	mu     sync.Mutex
-	unused map[Digest]int // number of consecutive checks in which FindUnused found no use for the blob
+	mu       sync.Mutex
+	unused   map[Digest]int // number of consecutive checks in which FindUnused found no use for the blob
+	verified map[Digest]verified
 }
 
 const unfinished = ".part"
@@ -62,7 +73,7 @@ func Open(dir string) (*Store, error) {
 			}
 		}
 	}
-	return &Store{dir: dir, unused: map[Digest]int{}}, nil
+	return &Store{dir: dir, unused: map[Digest]int{}, verified: map[Digest]verified{}}, nil
 }
 
 func (s *Store) path(d Digest) string { return filepath.Join(s.dir, d.String()) }
@@ -90,7 +101,27 @@ func (s *Store) Put(r io.Reader, limit int64) (Digest, int64, error) {
 		return Digest{}, 0, err
 	}
 	defer w.discard()
-	if _, err := io.Copy(w, r); err != nil {
+	if err := s.buffers.copy(w, r); err != nil {
+		return Digest{}, 0, fmt.Errorf("store blob: %w", err)
+	}
+	d := w.digest()
+	return d, w.size, w.commit(d)
+}
+
+// Adopt is like Put for a file on the same disk, without a copy. move gives the file the name that it
+// gets as its argument. From then on, nothing may write to the file.
+func (s *Store) Adopt(move func(path string) error, limit int64) (Digest, int64, error) {
+	name := s.tempName()
+	if err := move(name); err != nil {
+		return Digest{}, 0, fmt.Errorf("%w: %w", ErrNotMoved, err)
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		return Digest{}, 0, errors.Join(fmt.Errorf("store blob: %w", err), os.Remove(name))
+	}
+	w := &writer{store: s, file: f, out: io.Discard, sum: sha256.New(), limit: limit}
+	defer w.discard()
+	if err := s.buffers.copy(w, f); err != nil {
 		return Digest{}, 0, fmt.Errorf("store blob: %w", err)
 	}
 	d := w.digest()
@@ -107,24 +138,16 @@ func (s *Store) open(d Digest) (*os.File, error) {
 	return f, nil
 }
 
-// Open returns a blob after verifying all of its bytes. It returns fs.ErrNotExist if the store does
-// not have the blob. If the blob is damaged, Open removes it, so that it can be fetched again, and
-// returns ErrDigest.
+// Open returns a blob after verifying all of its bytes, unless that was done in the last minute and the
+// file has not been written since. It returns fs.ErrNotExist if the store does not have the blob. If the
+// blob is damaged, Open removes it, so that it can be fetched again, and returns ErrDigest.
 func (s *Store) Open(d Digest) (*os.File, error) {
 	f, err := s.open(d)
 	if err != nil {
 		return nil, err
 	}
-	sum := sha256.New()
-	_, err = io.Copy(sum, f)
-	if err == nil && Digest(sum.Sum(nil)) != d {
-		return nil, errors.Join(fmt.Errorf("blob %s: %w", d, ErrDigest), s.removeDamaged(d, f), f.Close())
-	}
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("read blob: %w", err), f.Close())
+	if err := s.check(d, f); err != nil {
+		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
 }
@@ -154,6 +177,7 @@ func (s *Store) removeDamaged(d Digest, f *os.File) error {
 
 // remove removes a blob's file. The caller holds mu.
 func (s *Store) remove(d Digest) error {
+	delete(s.verified, d)
 	if err := os.Remove(s.path(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove blob: %w", err)
 	}
@@ -186,6 +210,7 @@ func (s *Store) List() (map[Digest]int64, error) {
 func (s *Store) FindUnused(list map[Digest]int64, needed func(Digest) bool, checks int) []Digest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	maps.DeleteFunc(s.verified, func(_ Digest, v verified) bool { return time.Since(v.at) >= trustFor })
 	var unused []Digest
 	for d := range list {
 		if needed(d) {
@@ -213,26 +238,30 @@ func (s *Store) RemoveUnused(d Digest) (removed bool, err error) {
 // writer writes a new blob. The blob appears in the store only when commit succeeds.
 type writer struct {
 	store *Store
-	file  *os.File // nil after commit or discard
+	file  *os.File  // nil after commit or discard
+	out   io.Writer // file, unless it has the bytes already
 	sum   hash.Hash
 	size  int64
 	limit int64
 }
 
+func (s *Store) tempName() string {
+	return filepath.Join(s.dir, fmt.Sprintf("%d%s", s.temp.Add(1), unfinished))
+}
+
 func (s *Store) create(limit int64) (*writer, error) {
-	name := filepath.Join(s.dir, fmt.Sprintf("%d%s", s.temp.Add(1), unfinished))
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(s.tempName(), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("store blob: %w", err)
 	}
-	return &writer{store: s, file: f, sum: sha256.New(), limit: limit}, nil
+	return &writer{store: s, file: f, out: f, sum: sha256.New(), limit: limit}, nil
 }
 
 func (w *writer) Write(p []byte) (int, error) {
 	if w.size+int64(len(p)) > w.limit {
 		return 0, fmt.Errorf("%w: the limit is %d bytes", ErrTooLarge, w.limit)
 	}
-	n, err := w.file.Write(p)
+	n, err := w.out.Write(p)
 	w.sum.Write(p[:n])
 	w.size += int64(n)
 	return n, err
@@ -247,13 +276,16 @@ func (w *writer) commit(d Digest) error {
 	}
 	f, name := w.file, w.file.Name()
 	w.file = nil
-	err := errors.Join(f.Sync(), f.Close())
-	if err == nil {
+	past := time.Now().Add(-timestampSlack)
+	_ = os.Chtimes(name, past, past) // if that fails, Open hashes the blob once more
+	info, err := f.Stat()
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = w.store.rename(name, d)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("store blob: %w", err), os.Remove(name))
 	}
+	w.store.trust(d, info)
 	return w.store.sync()
 }
 
