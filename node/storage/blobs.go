@@ -173,7 +173,11 @@ func (b *Blobs) Save(content []byte) (*fsm.Blob, error) {
 // save stores what it reads from r, at most limit bytes. It returns fsm.ErrDiskFull if the disk
 // becomes full.
 func (b *Blobs) save(r io.Reader, limit int64) (*fsm.Blob, error) {
-	d, size, err := b.store.Put(r, limit)
+	return refOf(b.store.Put(r, limit))
+}
+
+// refOf converts what the store returns for a new blob.
+func refOf(d blob.Digest, size int64, err error) (*fsm.Blob, error) {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return nil, errors.Join(fsm.ErrDiskFull, err)
 	}

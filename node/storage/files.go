@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"sync"
 	"time"
 
@@ -55,7 +56,22 @@ func (e *fileTooLargeError) Error() string {
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish.
-func (f *Files) Save(r io.Reader) (*fsm.Blob, error) { return f.save(r, f.blobs.CheckSpace) }
+func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
+	if file, ok := r.(movable); ok && f.state.Level() >= fsm.Level2 && f.blobs.CheckSpace(0) == nil {
+		b, err := refOf(f.blobs.store.Adopt(file.MoveTo, f.max))
+		if !errors.Is(err, blob.ErrNotMoved) {
+			return b, f.explainSize(err)
+		}
+	}
+	return f.save(r, f.blobs.CheckSpace)
+}
+
+// movable is a file that the node may take instead of copying it.
+type movable interface {
+	// MoveTo gives the file a new name, and makes sure that its writer can no longer change it. If that
+	// fails, the content can still be read.
+	MoveTo(path string) error
+}
 
 // save writes a file to this node's disk. It calls check before each part, and stops if that returns an error.
 func (f *Files) save(r io.Reader, check func(size int64) error) (*fsm.Blob, error) {
@@ -63,10 +79,15 @@ func (f *Files) save(r io.Reader, check func(size int64) error) (*fsm.Blob, erro
 		return nil, fsm.ErrUpgradeNeeded
 	}
 	b, err := f.blobs.save(&spaceReader{r: r, check: check}, f.max)
+	return b, f.explainSize(err)
+}
+
+// explainSize replaces blob.ErrTooLarge with an error that names the limit.
+func (f *Files) explainSize(err error) error {
 	if errors.Is(err, blob.ErrTooLarge) {
-		return nil, &fileTooLargeError{f.max}
+		return &fileTooLargeError{f.max}
 	}
-	return b, err
+	return err
 }
 
 // Keep keeps a file on this node's disk until release is called, even if nothing refers to it.
@@ -133,7 +154,19 @@ func (f *Files) OpenFile(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, e
 	if err != nil {
 		return nil, err // not file: a nil *os.File is not a nil io.ReadSeekCloser
 	}
-	return file, nil
+	return storedFile{file}, nil
+}
+
+// storedFile is an open blob.
+type storedFile struct{ *os.File }
+
+// LinkTo creates a hard link to the blob, which keeps the content if the blob is removed. Everybody who
+// can reach the link can read it. The folder of the blobs is closed to other users.
+func (f storedFile) LinkTo(path string) error {
+	if err := f.Chmod(0o644); err != nil {
+		return err
+	}
+	return os.Link(f.Name(), path)
 }
 
 // spaceReader fails with fsm.ErrDiskFull when there is too little space for what it reads.

@@ -12,57 +12,78 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
-// callFiles are the files of one call. The code gets copies of the files in its arguments, because it
-// may run as the node's own user, and could change the originals.
+// callFiles are the files of one call.
 type callFiles struct {
-	host  *Host
+	*inputs
 	store taskpacks.Files
-	base  string       // a folder of the node that contains all folders of the call
-	user  sandbox.User // who runs the code
-	dir   string       // contains the copies; "" if there are none
 
-	copies   map[string]taskpacks.File // by path
+	provided map[string]taskpacks.File // the files in the arguments, by path
 	expected []string                  // paths of the new files in the next item or result
 }
 
 // newCallFiles returns the files of a call, or nil if ctx belongs to no call with files.
 func (h *Host) newCallFiles(ctx context.Context, base string, user sandbox.User) *callFiles {
+	return (&inputs{host: h, base: base, user: user, placed: map[inputKey]*input{}}).forCall(ctx)
+}
+
+// forCall returns the files of a call, or nil if ctx belongs to no call with files.
+func (in *inputs) forCall(ctx context.Context) *callFiles {
 	call, _ := taskpacks.CallFrom(ctx)
 	if call.Files == nil {
 		return nil
 	}
-	return &callFiles{host: h, store: call.Files, base: base, user: user, copies: map[string]taskpacks.File{}}
+	return &callFiles{inputs: in, store: call.Files}
 }
 
-// provide copies the files in args to a folder that the code can read, and adds their paths to args.
+// provide puts the files in args where the code can read them, and adds their paths to args. It removes
+// the files of earlier calls.
 func (c *callFiles) provide(args json.RawMessage) (json.RawMessage, error) {
 	if c == nil {
 		return args, nil
 	}
-	paths := map[string]string{} // by digest and name
+	if !taskpacks.HasFiles(args) {
+		c.keepOnly(nil)
+		return args, nil
+	}
+	c.provided = map[string]taskpacks.File{}
+	used := map[inputKey]bool{}
+	defer c.keepOnly(used)
 	return taskpacks.ReplaceFiles(args, func(f taskpacks.File) (json.RawMessage, error) {
 		if _, ok := f.SHA256(); !ok {
 			return nil, nil // not a file
 		}
-		f.Name = taskpacks.CleanFileName(f.Name)
-		key := f.Digest + "/" + f.Name
-		if paths[key] == "" {
-			path, err := c.copy(&f)
-			if err != nil {
-				return nil, fmt.Errorf("copy the file %s for the task: %w", f.Name, err)
+		key := keyOf(f)
+		if !used[key] {
+			if err := c.open(key, f); err != nil {
+				return nil, fmt.Errorf("give the file %s to the task: %w", key.name, err)
 			}
-			paths[key] = path
-			c.copies[path] = f
+			used[key] = true
 		}
-		f.Path = paths[key]
+		placed := c.placed[key]
+		f.Name, f.Size, f.Path = key.name, placed.file.Size(), ""
+		c.provided[placed.path] = f
+		f.Path = placed.path
 		return json.Marshal(f)
 	})
+}
+
+// open places a file in the arguments. It asks the store even if the worker has the file, because the
+// store checks that this call may use it.
+func (c *callFiles) open(key inputKey, f taskpacks.File) error {
+	content, err := c.store.Open(f)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	_, err = c.place(key, content)
+	return err
 }
 
 // paths returns where the code finds the files in its arguments.
@@ -70,7 +91,7 @@ func (c *callFiles) paths() []string {
 	if c == nil {
 		return nil
 	}
-	return slices.Collect(maps.Keys(c.copies))
+	return slices.Collect(maps.Keys(c.provided))
 }
 
 // expect sets the paths of the new files in the next item or result.
@@ -78,37 +99,6 @@ func (c *callFiles) expect(paths []string) {
 	if c != nil {
 		c.expected = paths
 	}
-}
-
-// copy copies a file in the arguments and returns the path. It sets the size of f.
-func (c *callFiles) copy(f *taskpacks.File) (path string, err error) {
-	if c.dir == "" {
-		if c.dir, err = c.host.newFolder(c.base, 0); err == nil {
-			err = os.Chmod(c.dir, 0o755)
-		}
-		if err != nil {
-			return "", err
-		}
-	}
-	dir := filepath.Join(c.dir, strconv.Itoa(len(c.copies)))
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		return "", err
-	}
-	if err := os.Chmod(dir, 0o755); err != nil { // whatever the umask is
-		return "", err
-	}
-	from, err := c.store.Open(*f)
-	if err != nil {
-		return "", err
-	}
-	defer from.Close()
-	path = filepath.Join(dir, f.Name)
-	to, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o400)
-	if err != nil {
-		return "", err
-	}
-	f.Size, err = io.Copy(to, from) // on some file systems, both share the same blocks
-	return path, errors.Join(err, to.Chmod(0o444), to.Close())
 }
 
 // collect stores the new files in a result, and returns the result with their digests. The code leaves
@@ -123,20 +113,26 @@ func (c *callFiles) collect(result json.RawMessage) (json.RawMessage, error) {
 		expected[path] = true
 	}
 	c.expected = nil
+	stored := map[taskpacks.File]json.RawMessage{} // a result may have the same file many times
 	return taskpacks.ReplaceFiles(result, func(f taskpacks.File) (json.RawMessage, error) {
 		if f.Digest != "" || !expected[f.Path] {
 			return nil, nil // the cluster has the file already, or this is not a file
 		}
-		saved, known := c.copies[f.Path]
-		if known { // a file in the arguments, perhaps with another name
+		saved, known := c.provided[f.Path]
+		if known && c.placed[keyOf(saved)].unchanged() { // a file in the arguments, perhaps with another name
 			saved.Name, saved.Type = cmp.Or(f.Name, saved.Name), cmp.Or(f.Type, saved.Type)
 			return json.Marshal(saved)
 		}
-		saved, err := c.save(f)
-		if err != nil {
-			return nil, err
+		if stored[f] == nil {
+			saved, err := c.save(f)
+			if err != nil {
+				return nil, err
+			}
+			if stored[f], err = json.Marshal(saved); err != nil {
+				return nil, err
+			}
 		}
-		return json.Marshal(saved)
+		return stored[f], nil
 	})
 }
 
@@ -175,7 +171,21 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	case c.user != 0 && !c.owns(info): // a hard link to another user's file
 		return refuse("which belongs to another user")
 	}
-	return c.store.Save(file, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)
+	var content io.Reader = file
+	if f.Type == valueType && strings.HasPrefix(filepath.Base(inside), valuePrefix) {
+		content = &valueFile{file, root, inside}
+	}
+	return c.store.Save(content, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)
+}
+
+// valuePrefix starts the names of the files to which a runner writes large values.
+const valuePrefix = ".pytasks-"
+
+// valueFile is a file that only the node needs, so the store may move it instead of copying it.
+type valueFile struct {
+	*os.File
+	root *os.Root // the folders of the call
+	name string   // inside of root
 }
 
 // owns reports whether a file belongs to the user who runs the code.
@@ -185,9 +195,9 @@ func (c *callFiles) owns(info os.FileInfo) bool {
 	return ok && stat.Uid == uint32(uid)
 }
 
-// remove removes the copies.
+// remove removes the files in the arguments.
 func (c *callFiles) remove() {
-	if c != nil && c.dir != "" {
-		c.host.removeFolder(c.dir)
+	if c != nil {
+		c.keepOnly(nil)
 	}
 }

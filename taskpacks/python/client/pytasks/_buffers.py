@@ -30,11 +30,9 @@ def buffer_of(file: Any) -> memoryview:
         return memoryview(bytearray().join(file._parts))
     if file._source is None or file._source[0] is None:
         return map_file(file.path)
-    from ._transfer import download_into
-
     nodes, task = file._source
     buffer = allocate(file.size)
-    download_into(nodes, file, task, buffer)  # type: ignore[no-untyped-call]
+    nodes.download(file, task, buffer)
     return buffer
 
 

@@ -3,6 +3,7 @@
 import os
 
 SHA256_LENGTH = 64  # hexadecimal digits
+VALUE_TYPE = "application/vnd.pytasks.value"  # nodes link and move such files instead of copying them
 
 
 class File:
@@ -40,7 +41,7 @@ class File:
 
         file = cls.__new__(cls)
         file._parts = views_of(parts)
-        file.name, file.type, file.size = name, type, sum(map(len, file._parts))
+        file.name, file.type, file.size = name, type or VALUE_TYPE, sum(map(len, file._parts))
         file.sha256 = file._path = file._source = file._sent = None
         return file
 

@@ -73,7 +73,9 @@ def has(nodes, digest):
 
 
 def download(nodes, file, task, to):
-    """Writes a File of the cluster to a path, after checking its content."""
+    """Writes a File of the cluster to a path, or into a memoryview of its size, and checks its content."""
+    if isinstance(to, memoryview):
+        return fetch(nodes, file, task, lambda response: fill(response, to))
     part = "%s.%d.part" % (to, threading.get_ident())
     try:
         fetch(nodes, file, task, lambda response: write(response, part))
@@ -81,11 +83,6 @@ def download(nodes, file, task, to):
     finally:
         if os.path.exists(part):
             os.remove(part)
-
-
-def download_into(nodes, file, task, buffer):
-    """Fills a memoryview of the size of a File of the cluster with its content, and checks it."""
-    fetch(nodes, file, task, lambda response: fill(response, buffer))
 
 
 def fetch(nodes, file, task, receive):
