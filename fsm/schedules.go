@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"pytasks/taskpacks/rawjson"
 )
 
 // What a schedule does about ticks that it missed because the cluster was down.
@@ -38,8 +40,16 @@ func (c *SchedulePut) valid() bool {
 	p := c.Plan
 	return c.Name != "" && len(c.Name) <= maxScheduleText && len(c.Owner) <= maxUserName && p != nil &&
 		(p.Cron != "" || p.AtMs > 0) && (len(p.Task) > 0) != (len(p.Workflow) > 0) &&
-		max(len(p.Task), len(p.Workflow)) <= MaxScheduleTask &&
+		max(len(p.Task), len(p.Workflow)) <= p.MaxSize() &&
 		max(len(p.Cron), len(p.Timezone), len(p.Missed), len(p.Overlap), len(p.Pack)) <= maxScheduleText
+}
+
+// MaxSize returns how many bytes the task or workflow of a plan may have. Tags need room beside the plain view.
+func (p *SchedulePlan) MaxSize() int {
+	if p.Tagged {
+		return rawjson.MaxGrowth * MaxScheduleTask
+	}
+	return MaxScheduleTask
 }
 
 // IsInterval reports whether a schedule runs at intervals, such as "@every 10m". Intervals follow
