@@ -347,7 +347,7 @@ func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 func forNode(t *fsm.Task) *fsm.Task {
 	return &fsm.Task{
 		Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release,
-		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged,
+		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
 		TimeoutMs: t.TimeoutMs, Resources: t.Resources, Attempt: t.Attempt, NodeBoot: t.NodeBoot, Priority: t.Priority,
 		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
 	}
