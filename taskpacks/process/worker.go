@@ -56,6 +56,7 @@ type worker struct {
 	spent    bool       // it has reported that a call changed it for good
 	dir, tmp scratch    // the folders for the next call
 	files    *callFiles // of the running call; nil if it has none
+	inputs   *inputs    // the files that it has got for its calls
 	usedTmps int        // folders with temporary files of earlier calls, which its modules may still use
 	calls    int
 	leaks    leakCheck
@@ -120,9 +121,10 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 		h.removeFolder(base)
 		return nil, err
 	}
+	inputs := h.newInputs(base, &program)
 	w := &worker{
 		base: base, user: program.User, version: h.cfg.Sandbox.Version(), resources: program.resources, forks: h.lastPID(),
-		retired: make(chan struct{}), cleanedUp: make(chan struct{}),
+		inputs: inputs, retired: make(chan struct{}), cleanedUp: make(chan struct{}),
 	}
 	var pipes pipeSet
 	// The child* files are the worker's ends of the pipes.
@@ -135,6 +137,7 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 		program, home, &pipes, h.null, childOutput, childOutput, childFD3, childFD4, childFD5, childFD6,
 	)
 	if err != nil {
+		inputs.remove()
 		h.removeFolder(base)
 		return nil, err
 	}
@@ -155,8 +158,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	w.calls++
 	w.log.drain() // output since the last call does not belong to this one
 	w.log.startCall(log)
-	w.files = w.host.newCallFiles(ctx, w.base, w.user)
-	defer w.files.remove()
+	w.files = w.inputs.forCall(ctx)
 	err := w.prepare()
 	if err == nil {
 		req.Args, err = w.files.provide(req.Args)
@@ -373,5 +375,6 @@ func (w *worker) cleanUp() {
 	<-w.log.ended
 	w.fd4.f.Close()
 	w.stack.close()
+	w.inputs.remove()
 	w.host.removeFolder(w.base)
 }
