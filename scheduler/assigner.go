@@ -30,7 +30,8 @@ type Worker struct {
 	// together with ReservedFor.
 	Lasting fsm.Amounts
 
-	lastPicked uint64 // sequence number of the last time it was picked; breaks ties
+	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
+	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
 }
 
 // total returns the capacity of a worker, and the CPUs that waiting tasks lend.
@@ -91,7 +92,7 @@ func (w *Worker) score(needs fsm.Amounts) float64 {
 	if needs.GPUs == 0 && w.Capacity.GPUs > 0 {
 		share++
 	}
-	return share + float64(w.Pressure)/512
+	return share + float64(w.Pressure)/512 + w.fetchCost
 }
 
 // pick returns the least loaded worker that has room for one more task from a queue, or nil if
@@ -130,13 +131,14 @@ type assigner struct {
 	limits       []fsm.LimitUse       // of task types
 	slots        map[limitID]int      // number of tasks that this entry and those in flight start under each limit
 	reservations *reservations
+	locality     *locality
 	onPick       func(*Worker)
 }
 
 func (t *term) newAssigner() *assigner {
 	a := &assigner{
 		able: map[fsm.QueueKey][]*Worker{}, durations: t.durations, paces: map[string]pace{},
-		reservations: t.reservations, onPick: t.workers.notePicked,
+		reservations: t.reservations, locality: &t.locality, onPick: t.workers.notePicked,
 	}
 	// Read the entries in flight before the state. In the other order, an entry that is applied in
 	// between would not be counted at all.
@@ -186,9 +188,14 @@ func (a *assigner) paceOf(taskType string) pace {
 
 // pick chooses a node for a task that waits in a queue, and counts the task there. It returns nil
 // if no node has room.
-func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32) *Worker {
+func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32, files []*fsm.File) *Worker {
 	p := a.paceOf(taskType)
-	w := pick(a.ableTo(queue), queue, p, avoid)
+	var w *Worker
+	if slices.ContainsFunc(files, isLarge) {
+		w = a.locality.pickNear(a.ableTo(queue), queue, p, avoid, files)
+	} else {
+		w = pick(a.ableTo(queue), queue, p, avoid)
+	}
 	if w == nil {
 		return nil
 	}

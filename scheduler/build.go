@@ -55,8 +55,10 @@ type assignment struct {
 
 // assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
 // the command that assigns the task.
-func (e *entry) assign(nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, avoid uint32) *fsm.NodeBoot {
-	w := nodes.pick(queue, a.Type, avoid)
+func (e *entry) assign(
+	nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, avoid uint32, files []*fsm.File,
+) *fsm.NodeBoot {
+	w := nodes.pick(queue, a.Type, avoid, files)
 	if w == nil {
 		return nil
 	}
@@ -139,6 +141,7 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		t.assignStep(e, nodes, k.StepRun)
 	case *fsm.Command_Finish:
 		t.prepareFinish(k.Finish)
+		t.noteResultFiles(nodes, k.Finish)
 		e.add(c, o)
 		t.addNextSteps(e, nodes, k.Finish)
 		return
@@ -266,16 +269,18 @@ func backoff(r *fsm.Retry, n uint32, random float64) int64 {
 func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock
 	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
-		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type)
+		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, n.Files)
 	}
 }
 
 // assignFirst chooses a node for a task that has just become ready, nil if it must wait.
-func (e *entry) assignFirst(nodes *assigner, queue fsm.QueueKey, key []byte, taskType string) *fsm.NodeBoot {
+func (e *entry) assignFirst(
+	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, files []*fsm.File,
+) *fsm.NodeBoot {
 	if len(key) != len(fsm.Key{}) || nodes.hasWaiting(queue) {
 		return nil
 	}
-	boot := e.assign(nodes, queue, fsm.Assignment{Key: fsm.Key(key), Type: taskType, Attempt: 1}, 0)
+	boot := e.assign(nodes, queue, fsm.Assignment{Key: fsm.Key(key), Type: taskType, Attempt: 1}, 0, files)
 	if boot == nil {
 		nodes.addWaiting(queue)
 	}
@@ -297,7 +302,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			continue // it changed in the meantime, or a Tick ends it
 		}
 		next := fsm.Assignment{Key: r.Key, Type: r.Type, Attempt: task.Attempt + 1}
-		boot := e.assign(nodes, r.Queue, next, task.NodeBoot.GetNode())
+		boot := e.assign(nodes, r.Queue, next, task.NodeBoot.GetNode(), t.filesOf(task))
 		if boot == nil {
 			continue
 		}

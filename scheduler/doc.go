@@ -11,6 +11,7 @@
 //	     state:          │ pending tasks, load of the nodes
 //	     workers:        │ nodes that are alive
 //	     taskDurations:  │ how long tasks of each type take
+//	     locality:       │ which nodes have large files
 //
 // Package workflows decides about the steps of workflows. It sends its commands like any other
 // caller.

@@ -88,7 +88,7 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
 		run := &fsm.StepRun{Key: key[:]}
 		if !nodes.isLimited(s.Task.Type, s.Task.Limit) && s.Task.Cache == nil {
-			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type)
+			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type, s.Task.Files)
 		}
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
 	}
@@ -130,7 +130,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 		Pack: t.packKeys.key(step.Type, step.Release), Where: step.Where, Needs: step.Resources.Needs(),
 	}
 	if c.FirstKey == nil {
-		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type)
+		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type, t.filesOf(step))
 		return
 	}
 	for _, n := range c.NewParts {
@@ -141,7 +141,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
-		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type)
+		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, step.Files)
 	}
 }
 

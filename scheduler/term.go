@@ -42,6 +42,7 @@ type term struct {
 	clock     *clock
 	durations *taskDurations
 	packKeys  packKeys // used by run only
+	locality  locality // used by run only
 	progress  *progress
 
 	reports       chan *request // commands with IsReport
@@ -96,6 +97,7 @@ func newTerm(s *Scheduler, number uint64) *term {
 	})
 	t.packsChanged.Store(true)
 	t.turns = newTurns()
+	t.locality.isVoter = func(id string) bool { return s.cfg.Cluster.IsVoter(id) }
 	return t
 }
 
