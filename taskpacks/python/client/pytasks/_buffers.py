@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import mmap
 import os
+import weakref
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterable, List
 
 SMALLEST_MAPPING = 1 << 16  # reading smaller files is cheaper than mapping them, in bytes
+MAX_MAPPINGS = 256  # each keeps a file open, and a process can often have only 1,024
+HUGE_PAGE = 2 << 20  # bytes
+
+mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()  # of files
 
 
 def views_of(parts: Iterable[Any]) -> List[memoryview]:
@@ -18,9 +23,12 @@ def views_of(parts: Iterable[Any]) -> List[memoryview]:
 
     views = []
     for part in parts:
-        view = memoryview(part)
-        if view.nbytes:  # memoryview.cast refuses many formats, and Fortran's order
-            views.append(pickle.PickleBuffer(view).raw())
+        with memoryview(part) as view:
+            if not view.nbytes:
+                continue
+        # A PickleBuffer takes every format, and Fortran's order. But one of a memoryview upsets the garbage collector.
+        is_view = isinstance(part, memoryview) and part.c_contiguous
+        views.append(part.cast("B") if is_view else pickle.PickleBuffer(part).raw())
     return views
 
 
@@ -39,11 +47,25 @@ def buffer_of(file: Any) -> memoryview:
 def map_file(path: str) -> memoryview:
     """Maps a file copy-on-write. The mapping stays valid when the file is deleted."""
     with open(path, "rb") as file:
-        if os.fstat(file.fileno()).st_size < SMALLEST_MAPPING:
-            return memoryview(bytearray(file.read()))
-        return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
+        size = os.fstat(file.fileno()).st_size
+        if size >= SMALLEST_MAPPING and len(mappings) < MAX_MAPPINGS:
+            mapping = mmap.mmap(file.fileno(), size, access=mmap.ACCESS_COPY)
+            mappings.add(mapping)
+            return memoryview(mapping)
+        buffer = allocate(size)
+        if file.readinto(buffer) != size:
+            raise OSError("the file %s has become shorter" % path)
+        return buffer
 
 
 def allocate(size: int) -> memoryview:
-    """Returns memory that is about to be filled."""
-    return memoryview(bytearray(size))
+    """Returns memory that is about to be filled. Huge pages make that several times cheaper."""
+    if size < HUGE_PAGE or not hasattr(mmap, "MADV_HUGEPAGE"):
+        return memoryview(bytearray(size))
+    # The kernel aligns only whole huge pages. A private mapping is not shared with child processes.
+    memory = mmap.mmap(-1, size + -size % HUGE_PAGE, access=mmap.ACCESS_COPY)
+    try:
+        memory.madvise(mmap.MADV_HUGEPAGE, 0, size - size % HUGE_PAGE)
+    except OSError:
+        pass  # this kernel has none
+    return memoryview(memory)[:size]
