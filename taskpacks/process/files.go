@@ -16,7 +16,6 @@ import (
 	"syscall"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/sandbox"
 )
 
 // callFiles are the files of one call.
@@ -26,11 +25,6 @@ type callFiles struct {
 
 	provided map[string]taskpacks.File // the files in the arguments, by path
 	expected []string                  // paths of the new files in the next item or result
-}
-
-// newCallFiles returns the files of a call, or nil if ctx belongs to no call with files.
-func (h *Host) newCallFiles(ctx context.Context, base string, user sandbox.User) *callFiles {
-	return (&inputs{host: h, base: base, user: user, placed: map[inputKey]*input{}}).forCall(ctx)
 }
 
 // forCall returns the files of a call, or nil if ctx belongs to no call with files.
@@ -193,11 +187,4 @@ func (c *callFiles) owns(info os.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	uid, _ := c.host.cfg.Sandbox.Owner(c.user)
 	return ok && stat.Uid == uint32(uid)
-}
-
-// remove removes the files in the arguments.
-func (c *callFiles) remove() {
-	if c != nil {
-		c.keepOnly(nil)
-	}
 }
