@@ -17,12 +17,15 @@ class Task:
     bound = ignore_result = is_celery = False
     call_wrapper = None  # calls the function through its decorators, unless a call by name does that
     wrapper_is_known = False
+    secrets = ()
+    reads_secrets = None  # the statements of the import that do; set by the first call
 
     def __init__(self, pack, definition):
         """Takes a pytasks._task.Task."""
         self.definition = definition
         self.fn = fn = definition.fn
         self.doc = fn.__doc__
+        self.secrets = definition.spec().get("secrets", ())
         self.converters = None  # set by the first call: see convert_arguments
         self.path = pack.modules.path_of(fn.__module__)  # "" if it is from a library
         name = definition.name
@@ -86,6 +89,7 @@ class Pack:
         self.tasks = {}
         self.warnings = []
         self.has_calls = False  # whether an Executor has sent it
+        self.settings = None  # the argument $settings of the running call
         self._variables = None
 
     def variables(self):
@@ -96,10 +100,18 @@ class Pack:
             self._variables = Variables()
         return self._variables
 
-    def prepare(self, settings):
-        """Gives the modules the caller's settings for the next call. settings is its argument $settings, or None."""
+    def prepare(self, settings, task=None):
+        """Gives the modules the variables for a call of a task. settings is its argument $settings, or None."""
+        self.settings = settings
         if settings is not None or self._variables is not None:
             self.variables().prepare(settings)
+        if isinstance(task, Task) and task.secrets:
+            if task.reads_secrets is None:
+                from pytasks._program.state import statements_with
+
+                task.reads_secrets = statements_with(task.secrets, task.fn, self.modules)
+            if task.reads_secrets:
+                self.variables().use_secrets(task.reads_secrets, task.secrets)
 
     def load(self, warn=False):
         """Imports the pack and collects its tasks. With warn, it also imports files whose tasks a worker finds later,
@@ -216,9 +228,12 @@ class Script(Pack):
         with open(os.path.join(self.folder, self.script), "rb") as file:
             _logs.configure_as_main(file.read())
         if self.has_calls:
+            from pytasks._program.state import seed_again
+
             from .calls import add_spec
 
             add_spec(self)
+            seed_again()
         elif not self.tasks:
             raise PackError(
                 "%s has no tasks: add the decorator @task (from pytasks import task) to a function at its top level"

@@ -17,7 +17,6 @@ from ._program.notes import tell
 from ._stdlib import hidden_by, modules_in
 from ._text import decode_source
 
-METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
 FILE_CLOCK = 20_000_000  # ns; the times of files may advance only this often
 DATA_CHECK = 1_000_000_000  # ns; how often to look for changes in the data of packages, which may be many files
 

@@ -41,6 +41,11 @@ class Runtime:
     def current(self):
         """Returns the running Call, or None."""
 
+    def settings(self):
+        """Returns the argument $settings of the running call, or None."""
+        pack = getattr(self, "pack", None)
+        return pack and pack.settings
+
     def waiting(self):
         """Returns a context manager. While it is entered, this thread waits for other tasks."""
         import contextlib

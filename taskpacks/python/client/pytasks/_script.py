@@ -11,13 +11,16 @@ import json
 import os
 import re
 import sys
+import threading
 
-from . import _project
+from . import _project, _runtime
 from ._runtime import original, sources, started
+from ._values import encode
 
 MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives up to 64 MiB
 CELLS = "notebook"  # the name of scripts from notebooks
 AUTORELOAD = "IPython.extensions.autoreload"
+INPUTS = rb"argv|parse_\w*args|docopt|environ|getenv|input\(|stdin|getpass|BaseSettings"
 INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
 
 
@@ -38,7 +41,9 @@ class Script:
             raise ValueError("%s: a script cannot include a file package.json beside it: rename it" % path)
         self.name, self.path, self.source = name, path, files[path]
         self.exact = _project.is_exact(files.get, path)
-        self.checked = set()  # functions whose settings were compared, and tasks whose wrappers were checked
+        self.checked = set()  # tasks whose wrappers were checked
+        self.origins = self.notebook = None  # what settings_for needs to know about the code
+        self.settings = {}  # the pytasks._program.settings.Settings of each task
         self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
         _scripts[self.release] = self
@@ -53,14 +58,6 @@ class Script:
                 " define it at the top level of its file" % task.fn.__qualname__
             )
         return "%s.main.%s" % (self.name, task.name or task.fn.__name__)
-
-    def check(self, fn):
-        """Warns if a function uses settings that differ on the cluster."""
-        if fn not in self.checked:
-            from ._globals import warn_about_settings
-
-            self.checked.add(fn)
-            warn_about_settings(fn, self.source, self.path)
 
     def send(self, nodes):
         """Installs the script on the cluster. nodes is a pytasks._http.Nodes."""
@@ -83,6 +80,7 @@ class Script:
 
 
 _scripts = {}  # by release
+_located = {}  # the latest Script of each task
 _checked = set()  # inside a task: the tasks whose wrappers were checked
 
 
@@ -100,17 +98,49 @@ def locate(task):
         return task.name, ""  # of a pack that somebody installed
     if file:
         script = script_of(os.path.abspath(file), bool(fn.__globals__.get("__package__")))
-        script.check(fn)
     else:
         script = script_of_cells(fn)
     type = script.type_of(task)
     check_wrapper(task, script.checked, script.source)
+    _located[task] = script
     return type, script.release
 
 
 def settings_for(task, queue):
-    """Returns the argument $settings for a call of a pytasks._task.Task as JSON, or "" if it needs none."""
-    return ""
+    """Returns the argument $settings for a call of a pytasks._task.Task as JSON, or "" if it needs none. It
+    comes after locate."""
+    if task.type:  # a task passes its own settings on
+        settings = task.release.startswith("script+") and _runtime.runtime.settings()
+        return encode(settings, "settings", queue.nodes.upload) if settings else ""
+    script = _located.get(task)
+    if script is None:
+        return ""
+    with _settings_lock:
+        if task not in script.settings:
+            from ._program.settings import Settings
+
+            cells = script.notebook and script.notebook.definitions
+            script.settings[task] = Settings(task, script.release, script.origins, cells)
+        if script.notebook and script.notebook.definitions.literals and not script.notebook.sends_values:
+            script.notebook.sends_values = queue.nodes.takes_tags()
+        return script.settings[task].for_call(queue.nodes)
+
+
+_settings_lock = threading.RLock()
+
+
+def analyse(files, notebook=None):
+    """Returns the Origins of a script's variables, and what its manifest needs so that a worker can import it without
+    the options and environment variables of this program. notebook is the scope of its cells."""
+    from ._program.origins import Origins
+    from ._program.sources import file_of
+
+    paths = {files.full_path(path) for path in files.contents if notebook is None or path != files.script}
+    origins = Origins(lambda scope: scope is notebook or scope.get("__file__") and file_of(scope) in paths,
+                      lambda scope: scope is not notebook and file_of(scope) in paths)
+    has_inputs = any(re.search(INPUTS, content) for content in files.code().values())
+    plans = origins.plans(files.path_of) if has_inputs else {}
+    return origins, {"plans": plans} if plans else {}
 
 
 def check_wrapper(task, checked, source=None):
@@ -139,7 +169,11 @@ def script_of(file, in_package=False):
     if has_new_code or imported.files.has_new_data():
         on_path = os.path.dirname(file) in map(os.path.abspath, sys.path)
         files = read_files(file, None, in_package and not on_path, None if has_new_code else imported.files.code())
-        script = make_script(files)
+        origins, extra = analyse(files)
+        script = make_script(files, extra=extra)
+        script.origins = origins
+        if os.path.abspath(getattr(sys.modules.get("__main__"), "__file__", None) or "") == file:
+            _runtime.main_names.update(files.names_of_script())
         imported = Imported(files) if has_new_code else imported
         imported.files = files
         _known[file] = script, imported
@@ -205,11 +239,16 @@ class CellScript:
     """The script of a function, and what it was made of."""
 
     def __init__(self, fn):
-        from ._cells import Cells
+        from ._program.notebook import Notebook
 
-        self.fn, self.cells = fn, Cells(fn)
+        self.fn, self.cells = fn, Notebook(fn)
         files = read_files(CELLS + ".py", self.cells.source.encode())
-        self.script = make_script(files, name=CELLS)
+        origins, extra = analyse(files, fn.__globals__)
+        absent = sorted(self.cells.definitions.absent)
+        if absent:
+            extra = {"plans": {**extra.get("plans", {}), files.script: {"absent": absent}}}
+        self.script = make_script(files, name=CELLS, extra=extra)
+        self.script.origins, self.script.notebook = origins, self.cells
         self.imported = Imported(files)
 
     def is_outdated(self):

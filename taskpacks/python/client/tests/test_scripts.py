@@ -123,39 +123,6 @@ class ScriptsTest(unittest.TestCase):
             "pytasks: night.main.f has a schedule, which works only if you install the script: pytasks pack install night.py\n",
         )
 
-    def test_settings(self):
-        """The client warns about values that the cluster does not have."""
-        self.write("conf.py", """
-from pytasks import task
-SCALE = 1
-NAME = None
-OTHER = 5
-total = 0
-
-def scale(): return SCALE
-
-def count():
-    global total
-    total += 1
-
-@task
-def f():
-    count()
-    return [scale() * NAME for _ in range(3)]
-
-if __name__ == "__main__":
-    SCALE = 2
-""")
-        import conf
-
-        conf.SCALE, conf.NAME, conf.OTHER, conf.total = 2.5, "x" * 60, 6, 7
-        lines = self.warnings_of(conf.f).splitlines()
-        self.assertEqual(len(lines), 2, lines)
-        self.assertIn("f uses NAME = 'xxx", lines[0])
-        self.assertEqual(lines[1], "pytasks: f uses SCALE = 2.5, but on the cluster it is 1, as at the top level of conf.py:"
-                                   " pass it as an argument")
-        self.assertEqual(self.warnings_of(conf.f), "", "it warns once")
-
 
 if __name__ == "__main__":
     unittest.main()

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from typing import Any, Dict, Optional
 
 NOTEBOOK = "notebook"  # the name of scripts from notebooks
+PACKS = "tasks.packs."  # see _modules.PACKS
 SCRIPT_PACKAGE = "pytasks_script."  # see _modules.SCRIPT
 
 
@@ -43,23 +44,31 @@ def module_for(name: str, load: bool = False) -> Optional[ModuleType]:
             name = name[len(SCRIPT_PACKAGE):]
         if name in _runtime.main_names or is_main(name):
             name = "__main__"
+        elif name.startswith(PACKS):  # the caller imports the source of an installed pack under shorter names
+            inside = name[len(PACKS):]
+            name = first_loaded(name, inside, inside.partition(".")[2])
     elif pack.script and name == "__main__":
         name = pack.modules.script_module()
     elif name.partition(".")[0] in pack.modules.hiding:
         own = pack.modules.package + "." + name
         name = own if load or own in sys.modules else name
+    elif not pack.script:
+        name = first_loaded(name, pack.modules.package + "." + name, PACKS + name)
     if load and name not in sys.modules:
         __import__(name)
     return sys.modules.get(name)
 
 
+def first_loaded(*names: str) -> str:
+    return next((name for name in names if name in sys.modules), names[0])
+
+
 def is_main(name: str) -> bool:
     """Reports whether a worker would import this program's main module under a name."""
-    main = sys.modules.get("__main__")
-    file = getattr(main, "__file__", None)
+    file = getattr(sys.modules.get("__main__"), "__dict__", {}).get("__file__")
     if not file:
         return name == NOTEBOOK and name not in sys.modules
-    other = getattr(sys.modules.get(name), "__file__", file)
+    other = getattr(sys.modules.get(name), "__dict__", {}).get("__file__", file)
     return other == file and (os.sep + os.path.splitext(file)[0]).endswith(os.sep + name.replace(".", os.sep))
 
 

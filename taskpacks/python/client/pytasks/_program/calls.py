@@ -17,10 +17,9 @@ from .. import _runtime, _script
 from . import NOTEBOOK, NoSource, project
 from .definitions import Definitions, header_in, main_block
 from .notes import tell
-from .origins import MACHINE_VARIABLE, Origins, environment_in, is_code
+from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
-from .sources import Source, file_of, is_own, own_scopes
-from .syntax import first_line
+from .sources import cell_of, file_of, is_own, own_scopes
 from .values import fingerprint, is_per_process, looks_secret, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
@@ -59,9 +58,8 @@ class Program:
         self.definitions: Definitions | None = None  # those of the main module
         self.files: _script.Imported | None = None
         self.script: Any = None  # a Script; inside a task, calls use the release of that task
-        uses_main = "__main__" in self.reach.scopes
-        if uses_main and file_of(self.main):
-            self.block = main_block(Source(self.main, False).cells[0], current_line(self.main))
+        if self.reach.scopes and is_own(self.main) and file_of(self.main):
+            self.block = main_block(cell_of(file_of(self.main)), current_line(self.main))
         self.origins = Origins(is_own, lambda scope: scope is not self.main or self.block is not None)
         self.origins.watch(self.reach.scopes.values())
         if not self.in_task:
@@ -75,6 +73,8 @@ class Program:
         for variable, known in self.known:
             if identity(variable.read()) is not known:
                 return True
+        if any(name in scope for scope, name in self.reach.undefined):
+            return True
         if self.cell_count and self.cell_count != len(self.main.get("In", ())):
             return True
         return self.files is not None and (self.files.is_outdated() or self.files.files.has_new_data())
@@ -100,14 +100,11 @@ class Program:
         modules = [name for name in self.reach.scopes if name != "__main__"]
         modules += [module for module in map(module_name, self.objects) if module not in ("", "__main__")]
         files = _script.read_files(name, source, modules=sorted(set(modules)))
-        plans = {files.script: plan}
+        plans = self.origins.plans(files.path_of)
         for scope in own_scopes():
-            path = files.path_of(file_of(scope)) if scope is not self.main else ""
-            if path and path != files.script:
-                is_test = "@pytest_ar" in scope or "pytest" in scope  # the nodes need not have pytest
-                lines = [first_line(node) for node in self.origins.input_statements(self.origins.source(scope))]
-                if is_test or lines:
-                    plans[path] = {"optional": is_test or lines}
+            if "pytest" in scope and files.path_of(file_of(scope)):  # the nodes need not have it
+                plans[files.path_of(file_of(scope))] = {"optional": True}
+        plans[files.script] = plan
         self.files = _script.Imported(files)
         _runtime.main_names.update(files.names_of_script())
         pack = _script.pack_name(name)
@@ -121,9 +118,8 @@ class Program:
             return b"", {}
         source = self.origins.source(self.main)
         before = header_in(cell.text for cell in source.cells)
-        if "__main__" not in self.reach.scopes and not self.reach.scopes:
-            return before.encode(), {}
-        given = [name for name in self.main if source.makers_of(name) and not self.is_defined_again(source, name)]
+        given = [name for name in self.main if source.makers_of(name)]
+        given = [name for name in given if not self.origins.is_defined_again(self.main, name)]
         found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given)
         if self.block is not None:
             before = source.cells[0].text.rstrip("\n") + "\n"
@@ -132,6 +128,7 @@ class Program:
             line = current_line(self.main) if file else None
             for cell in source.cells:
                 found.add_options([node for node in cell.body if line is None or node.lineno < line], cell)
+                found.add_options(main_block(cell, line) or (), cell)
         for variable in self.reach.variables.values():
             if variable.scope is self.main:
                 chains = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
@@ -139,12 +136,6 @@ class Program:
         text, places = found.text(before)
         plan = {"optional": True, "places": places, "absent": sorted(found.absent)}
         return without_coding(text).encode(), plan
-
-    def is_defined_again(self, source: Source, name: str) -> bool:
-        """Reports whether the main block has given a name of the import to another function, class or module."""
-        is_set = any(name in (getattr(node, "name", ""), getattr(node, "asname", "")) for top in source.local
-                     for node in ast.walk(top))
-        return is_set and is_code(self.main[name])
 
     def travels(self, variable: Variable) -> bool:
         value, is_member = variable.value, len(variable.path) > 1
@@ -159,8 +150,8 @@ class Program:
         origin = self.origins.of_variable(variable)
         if is_made and not origin.is_input:
             is_own_kind = origin.machine or is_code(value) or self.origins.is_imported_again(variable)
-            if (is_own_kind or is_member and has_metaclass(variable)) and not self.origins.is_changed(variable):
-                return False
+            if is_own_kind or is_member and has_metaclass(variable):
+                return self.origins.is_changed(variable, by_name=True)
         secret = secret_in(variable.name, value)
         if secret and self.origins.source(variable.scope).constant(variable.name) is not UNSET:
             return self.origins.is_changed(variable)
@@ -168,26 +159,22 @@ class Program:
             tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
                  " as an argument if that is fine, or use @task(secrets=[...])" % secret)
             return False
+        if is_generator(value):
+            tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a seed"
+                 " to each call" % variable.name)
         if not is_made:
             return True
         content = fingerprint(value)
         if content is None:
-            if origin.is_input or self.is_changed_outside(variable) and is_rebound(self.origins, variable):
-                return True  # cloudpickle may manage it; otherwise the Executor says that it cannot
-            return False
+            # What the functions themselves do, such as filling a cache, they also do on a worker.
+            is_changed = self.origins.is_changed(variable, self.reach.lines(), by_name=type(value) not in (dict, list))
+            return origin.is_input or is_changed  # cloudpickle may manage it; otherwise the Executor says so
         is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
         return content.size < LARGE or not is_fixed or self.origins.is_changed(variable)
 
-    def is_changed_outside(self, variable: Variable) -> bool:
-        """Is like Origins.is_changed, but leaves out what the functions themselves do, such as filling a cache."""
-        return self.origins.is_changed(variable, frozenset(fn.__code__.co_firstlineno for fn in self.reach.functions))
-
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""
-        names = set()
-        for scope in self.reach.scopes.values():
-            names |= read_by(self.origins.source(scope), self.reach.functions)
-        names = {name for name in names if name and not MACHINE_VARIABLE.fullmatch(name)}
+        names = {name for name in self.origins.environment_of(self.reach.functions) if not MACHINE_VARIABLE.fullmatch(name)}
         for name in sorted(names):
             if name in os.environ and looks_secret(name, os.environ[name]):
                 names.remove(name)
@@ -196,36 +183,18 @@ class Program:
         return sorted(names)
 
 
-def read_by(source: Source, functions: list[types.FunctionType]) -> set[str]:
-    """Returns the environment variables that some functions read in a module."""
-    wanted = {(fn.__code__.co_name, fn.__code__.co_firstlineno) for fn in functions if fn.__globals__ is source.scope}
-    names: set[str] = set()
-    for cell in source.cells:
-        if "env" in cell.text:
-            for node in (node for top in cell.body for node in ast.walk(top)):
-                if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)) and (node.name, first_line(node)) in wanted:
-                    names |= environment_in(list(ast.walk(node)), source.scope)
-    return names
-
-
 def identity(value: object) -> object:
     """Returns what must stay the same for the analysis to hold. Another number needs no new one."""
     return type(value) if type(value) in (bool, int, float, complex, type(None)) else value
 
 
-def is_rebound(origins: Origins, variable: Variable) -> bool:
-    changes = origins.changes()
-    return variable.path[-1] in changes.assigned | changes.attributes or type(variable.value) in (dict, list)
+def is_generator(value: object) -> bool:
+    kind = type(value)
+    return kind.__name__ in ("Random", "RandomState", "Generator") and "random" in kind.__module__.split(".")
 
 
 def is_from_environment(value: object) -> bool:
     return isinstance(value, str) and value in os.environ.values() or isinstance(value, dict) and "PATH" in value
-
-
-def has_metaclass(variable: Variable) -> bool:
-    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
-    owner = Variable(variable.scope, variable.path[:-1], None).read()
-    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
 
 
 def module_name(item: object) -> str:

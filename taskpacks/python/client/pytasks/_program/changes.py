@@ -4,14 +4,21 @@ may find too many. That only makes a call carry a value that the worker has anyw
 from __future__ import annotations
 
 import ast
-from typing import AbstractSet, Iterable
+from typing import AbstractSet, Iterable, Protocol, Sequence
 
 from .._uses import FUNCTIONS
-from .sources import Source
 from .syntax import HARMLESS, bound_by, called, names_in, run_now
 
 REMOTE = ("remote", "submit", "map", "stream", "options")  # f.remote() does not run f here
 SETTERS = ("setattr", "globals", "vars", "exec", "setitem", "patch", "object")  # the last is patch.object
+
+
+class Source(Protocol):
+    """See sources.Source."""
+
+    imported: list[ast.stmt]
+    local: list[ast.stmt]
+    makers: dict[str, list[ast.stmt]]
 
 
 class Changes:
@@ -64,7 +71,7 @@ class Changes:
             self.attributes.add(place.attr)
 
 
-def changes_of(sources: list[Source], others: list[ast.stmt], skipped: AbstractSet[int] = frozenset()) -> Changes:
+def changes_of(sources: Sequence[Source], others: list[ast.stmt], skipped: AbstractSet[int] = frozenset()) -> Changes:
     """Returns what the code changes that only the caller runs. others are more statements of that kind. skipped has
     the first lines of functions that do not count."""
     changes = Changes()

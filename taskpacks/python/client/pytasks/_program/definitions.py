@@ -97,6 +97,8 @@ class Definitions:
         self.sources: dict[str, object] = {}  # the variables that are in the pieces, with their values
         self.literals: dict[str, str] = {}  # those of them that are simple values, with their text
         self.absent: dict[str, str] = {}  # variables that calls must bring, with the definition that uses them
+        self.needed: set[str] = set()  # the variables that definitions read while they run
+        self.computed: set[str] = set()  # the definitions that do so, for example for a default
         self.later: list[tuple[Chain, str]] = []  # what is needed only when a function is called, and by which
 
     def add(self, chains: Iterable[Chain], user: str = "the program") -> None:
@@ -107,6 +109,8 @@ class Definitions:
     def add_options(self, statements: Iterable[ast.stmt], cell: Cell) -> None:
         """Adds the statements that set an option of a library, such as getcontext().prec = 50."""
         for node in statements:
+            if self.creates_class(node):
+                self.add_statement(cell, node, "the program")
             chain = configures(node)
             if not chain or chain[-1].endswith("seed"):  # all workers would draw the same numbers
                 continue
@@ -115,6 +119,15 @@ class Definitions:
             if is_imported.get(chain[0]) and all(is_imported[name] or literal(reads[name]) for name in reads):
                 if not any(name in ("plt", "matplotlib", "sns", "sys") for name in reads) or "limit" in chain[-1]:
                     self.add_statement(cell, node, "the program")
+        self.add([])
+
+    def creates_class(self, node: ast.stmt) -> bool:
+        """Reports whether a statement adds a class to a library, as creator.create("Individual", list) does."""
+        call = node.value if isinstance(node, ast.Expr) else None
+        if not isinstance(call, ast.Call) or not call.args or not isinstance(call.args[0], ast.Constant):
+            return False
+        owner = self.scope.get(getattr(getattr(call.func, "value", None), "id", ""))
+        return isinstance(owner, types.ModuleType) and isinstance(vars(owner).get(str(call.args[0].value)), type)
 
     def add_chain(self, chain: Chain, user: str, is_needed_now: bool) -> None:
         name = chain[0]
@@ -177,6 +190,9 @@ class Definitions:
         used = Uses(node).variables | hinted_names(node)
         for chain in sorted(self.needed_now(node, set())):
             self.add_chain(chain, user, is_needed_now=True)
+            if chain[0] in self.literals or chain[0] in self.absent:
+                self.needed.add(chain[0])
+                self.computed.add(user)
         chains = chains_in(ast.walk(node)) | {(name,) for name in used}
         self.later += [(chain, user) for chain in sorted(chains) if chain[0] in used]
         start = first_line(node)

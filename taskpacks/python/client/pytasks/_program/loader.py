@@ -14,7 +14,7 @@ from importlib.util import decode_source
 from typing import Any, Iterator
 
 from .. import _runtime
-from .._uses import has_docstring
+from .._uses import FUNCTIONS, has_docstring
 from .syntax import bound_by, changed_by, first_line
 
 
@@ -75,6 +75,10 @@ class Loader(SourceFileLoader):
             except (Exception, SystemExit) as err:
                 if optional is not True and line not in optional:
                     raise
+                if isinstance(node, FUNCTIONS) and self.define_without_defaults(node, code, scope, err):
+                    continue
+                if optional is not True and isinstance(node, FUNCTIONS) and node.decorator_list:
+                    raise  # it may be a task, and "there is no such task" would not say why
                 self.leave_out(node, scope, err)
 
     def statements(self) -> Iterator[tuple[int, ast.stmt, types.CodeType]]:
@@ -101,6 +105,28 @@ class Loader(SourceFileLoader):
                     break
             yield line, node, compile(ast.Module([node], []), file, "exec", flags, dont_inherit=True)
 
+    def define_without_defaults(
+        self, node: ast.FunctionDef | ast.AsyncFunctionDef, code: types.CodeType, scope: dict[str, Any],
+        err: BaseException,
+    ) -> bool:
+        """Defines a function whose defaults cannot be computed. Calls bring them. Returns False if that fails, too."""
+        def replace(default: Any) -> Any:
+            if default is None or isinstance(default, ast.Constant):
+                return default
+            return ast.copy_location(ast.Name("_pytasks_missing", ast.Load()), default)
+
+        scope["_pytasks_missing"] = self.missing("a default of " + node.name, node, err)
+        node.args.defaults = list(map(replace, node.args.defaults))
+        node.args.kw_defaults = list(map(replace, node.args.kw_defaults))
+        flags = code.co_flags & __future__.annotations.compiler_flag  # type: ignore[attr-defined]
+        try:
+            exec(compile(ast.Module([node], []), code.co_filename, "exec", flags, dont_inherit=True), scope)
+        except Exception:
+            return False
+        finally:
+            del scope["_pytasks_missing"]
+        return True
+
     def leave_out(self, node: ast.stmt, scope: dict[str, Any], err: BaseException) -> None:
         """Marks the variables that a failed statement should have set or changed."""
         changed = {name for name in changed_by(node) & scope.keys() if is_data(scope[name])}
@@ -108,11 +134,13 @@ class Loader(SourceFileLoader):
             names = bound_by(node) - scope.keys()  # in "import a, b", a may have worked
         else:
             names = bound_by(node) | changed
+        scope.update({name: self.missing(name, node, err) for name in names})
+
+    def missing(self, name: str, node: ast.stmt, err: BaseException) -> Missing:
         cause = err.__cause__ if isinstance(err, RuntimeError) and err.__cause__ else err
-        for name in names:
-            scope[name] = Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s" % (
-                name, node.lineno, self.shown, type(cause).__name__, cause,
-            ), cause)
+        return Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s" % (
+            name, node.lineno, self.shown, type(cause).__name__, cause,
+        ), cause)
 
 
 def is_data(value: object) -> bool:

@@ -7,13 +7,14 @@ import os
 import re
 import sys
 import types
-from typing import Callable, Iterable, Iterator
+from typing import Any, Callable, Iterable, Iterator, cast
 
 from .._parts import chain_of
+from .._uses import FUNCTIONS
 from .changes import Changes, changes_of
-from .reach import UNSET, Scope, Variable
-from .sources import Source, file_of, imports_in, own_scopes, read
-from .syntax import DEFINITIONS, Chain, called, chains_in, run_now, same_scope
+from .reach import UNSET, Scope, Variable, read_code
+from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
+from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
 from .values import is_immutable
 
 # Code with these names gives each process or machine its own answer, and means to.
@@ -41,6 +42,7 @@ class Origin:
     def __init__(self) -> None:
         self.arguments = False  # the command line, if there is one
         self.variables: set[str] = set()  # those of the environment that the caller has
+        self.named: set[str] = set()  # all environment variables
         self.typed = False  # standard input, or environment variables whose names are not in the source
         self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
         self.files = False
@@ -61,6 +63,7 @@ class Origins:
         self.sources: dict[int, Source] = {}
         self.origins: dict[tuple[int, ...], Origin] = {}
         self.found: dict[frozenset[int], Changes] = {}
+        self.inputs: dict[int, list[ast.stmt]] = {}
         self.scopes: list[Scope] = []  # the modules whose variables matter
 
     def source(self, scope: Scope) -> Source:
@@ -88,18 +91,31 @@ class Origins:
 
     def input_statements(self, source: Source) -> list[ast.stmt]:
         """Returns the statements of an import that depend on how the program was started."""
-        text = "".join(cell.text for cell in source.cells)
-        if not source.imported or not re.search(r"argv|parse_|docopt|env|input|stdin|getpass|import", text):
-            return []
-        return [node for node in source.imported if self.of_statements(source.scope, [node]).is_input]
+        if id(source) not in self.inputs:
+            nodes = [node for node in source.imported if self.of_statements(source.scope, [node]).is_input]
+            self.inputs[id(source)] = nodes
+        return self.inputs[id(source)]
 
-    def is_changed(self, variable: Variable, skipped: frozenset[int] = frozenset()) -> bool:
-        """Reports whether the program has code that may change a variable after the import."""
+    def plans(self, path_of: Callable[[str], str]) -> dict[str, Any]:
+        """Returns the plans for loader.Loader, by path. path_of returns that of a file in the script, or ""."""
+        plans = {}
+        for scope in loaded_scopes():
+            path = path_of(file_of(scope)) if self.is_sent(scope) and self.is_imported(scope) else ""
+            lines = sorted(set(map(first_line, self.input_statements(self.source(scope))))) if path else []
+            if lines:
+                plans[path] = {"optional": lines}
+        return plans
+
+    def is_changed(self, variable: Variable, skipped: frozenset[int] = frozenset(), by_name: bool = False) -> bool:
+        """Reports whether the program has code that may change a variable after the import. skipped has the first
+        lines of functions that do not count. With by_name, only assignments to its name do."""
         changes, name = self.changes(skipped), variable.path[-1]
         if "__defaults__" in variable.path or "__kwdefaults__" in variable.path:
             return not changes.attributes.isdisjoint(variable.path[-2:-1])
-        if changes.sets_any or name in changes.attributes or len(variable.path) == 1 and name in changes.assigned:
+        if name in changes.attributes or len(variable.path) == 1 and name in changes.assigned:
             return True
+        if by_name or changes.sets_any:
+            return not by_name
         is_fixed = is_immutable(variable.value) or isinstance(variable.value, (type, types.FunctionType))
         if is_fixed or isinstance(variable.value, types.ModuleType):
             return False
@@ -116,6 +132,9 @@ class Origins:
             # As in "from config import N" after "config.N = 5" in a module that the worker does not import.
             origin.chance = any(chain[0] in self.changes().attributes for _, chain in origin.reads)
         return origin
+
+    def of_parts(self, scope: Scope, parts: list[ast.AST]) -> Origin:
+        return self.of_statements(scope, cast("list[ast.stmt]", parts))
 
     def of_statements(self, scope: Scope, nodes: list[ast.stmt]) -> Origin:
         key = tuple(map(id, nodes))
@@ -144,6 +163,7 @@ class Origins:
         variables = environment_in(nodes, scope)
         origin.variables |= {name for name in variables if name in os.environ and not MACHINE_VARIABLE.fullmatch(name)}
         origin.machine |= any(MACHINE_VARIABLE.fullmatch(name) for name in variables)
+        origin.named |= variables
         origin.typed |= "" in variables
         for name in map(called, calls):
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
@@ -191,6 +211,36 @@ class Origins:
                     if sys.modules.get(alias.name if alias.asname else alias.name.partition(".")[0]) is variable.value:
                         return (alias.asname or alias.name.partition(".")[0]) == name
         return False
+
+    def is_defined_again(self, scope: Scope, name: str) -> bool:
+        """Reports whether the main block has given a name of the import to another function, class or module."""
+        nodes = (node for top in self.source(scope).local for node in same_scope(top))
+        is_set = any(name == (getattr(node, "asname", "") or getattr(node, "name", "")) for node in nodes)
+        return is_set and is_code(scope.get(name))
+
+    def is_library(self, scope: Scope, chain: Chain) -> bool:
+        """Reports whether a name is imported from outside the project."""
+        variable = Variable(scope, chain[:1], scope.get(chain[0], UNSET))
+        is_own = isinstance(variable.value, types.ModuleType) and self.is_sent(vars(variable.value))
+        return not is_own and self.is_imported_again(variable)
+
+    def environment_of(self, functions: list[types.FunctionType]) -> set[str]:
+        """Returns the environment variables that some functions read by name."""
+        names: set[str] = set()
+        for fn in functions:
+            code = fn.__code__
+            if any(word in name for name in read_code(code)[2] for word in ("environ", "getenv")):
+                for cell in self.source(fn.__globals__).cells:
+                    for node in (node for top in cell.body for node in ast.walk(top)):
+                        if isinstance(node, FUNCTIONS) and (node.name, first_line(node)) == (code.co_name, code.co_firstlineno):
+                            names |= environment_in(list(ast.walk(node)), fn.__globals__)
+        return names - {""}
+
+
+def has_metaclass(variable: Variable) -> bool:
+    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
+    owner = Variable(variable.scope, variable.path[:-1], None).read()
+    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
 
 
 def is_code(value: object) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import dis
 import enum
 import functools
@@ -33,6 +34,8 @@ class Variable:
     def read(self) -> object:
         """Returns the value that it has now, or UNSET."""
         value = self.scope.get(self.path[0], UNSET)
+        if len(self.path) == 1:
+            return value
         try:
             for step in self.path[1:]:
                 value = member(value, step)
@@ -58,6 +61,7 @@ class Reach:
         self.is_own, self.main = is_own, main
         self.variables: dict[tuple[int, Chain], Variable] = {}
         self.scopes: dict[str, Scope] = {}  # by the module's name
+        self.undefined: list[tuple[Scope, str]] = []  # globals that the code reads, and that do not exist yet
         self.functions: list[types.FunctionType] = []
         self.seen: dict[int, object] = {}
         self.todo: list[tuple[object, Scope | None, Chain]] = []
@@ -79,6 +83,17 @@ class Reach:
             else:
                 self.visit(*self.todo.pop())
 
+    def is_outdated(self) -> bool:
+        """Reports whether a variable has got another object."""
+        for variable in self.variables.values():
+            if variable.read() is not variable.value:
+                return True
+        return bool(self.undefined) and any(name in scope for scope, name in self.undefined)
+
+    def lines(self) -> frozenset[int]:
+        """Returns the first lines of the functions."""
+        return frozenset(fn.__code__.co_firstlineno for fn in self.functions)
+
     def scope_of(self, item: object) -> Scope | None:
         """Returns the scope of the project's module that has defined a function or class."""
         name = getattr(item, "__module__", None)
@@ -96,7 +111,10 @@ class Reach:
     def use(self, scope: Scope, chain: Chain) -> None:
         """Adds a global variable. chain has its name, and the attributes that the code reads from it."""
         name, *rest = chain
-        if name not in scope or name.startswith("__") and name.endswith("__") or not name.isidentifier():
+        if name.startswith("__") and name.endswith("__") or not name.isidentifier():
+            return
+        if name not in scope:
+            self.undefined += [] if hasattr(builtins, name) else [(scope, name)]
             return
         variable = self.note(scope, (name,), scope[name])
         if not rest:
@@ -187,7 +205,7 @@ class Reach:
         for chain in chains:
             self.use(own, chain)
         for module in imported_by(own, imports):
-            for name in names if self.enter(vars(module)) is not None else ():
+            for name in sorted(vars(module).keys() & names) if self.enter(vars(module)) is not None else ():
                 self.use(vars(module), (name,))
 
     def visit_object(self, value: Any, scope: Scope | None, path: Chain) -> None:

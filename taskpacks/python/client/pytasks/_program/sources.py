@@ -12,9 +12,10 @@ from .. import _runtime
 from .._parts import is_constant, is_main_check, statements
 from .._text import decode_source
 from . import project
+from .changes import Changes
 from .definitions import Cell, cells_of
 from .reach import UNSET, Scope
-from .syntax import bound_by, changed_by
+from .syntax import bound_by, changed_by, run_now
 
 
 class Source:
@@ -42,6 +43,14 @@ class Source:
         stars = [] if name in self.bound else self.makers.get("*", [])
         stars = [node for node in stars if any(name in inner for _, inner, _ in imports_in(node, self.scope))]
         return stars + self.makers.get(name, []) if stars or name in self.bound else []
+
+    def is_set_by_import(self, name: str) -> bool:
+        """Reports whether a function that the import calls may set a variable, with global or globals()."""
+        changes = Changes()
+        mentioned = {inner.id for node in self.imported for inner in run_now(node) if isinstance(inner, ast.Name)}
+        for node in self.imported:
+            changes.add(ast.walk(node) if getattr(node, "name", "") in mentioned else run_now(node))
+        return changes.sets_any or name in changes.assigned
 
     def constant(self, name: str) -> object:
         """Returns the value that the import gives a variable, if the source spells it out. Otherwise UNSET."""
@@ -86,9 +95,13 @@ def is_own(scope: Scope) -> bool:
     return isinstance(file, str) and not file.endswith(project.COMPILED) and project.is_own(file)
 
 
-def own_scopes() -> list[Scope]:
+def loaded_scopes() -> list[Scope]:
     scopes = (getattr(module, "__dict__", None) for module in list(sys.modules.values()) if type(module) is type(sys))
-    return list({id(scope): scope for scope in scopes if scope and is_own(scope)}.values())
+    return list({id(scope): scope for scope in scopes if scope and "__name__" in scope}.values())
+
+
+def own_scopes() -> list[Scope]:
+    return list(filter(is_own, loaded_scopes()))
 
 
 def read(file: str) -> bytes:

@@ -1,21 +1,57 @@
-"""Gives the modules of a worker the variables of the caller."""
+"""Gives the modules of a worker the variables of the caller: the state of an Executor, or the settings of a @task."""
 
 from __future__ import annotations
 
 import os
+import sys
 import types
-from typing import Any, Sequence
 
 from . import module_for
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import ast
+    from typing import Any, Sequence
+
 UNSET = object()
+MAX_KEPT = 16  # how many layers a worker keeps that the current call does not use
+
+
+class Layer:
+    """Values that lie over those of the import. Taking them off keeps what the calls have made of them, so a counter
+    or a random generator continues when they are put on again."""
+
+    def __init__(self) -> None:
+        self.entries: list[tuple[object, Sequence[str], object]] = []  # each has the value that is not in place now
+
+    def set(self, owner: object, path: Sequence[str], value: object) -> None:
+        self.entries.append((owner, path, put(owner, path, value)))
+
+    def swap(self) -> None:
+        """Takes the values off, or puts them on again."""
+        self.entries = [(owner, path, put(owner, path, value)) for owner, path, value in reversed(self.entries)]
+
+    def run(self, scope: dict[str, Any], node: ast.stmt) -> None:
+        """Runs a statement of a module again."""
+        import ast
+
+        from .syntax import bound_by
+
+        for name in bound_by(node) - {"*"}:
+            self.entries.append((scope, [name], scope.get(name, UNSET)))
+        feature = scope.get("annotations")  # from __future__
+        flags = getattr(feature, "compiler_flag", 0) if type(feature).__module__ == "__future__" else 0
+        exec(compile(ast.Module([node], []), scope["__file__"], "exec", flags, dont_inherit=True), scope)
 
 
 class Variables:
     """The variables that calls have set in this worker."""
 
     def __init__(self) -> None:
-        self.environment: dict[str, str] = {}
+        self.environment: dict[str, str] = {}  # of an Executor
+        self.has_state = False
+        self.layers: dict[object, Layer] = {}  # by what they were made of, the last used last
+        self.active: list[Layer] = []
 
     def apply(self, state: dict[str, dict[str, Any]]) -> None:
         """Sets the variables of a Program. They stay, because the worker serves only that Executor."""
@@ -27,11 +63,144 @@ class Variables:
                     self.environment[name] = value
                 elif self.environment.pop(name, None) is not None:
                     os.environ.pop(name, None)
-        self.prepare(None)
+        os.environ.update(self.environment)
+        if not self.has_state:
+            self.has_state = True
+            seed_again()
 
     def prepare(self, settings: Any) -> None:
-        """Runs before each call."""
+        """Runs before each call. settings is its argument $settings, or None: see settings.py."""
         os.environ.update(self.environment)  # the worker has restored its own after the last call
+        while self.active:
+            self.active.pop().swap()
+        while len(self.layers) > MAX_KEPT + len((settings or {}).get("values", ())):
+            del self.layers[next(iter(self.layers))]
+        if settings is None:
+            return
+        values = settings.get("values", {})
+        members = [key for key in values if "." in key.partition(":")[2]]
+        for key in values.keys() - members:
+            self.set_value(key, values[key])
+        if "again" in settings:
+            self.run_again(settings["again"])
+        for key in members:
+            self.set_value(key, values[key])
+
+    def enter(self, key: object) -> Layer | None:
+        """Puts a layer on. It returns the layer if that is new, and must be filled."""
+        layer = self.layers.pop(key, None)
+        self.active.append(layer or Layer())
+        if layer is None:
+            return self.active[-1]
+        layer.swap()
+        self.layers[key] = layer
+        return None
+
+    def set_value(self, key: str, packed: dict[str, Any]) -> None:
+        known = key, packed["id"], os.environ.get(packed.get("variable", ""))
+        layer = self.enter(known)
+        if layer is not None:
+            module, _, name = key.partition(":")
+            owner = module_for(module, load=True)
+            layer.set(owner, name.split("."), unpack(packed, get(owner, name)))
+            self.layers[known] = layer
+
+    def run_again(self, again: dict[str, Any]) -> None:
+        key = again["id"], *map(os.environ.get, again["secrets"])
+        layer = self.enter(key)
+        if layer is None:
+            return
+        argv, environment = sys.argv, dict(os.environ)
+        sys.argv = [argv[0], *again["argv"]]
+        os.environ.update(again["environment"])
+        try:
+            for module, digest in again["statements"]:
+                scope = vars(module_for(module, load=True))
+                layer.run(scope, find_statement(scope["__file__"], digest))
+        finally:
+            sys.argv = argv
+            for name in again["environment"]:
+                os.environ.pop(name, None)
+                os.environ.update({name: environment[name]} if name in environment else {})
+        self.layers[key] = layer
+
+    def use_secrets(self, statements: Sequence[tuple[dict[str, Any], ast.stmt]], names: Sequence[str]) -> None:
+        """Runs the statements from secrets.py, with the environment of the running call."""
+        key = id(statements), *map(os.environ.get, names), *map(id, self.active)
+        layer = self.enter(key)
+        if layer is not None:
+            for scope, node in statements:
+                layer.run(scope, node)
+            self.layers[key] = layer
+
+
+def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tuple[dict[str, Any], ast.stmt]]:
+    """Returns what secrets.statements_for does. It first looks whether a file of the pack may read one of the variables
+    outside of a function, because few do. modules is a pytasks._modules.Modules."""
+    for path in filter(None, modules.imported()):
+        with open(os.path.join(modules.folder, path), "rb") as file:
+            lines = file.read().splitlines()
+        is_in_function = False
+        for line in lines:
+            if line[:1].isalpha():
+                is_in_function = line.startswith((b"def ", b"async def "))
+            is_named = any(name.encode() in line for name in names) and b"secrets" not in line
+            if is_named and not is_in_function:
+                from .secrets import statements_for
+
+                return statements_for(fn, names, modules.contains)
+    return []
+
+
+def seed_again() -> None:
+    """Keeps workers from drawing the same numbers because the import has seeded a global generator."""
+    for name in "random", "numpy.random":
+        seed = getattr(sys.modules.get(name), "seed", None)
+        if seed is not None:
+            seed()
+
+
+def find_statement(file: str, digest: str) -> ast.stmt:
+    import ast
+
+    from .._parts import fingerprint, statements
+
+    with open(file, "rb") as source:
+        for node in statements(ast.parse(source.read(), file).body):
+            if fingerprint(node, False).hex().startswith(digest):
+                return node
+    raise RuntimeError("the settings of this task do not fit this version of %s: call it again from the program" % (
+        os.path.basename(file),
+    ))
+
+
+def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
+    """Reverses packing.Packer.pack. old is the worker's own value, which supplies attributes that were left out."""
+    if "value" in packed:
+        from .._exact import decode
+
+        return decode(packed["value"])
+    if "variable" in packed:
+        return os.environ[packed["variable"]]
+    if "dict" in packed:
+        return {unpack(key): unpack(value) for key, value in packed["dict"]}
+    if "list" in packed or "tuple" in packed:
+        return list(map(unpack, packed["list"])) if "list" in packed else tuple(map(unpack, packed["tuple"]))
+    module, name = packed.get("name") or packed["new"]
+    found: Any = module_for(module, load=True)
+    for step in filter(None, name.split(".")):
+        found = getattr(found, step)
+    if "name" in packed:
+        return found
+    value = found.__new__(found)
+    if type(old) is found and not module_is_own(module):
+        vars(value).update(vars(old))
+    vars(value).update({key: unpack(item) for key, item in packed["attributes"].items()})
+    return value
+
+
+def module_is_own(name: str) -> bool:
+    return name not in ("argparse", "types", "optparse")
 
 
 def get(owner: Any, step: str) -> Any:
@@ -59,7 +228,7 @@ def put(owner: Any, path: Sequence[str], value: object) -> object:
             return UNSET  # its definition has failed, and using it says so
         return put(old, path[1:], value)
     if isinstance(owner, dict):
-        owner[path[0]] = value
+        owner.update({path[0]: value}) if value is not UNSET else owner.pop(path[0], None)
     elif value is not UNSET:
         setattr(owner, path[0], value)
     elif old is not UNSET:

@@ -1,0 +1,46 @@
+"""Makes the script of a @task in a notebook or an interactive session."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .definitions import Definitions, cells_of, header_in, no_source
+from .reach import UNSET, Reach, Scope
+from .values import literal
+
+
+class Notebook:
+    """The parts of the cells that a function needs."""
+
+    def __init__(self, fn: Any) -> None:
+        self.scope: Scope = fn.__globals__
+        self.cell_count = len(self.scope.get("In", ()))
+        cells = cells_of(self.scope)
+        self.definitions = found = Definitions(self.scope, cells, all_values=True)
+        place = found.find(fn.__name__, fn)
+        if place is None:
+            raise no_source(fn.__name__)
+        found.done.add(fn.__name__)
+        found.sources[fn.__name__] = self.scope.get(fn.__name__, UNSET)
+        found.add_statement(*place, fn.__name__)
+        found.add([])
+        self.reach = Reach(lambda scope: scope is self.scope, self.scope)
+        self.reach.add([fn])
+        found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
+        self.source = found.text(header_in(cell.text for cell in cells if "In" in self.scope))[0]
+        self.sends_values = False  # whether the cluster is known to take settings
+
+    def is_outdated(self) -> bool:
+        """Reports whether the script must be made again. A loop that changes a value needs no new script for each
+        round, because the calls can carry the value."""
+        found = self.definitions
+        if self.cell_count != len(self.scope.get("In", ())):
+            return True
+        if any(self.scope.get(name, UNSET) is not value for name, value in found.sources.items()):
+            return True
+        if any(name in scope for scope, name in self.reach.undefined):
+            return True
+        if any(callable(self.scope.get(name)) for name in (*found.absent, *found.literals)):
+            return True
+        names = found.needed if self.sends_values else found.literals.keys()
+        return any(literal(self.scope.get(name, UNSET)) != found.literals[name] for name in names if name in found.literals)

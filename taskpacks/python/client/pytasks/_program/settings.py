@@ -1,0 +1,329 @@
+"""The settings of a call of a @task in a script or notebook: the variables that it uses and that differ on a worker.
+
+They are the argument $settings. So the cache, retries and schedules have them, and a sweep needs only one script. Most
+calls have none. It is an object with these members:
+
+    values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
+    again    statements of the import that the worker runs again with these values, because their results are no data
+    code     the script's release, if the values name its code, which the cache would not know otherwise"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import json
+import os
+import sys
+import time
+from typing import Any, Callable
+
+from .._parts import fingerprint as fingerprint_of_code
+from .._runtime import original
+from .._values import encode
+from .definitions import Definitions
+from .notes import tell
+from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
+from .packing import NotData, Packer, Secret
+from .reach import UNSET, Reach, Scope, Variable
+from .syntax import DEFINITIONS, configures, same_scope
+from .values import fingerprint, is_immutable, is_per_process, literal, looks_secret, reference_to, secret_in
+
+UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
+
+
+class Settings:
+    """Follows the settings of one task while the program runs."""
+
+    def __init__(self, task: Any, release: str, origins: Origins, cells: Definitions | None) -> None:
+        """task is a pytasks._task.Task. cells are the definitions in its script, if it is from a notebook."""
+        self.task, self.release, self.origins, self.cells = task, release, origins, cells
+        self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
+        self.look: Look | None = None
+        self.text, self.nodes, self.written_at = "", None, 0.0
+
+    def for_call(self, nodes: Any) -> str:
+        """Returns the argument as JSON, or "" if there are no settings. nodes is a pytasks._http.Nodes."""
+        look = self.look
+        if look is None or look.is_outdated():
+            look = Look(self)
+        elif not look.differing or nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN:
+            return self.text
+        self.text = look.write(nodes) if look.differing else ""
+        self.look, self.nodes, self.written_at = look, nodes, time.monotonic()
+        return self.text
+
+
+class Look:
+    """The variables of a task at one moment."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings, self.origins, self.cells = settings, settings.origins, settings.cells
+        self.fn = original(settings.task.fn)
+        self.main: Scope = self.fn.__globals__
+        self.secrets = set(settings.task.spec().get("secrets", ()))
+        self.packer = Packer(self.main, self.origins.is_sent)
+        self.reach = Reach(self.origins.is_sent, self.main)
+        self.reach.add([settings.task.fn])
+        self.values: dict[str, dict[str, Any]] = {}
+        self.again: dict[int, tuple[Scope, ast.stmt]] = {}
+        self.inputs = Origin()  # what those statements read from outside
+        self.differing: list[Variable | None] = []  # None stands for a statement
+        self.watched: list[tuple[Variable, object]] = []  # variables that may change in place, with a fingerprint
+        self.origins.watch(self.reach.scopes.values())
+        self.add_library_options()
+        done = 0
+        while done < len(self.reach.variables):  # running a statement again needs more variables
+            variables = list(self.reach.variables.values())[done:]
+            done += len(variables)
+            for variable in variables:
+                self.add(variable)
+        for variable in filter(None, self.differing):  # only now are all uses of its attributes known
+            self.add_value(variable)
+        self.check_environment()
+
+    def is_outdated(self) -> bool:
+        if self.reach.is_outdated():
+            return True
+        return any(fingerprint(variable.value) != known for variable, known in self.watched)
+
+    def add(self, variable: Variable) -> None:
+        if self.cells is not None and variable.scope is self.main:
+            differs = self.differs_from_cells(variable, self.cells)
+        else:
+            differs = self.differs_from_import(variable)
+        if differs:
+            self.differing.append(variable)
+            self.watch(variable)
+
+    def watch(self, variable: Variable) -> None:
+        if not is_immutable(variable.value) and not is_code(variable.value):
+            self.watched.append((variable, fingerprint(variable.value)))
+
+    def differs_from_cells(self, variable: Variable, cells: Definitions) -> bool:
+        if len(variable.path) > 1:
+            is_computed = variable.path[0] in cells.computed and not is_per_process(variable.value)
+            return is_computed and not has_metaclass(variable) or self.is_changed(variable)
+        if variable.name in cells.literals:
+            if literal(variable.value) != cells.literals[variable.name] or "version" in self.settings.task.spec():
+                return True  # with a version, the cache does not look at the script
+            self.watch(variable)
+            return False
+        return variable.name not in cells.sources
+
+    def differs_from_import(self, variable: Variable) -> bool:
+        source, value, is_member = self.origins.source(variable.scope), variable.value, len(variable.path) > 1
+        makers = source.makers_of(variable.path[0])
+        if not makers:
+            return not is_member and not source.is_set_by_import(variable.name) or self.is_changed(variable)
+        if not is_member and reference_to(value) == (variable.module, variable.name):
+            self.check_definition(variable, makers)
+            return False
+        constant = UNSET if is_member else source.constant(variable.name)
+        if constant is not UNSET:
+            if fingerprint(constant) != fingerprint(value) and repr(constant) != repr(value):
+                return True
+            if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
+                self.watch(variable)
+            return False
+        if is_per_process(value) or not is_member and self.origins.is_imported_again(variable):
+            return False
+        origin = self.origins.of_variable(variable)
+        if origin.variables and origin.variables <= self.secrets and not origin.arguments and not origin.typed:
+            return self.is_changed(variable, by_name=True)  # the worker reads them: see secrets.py
+        if origin.is_input:
+            return not (is_member and has_metaclass(variable))
+        if origin.machine or is_member and has_metaclass(variable):
+            return self.is_changed(variable, by_name=True)
+        return origin.chance and not is_code(value) or self.is_changed(variable)
+
+    def is_changed(self, variable: Variable, by_name: bool = False) -> bool:
+        first = self.settings.first.setdefault((id(variable.scope), variable.name), variable.value)
+        return first is not variable.value or self.origins.is_changed(variable, by_name=by_name)
+
+    def add_value(self, variable: Variable) -> None:
+        key = "%s:%s" % ("__main__" if variable.scope is self.main else variable.module, variable.name)
+        origin = self.origins.of_variable(variable)
+        hidden = sorted(name for name in origin.variables if looks_secret(name, os.environ.get(name, "")))
+        try:
+            if hidden and not hasattr(variable.value, "__dict__"):
+                raise Secret(variable.name)
+            if origin.machine and origin.is_input and not self.is_changed(variable, by_name=True):
+                if not hasattr(variable.value, "__dict__") and has_path(variable.value):
+                    raise NotData(variable.name)  # as in Path(__file__).parent / flags.table
+            self.values[key] = self.packer.pack(variable.name, variable.value, variable.attributes)
+        except NotData as err:
+            self.replace(key, variable, origin, err, hidden)
+        while self.packer.left_out:
+            self.explain(self.packer.left_out.pop(), None, hidden)
+
+    def replace(self, key: str, variable: Variable, origin: Origin, err: NotData, hidden: list[str]) -> None:
+        """Finds another way for a value that cannot be sent, or says that there is none."""
+        value = variable.value
+        if self.cells is not None and variable.scope is self.main and len(variable.path) == 1:
+            names = [name for name in sorted(self.secrets) if isinstance(value, str) and os.environ.get(name) == value]
+            if names:
+                self.values[key] = {"variable": names[0]}
+            elif isinstance(err, Secret) and literal(value) is not None and not has_environment(value):
+                # Notebooks have always sent it, and the task cannot run without it.
+                tell('%s looks like a secret, and others can read it in the arguments of %s: add secrets=["NAME"] to'
+                     ' @task, and read os.environ["NAME"] in the function' % (err, self.fn.__name__))
+                self.values[key] = self.packer.pack_anyway(variable.name, value)
+            elif not is_per_process(value) or variable.name not in self.cells.sources:
+                raise ValueError(
+                    "%s uses the variable %s, a %s of this session: pass it as an argument, or create it inside the"
+                    " function" % (self.cells.absent.get(variable.name, self.fn.__name__), variable.name,
+                                   type(value).__name__)
+                )
+            return
+        is_hidden = not self.secrets.issuperset(hidden) or isinstance(err, Secret) and not hidden
+        if origin.is_input and not is_hidden and len(variable.path) == 1 and self.run_again(variable):
+            if self.origins.is_changed(variable, self.reach.lines(), by_name=True):
+                self.explain(err, variable, hidden)
+        elif origin.is_input or isinstance(err, Secret) or self.matters(variable):
+            self.explain(err, variable, hidden)
+
+    def matters(self, variable: Variable) -> bool:
+        """Reports whether the worker's own object is likely to be wrong. A connection or a cache is not."""
+        source, outside = self.origins.source(variable.scope), self.reach.lines()
+        if self.origins.is_changed(variable, outside, by_name=True):
+            return True
+        if self.origins.is_changed(variable, outside):
+            return fingerprint(variable.value) is not None
+        is_constant = source.constant(variable.name) is not UNSET
+        is_new = len(variable.path) == 1 and not source.makers_of(variable.name)
+        return (is_constant or is_new) and not self.origins.is_changed(variable)
+
+    def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:
+        if isinstance(err, Secret) or hidden:
+            tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add secrets=["%s"]'
+                 " to @task, and set it with `pytasks env set`" % (
+                     self.fn.__name__, err, hidden[0] if hidden else str(err).rpartition(".")[2].upper(),
+                 ))
+        else:
+            kind = ", a %s" % type(variable.value).__name__ if variable and variable.name == str(err) else ""
+            tell("%s uses %s%s, which differs on the cluster: only data can be sent. Create it inside the function, or"
+                 " use pytasks.Executor" % (self.fn.__name__, err, kind))
+
+    def run_again(self, variable: Variable) -> bool:
+        """Lets the worker make a value as the import did. Returns False if that is impossible."""
+        makers = self.origins.source(variable.scope).makers_of(variable.name)
+        return all([self.add_statement(variable.scope, node) for node in makers])
+
+    def add_statement(self, scope: Scope, node: ast.stmt) -> bool:
+        if any(isinstance(inner, DEFINITIONS) and inner.decorator_list for inner in same_scope(node)):
+            return False  # it may define a task
+        whole = self.origins.of_statements(scope, [node])
+        own = Origin()
+        reads = list(self.origins.read_statement(own, scope, node, False))
+        for home, chain, is_called in reads:  # what a function reads from outside is not in any variable
+            for maker in self.origins.source(home).makers_of(chain[0]) if is_called else ():
+                own.arguments |= isinstance(maker, DEFINITIONS) and whole.arguments
+                own.typed |= isinstance(maker, DEFINITIONS) and whole.typed
+                own.variables |= whole.variables if isinstance(maker, DEFINITIONS) else set()
+        if own.typed or own.arguments and has_secret_option(sys.argv):
+            return False
+        self.inputs.arguments |= own.arguments
+        self.inputs.variables |= own.variables - self.secrets
+        self.again[id(node)] = scope, node
+        self.differing.append(None)
+        for home, chain, _ in reads:
+            self.reach.use(home, chain)
+        self.reach.add([])
+        return True
+
+    def add_library_options(self) -> None:
+        """Adds statements such as numpy.random.seed(flags.seed)."""
+        for scope in list(self.reach.scopes.values()):
+            for node in self.origins.input_statements(self.origins.source(scope)):
+                chain = configures(node)
+                if chain and self.origins.is_library(scope, chain):
+                    self.add_statement(scope, node)
+
+    def check_definition(self, variable: Variable, makers: list[ast.stmt]) -> None:
+        """Says so if the worker's import defines a function or class in another way than the caller's has."""
+        source = self.origins.source(variable.scope)
+        for node in makers:
+            parts: list[ast.AST] = [node]
+            if isinstance(node, DEFINITIONS):  # defaults and plain class attributes are variables of their own
+                parts = [*node.decorator_list, *getattr(node, "bases", ())]
+                is_built = type(variable.value).__module__ not in ("builtins", "abc", "functools")
+                parts += node.body if isinstance(node, ast.ClassDef) and is_built else []
+            elif not isinstance(node, (ast.If, ast.Try, ast.With, ast.For)):
+                continue
+            if node in self.origins.input_statements(source) and self.origins.of_parts(variable.scope, parts).is_input:
+                if isinstance(node, DEFINITIONS) or not self.add_statement(variable.scope, node):
+                    hint = "use %s.options(...)" % variable.name if variable.value is self.settings.task.fn else ""
+                    tell("the definition of %s depends on options or environment variables that the cluster does not"
+                         " have when it imports %s: %s" % (
+                             variable.name, os.path.basename(source.file), hint or "pass them as arguments",
+                         ))
+        if self.origins.is_defined_again(variable.scope, variable.name):
+            tell("%s uses %s, which is defined again below the main guard, where the cluster does not see it: define it"
+                 " at the top level" % (self.fn.__name__, variable.name))
+
+    def check_environment(self) -> None:
+        for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
+            if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
+                tell('%s reads the environment variable %s, and does not get your value: read it at the top level of the'
+                     ' file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
+
+    def write(self, nodes: Any) -> str:
+        if not self.values and not self.again:
+            return ""
+        if not nodes.takes_tags():
+            self.explain_upgrade()
+            return ""
+        return write_settings(self.members(nodes.upload), nodes.upload)
+
+    def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
+        values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
+        members: dict[str, Any] = {"values": dict(sorted(values.items()))}
+        if self.again:
+            order = {id(getattr(module, "__dict__", None)): at for at, module in enumerate(list(sys.modules.values()))}
+            steps = sorted(self.again.values(), key=lambda step: (
+                step[0] is self.main, order.get(id(step[0]), 0), step[1].lineno, step[1].col_offset,
+            ))
+            again = members["again"] = {
+                "statements": [
+                    ["__main__" if scope is self.main else scope["__name__"], fingerprint_of_code(node, False).hex()[:16]]
+                    for scope, node in steps
+                ],
+                "environment": {name: os.environ[name] for name in sorted(self.inputs.variables) if name in os.environ},
+                "secrets": sorted(self.secrets), "argv": sys.argv[1:] if self.inputs.arguments else [],
+            }
+            reads = {chain[0] for scope, node in steps for _, chain in self.origins.of_statements(scope, [node]).reads}
+            ids = [entry["id"] for key, entry in sorted(values.items()) if key.partition(":")[2].split(".")[0] in reads]
+            again["id"] = digest(json.dumps([again, ids]))
+        if self.packer.names_code and "version" not in self.settings.task.spec():
+            members["code"] = self.settings.release
+        return members
+
+    def explain_upgrade(self) -> None:
+        for variable in filter(None, self.differing):
+            if self.cells is not None and variable.name in self.cells.absent:
+                raise ValueError("%s uses the variable %s, a %s of this session: pass it as an argument, or finish the"
+                                 " upgrade of the cluster" % (self.fn.__name__, variable.name, type(variable.value).__name__))
+            if self.cells is None or len(variable.path) > 1:
+                tell("%s uses %s, which may differ on the cluster: pass it as an argument, or finish the upgrade of the"
+                     " cluster" % (self.fn.__name__, variable.name))
+
+
+def write_settings(members: dict[str, Any], upload: Callable[[Any], Any]) -> str:
+    return str(encode(members, "settings", upload))
+
+
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
+
+
+def has_path(value: object) -> bool:
+    return isinstance(value, os.PathLike) or isinstance(value, str) and os.path.isabs(value)
+
+
+def has_environment(value: object) -> bool:
+    return isinstance(value, dict) and value.get("PATH", UNSET) == os.environ.get("PATH")
+
+
+def has_secret_option(argv: list[str]) -> bool:
+    words = [part for word in argv for part in word.split("=", 1)]
+    return any(secret_in(name.strip("-").replace("-", "_"), text) for name, text in zip(words, words[1:]))
