@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import pickle
 import weakref
 
 TYPE_CHECKING = False
@@ -19,8 +20,6 @@ mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()  # of files
 
 def views_of(parts: Iterable[Any]) -> List[memoryview]:
     """Returns contiguous buffers as views of their bytes, without the empty ones."""
-    import pickle
-
     views = []
     for part in parts:
         with memoryview(part) as view:

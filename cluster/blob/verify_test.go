@@ -1,0 +1,65 @@
+package blob
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+	"time"
+)
+
+// TestTrust: a write to a large blob shows at once. Damage that leaves no trace shows after trustFor.
+func TestTrust(t *testing.T) {
+	for _, traceless := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s, err := Open(t.TempDir())
+			if err != nil {
+				t.Fatal(err)
+			}
+			text := strings.Repeat("a", 2*bufferSize+1)
+			d, size, err := s.Put(iotest.HalfReader(strings.NewReader(text)), 1<<30)
+			if err != nil || size != int64(len(text)) {
+				t.Fatalf("Put = %d, %v", size, err)
+			}
+			info, err := os.Stat(s.path(d))
+			if err = errors.Join(err, os.WriteFile(s.path(d), []byte("b"+text[1:]), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+			if traceless {
+				if err := errors.Join(os.Chtimes(s.path(d), time.Time{}, info.ModTime()), s.verify(d)); err != nil {
+					t.Fatalf("the blob was hashed again at once: %v", err)
+				}
+				time.Sleep(trustFor)
+			}
+			if err := s.verify(d); !errors.Is(err, ErrDigest) || s.Has(d) {
+				t.Errorf("traceless %v: got %v, and the blob exists: %v; want ErrDigest", traceless, err, s.Has(d))
+			}
+		})
+	}
+}
+
+func TestAdopt(t *testing.T) {
+	dir := t.TempDir()
+	s, err := Open(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write := func(path string) error { return os.WriteFile(path, []byte("hello"), 0o600) }
+	if _, _, err := s.Adopt(func(string) error { return fs.ErrPermission }, 5); !errors.Is(err, ErrNotMoved) {
+		t.Errorf("a file that cannot be moved: %v, want ErrNotMoved", err)
+	}
+	if _, _, err := s.Adopt(write, 4); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("a file above the limit: %v, want ErrTooLarge", err)
+	}
+	d, size, err := s.Adopt(write, 5)
+	if err != nil || size != 5 || s.verify(d) != nil {
+		t.Errorf("Adopt = %d, %v, and verify = %v", size, err, s.verify(d))
+	}
+	if files, _ := filepath.Glob(dir + "/*"); len(files) != 1 {
+		t.Errorf("the folder contains %v, want only the blob", files)
+	}
+}
