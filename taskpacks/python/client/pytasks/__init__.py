@@ -25,6 +25,7 @@ TaskTimeout = TaskCancelled = TaskStopped
 TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
     from ._cluster import Cluster as Cluster, cluster as cluster, connect as connect
+    from ._executor.executor import Executor as Executor
     from ._failures import ClusterError as ClusterError, TaskFailed as TaskFailed
     from ._files import File as File
     from ._future import TaskFuture as TaskFuture
@@ -48,6 +49,7 @@ _LATER = {  # what __getattr__ loads, and from which module
     "Cluster": "_cluster",
     "cluster": "_cluster",
     "connect": "_cluster",
+    "Executor": "_executor.executor",  # not in __all__, where it would hide that of concurrent.futures
     "ClusterError": "_failures",
     "TaskFailed": "_failures",
     "File": "_files",

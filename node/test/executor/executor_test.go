@@ -1,0 +1,96 @@
+package executor
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+// debianPython has the modules of Debian's packages.
+const debianPython = "/usr/bin/python3"
+
+// program returns the command for a program in testdata that uses these nodes.
+func program(t *testing.T, python string, nodes harness.Cluster, file string, args ...string) *exec.Cmd {
+	t.Helper()
+	var addrs []string
+	for _, p := range nodes {
+		addrs = append(addrs, p.URL)
+	}
+	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", file}, args...)...)
+	cmd.Dir = "testdata"
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "PYTASKS_BIN="+harness.Program(t),
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	return cmd
+}
+
+func run(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	t.Logf("%s", out)
+}
+
+func needModules(t *testing.T, modules string) {
+	t.Helper()
+	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
+		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
+	}
+}
+
+// TestCallerWithAnotherPython compares values and exceptions with those of local calls. .ci/pythons.py sets
+// PYTASKS_TEST_CALLER, so that the program has another Python than the node.
+func TestCallerWithAnotherPython(t *testing.T) {
+	harness.NeedPython(t)
+	python := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
+	run(t, program(t, python, harness.StartCluster(t, 1), "values.py"))
+}
+
+// TestExecutor runs the other programs in testdata, which are tests in Python.
+func TestExecutor(t *testing.T) {
+	harness.SkipIfShort(t)
+	needModules(t, "cloudpickle, numpy, test.test_concurrent_futures")
+	for _, file := range []string{"cpython.py", "interface.py", "large.py", "programs.py"} {
+		t.Run(file, func(t *testing.T) {
+			t.Parallel()
+			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", debianPython, "--task-timeout", "1s")
+			run(t, program(t, debianPython, ps, file))
+		})
+	}
+}
+
+// TestExecutorSurvivesLeader kills the leader, which also runs calls and is the node that the program talks to.
+func TestExecutorSurvivesLeader(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	ps := harness.StartCluster(t, 3, "--slots", "2")
+	ps.WaitVoters(3)
+	leader := ps.Leader()
+	cmd := program(t, "python3", append(harness.Cluster{leader}, ps.Without(leader)...), "failover.py")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for lines := bufio.NewScanner(stdout); lines.Scan(); {
+		if got = append(got, lines.Text()); len(got) == 1 {
+			leader.Kill()
+		}
+	}
+	if err := cmd.Wait(); err != nil || strings.Join(got, ", ") != "kill the leader, equal" {
+		t.Errorf("got the lines %q, %v; want equal results\n%s", got, err, &stderr)
+	}
+}

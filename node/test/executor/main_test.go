@@ -1,0 +1,9 @@
+package executor
+
+import (
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }

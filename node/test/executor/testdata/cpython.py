@@ -1,0 +1,74 @@
+"""Runs the tests that CPython has for ProcessPoolExecutor against pytasks.Executor. They come from the installed
+package test, which Debian has in libpython3-testsuite."""
+
+import concurrent.futures
+import os
+import sys
+import unittest
+
+from test import test_concurrent_futures as theirs
+
+import pytasks
+
+PROCESSES = "it reads the private attribute _processes"
+EXCLUDED = {
+    "FailingInitializerTest.test_initializer": "it passes a multiprocessing.Queue to a local process",
+    "test_context_manager_shutdown": PROCESSES,
+    "test_del_shutdown": PROCESSES,
+    "test_idle_process_reuse_multiple": PROCESSES,
+    "test_idle_process_reuse_one": PROCESSES,
+    "test_killed_child": PROCESSES,
+    "test_max_tasks_per_child": PROCESSES,
+    "test_max_tasks_per_child_defaults_to_spawn_context": "it reads the private attribute _mp_context",
+    "test_max_workers_too_large": "it is about the limit of local processes on Windows",
+    "test_processes_terminate": PROCESSES,
+    "test_ressources_gced_in_workers": "it passes an Event of a local multiprocessing.Manager",
+    "test_saturation": PROCESSES,
+    "test_shutdown_deadlock_pickle": "it reads the private attribute _executor_manager_thread",
+    "test_shutdown_no_wait": PROCESSES,
+}
+AT_LEAST = 44  # so many tests must run; otherwise their names have changed
+
+# Some tests start a program that imports the executor from concurrent.futures by its name.
+PRELUDE = """import sys; sys.path.insert(0, %r)
+import atexit, concurrent.futures, multiprocessing, pytasks
+class OnCluster:
+    def __new__(cls, *args, **kwargs):
+        return pytasks.Executor(*args, **kwargs)
+concurrent.futures.OnCluster = OnCluster
+""" % os.path.dirname(pytasks.__path__[0])
+
+
+class OnCluster(pytasks.Executor):
+    pass
+
+
+def main():
+    run_program = theirs.assert_python_ok
+    theirs.assert_python_ok = lambda flag, code: run_program("-B", flag, PRELUDE + code)
+    # mp_context has no effect, so one of the three start methods is enough.
+    theirs.ProcessPoolSpawnMixin.executor_type = OnCluster
+    # The threads of the client wait for more work, and a test would wait for their end.
+    theirs.BaseTestCase.setUp = theirs.BaseTestCase.tearDown = lambda self: None
+    tests, left_out = [], []
+    for name, cls in vars(theirs).items():
+        if name.startswith("ProcessPoolSpawn") and issubclass(cls, unittest.TestCase):
+            for test in unittest.defaultTestLoader.getTestCaseNames(cls):
+                why = EXCLUDED.get(test) or EXCLUDED.get("%s.%s" % (name[len("ProcessPoolSpawn"):], test))
+                if why:
+                    left_out.append("%s: %s" % (test, why))
+                else:
+                    tests.append(cls(test))
+    assert issubclass(OnCluster, concurrent.futures.Executor)
+    result = unittest.TestResult()
+    for test in tests:
+        test.run(result)
+    for test, text in result.errors + result.failures + result.skipped:
+        print("FAIL", test.id(), text)
+    passed = len(tests) - len(result.errors + result.failures + result.skipped)
+    print("%d of %d tests pass; %d are excluded:" % (passed, len(tests), len(left_out)), *left_out, sep="\n  ")
+    return 0 if passed == len(tests) >= AT_LEAST else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,119 @@
+"""Large values travel as files, and only once."""
+
+import functools
+import itertools
+import unittest
+import unittest.mock
+
+import numpy
+
+import pytasks
+from pytasks._executor import pickling, store
+
+shared = numpy.zeros(0)
+
+
+def total(array, index=0):
+    return float(array.sum()) + index
+
+
+def change(first, second):
+    first[0] += 1
+    return first[0], second[0]
+
+
+def count(options, words):
+    return len(words) + options["n"]
+
+
+def total_of_shared(index):
+    return float(shared.sum()) + index
+
+
+def refill(value, array=numpy.zeros(50_000)):
+    array[:] = value
+    return array
+
+
+def echo(value):
+    return value
+
+
+class LargeTest(unittest.TestCase):
+    def setUp(self):
+        self.pool = pytasks.Executor(2)
+        self.addCleanup(self.pool.shutdown)
+        self.sent = set()
+        nodes = pytasks.cluster._queue.nodes
+
+        def upload(file, real=nodes.upload):
+            answer = real(file)
+            self.sent.add(answer["$file"])
+            return answer
+
+        patcher = unittest.mock.patch.object(nodes, "upload", upload)
+        patcher.start()
+        self.addCleanup(patcher.stop)
+
+    def test_once_for_a_map(self):
+        array = numpy.ones(500_000)
+        want = [500_000.0 + index for index in range(30)]
+        self.assertEqual(list(self.pool.map(functools.partial(total, array), range(30))), want)
+        self.assertEqual(list(self.pool.map(total, itertools.repeat(array), range(30))), want)
+        self.assertEqual(len(self.sent), 1)
+
+    def test_a_changed_array_is_sent_again(self):
+        array, futures = numpy.ones(500_000), []
+        for index in range(12):
+            array[1234] += index == 6
+            futures.append(self.pool.submit(total, array))
+        self.assertEqual([future.result() for future in futures], [500_000] * 6 + [500_001] * 6)
+        self.assertEqual(len(self.sent), 2)
+
+    def test_a_generator_may_refill_its_array(self):
+        self.assertEqual(list(self.pool.map(total, map(refill, range(5)))), [50_000 * n for n in range(5)])
+
+    def test_a_function_may_refill_its_result(self):
+        self.assertEqual([array[0] for array in self.pool.map(refill, range(5), chunksize=5)], list(range(5)))
+
+    def test_a_large_pickle_beside_changing_arguments(self):
+        words = [str(n) for n in range(100_000)]
+        futures = [self.pool.submit(count, {"n": n ** 5}, words) for n in range(10)]
+        self.assertEqual([future.result() for future in futures], [100_000 + n ** 5 for n in range(10)])
+        self.assertEqual(len(self.sent), 1)
+
+    def test_a_global_array(self):
+        global shared
+        shared = numpy.ones(500_000)
+        self.assertEqual(list(self.pool.map(total_of_shared, range(3))), [500_000, 500_001, 500_002])
+        shared[0] = 11
+        self.assertEqual(list(self.pool.map(total_of_shared, [0])), [500_010])
+        self.assertEqual(len(self.sent), 2)
+
+    def test_changes_stay_in_their_call(self):
+        first, second = numpy.zeros(100_000), numpy.zeros(100_000)
+        self.assertEqual(list(self.pool.map(change, [first] * 6, [second] * 6, chunksize=3)), [(1, 0)] * 6)
+
+    def test_more_arrays_than_a_task_may_have_files(self):
+        arrays = [numpy.full(8200 + n % 3, n) for n in range(1100)] + [numpy.ones((400, 300), order="F")[::2]]
+        got = self.pool.submit(echo, arrays).result()
+        self.assertTrue(all(map(numpy.array_equal, got, arrays)) and len(got) == len(arrays))
+        self.assertTrue(all(array.flags.writeable and array.flags.aligned for array in got))
+
+    def test_a_call_that_has_waited_sends_its_file_again(self):
+        array = numpy.ones(100_000)
+        upload = store.Store(pytasks.cluster._queue.nodes).place([memoryview(array).cast("B")])
+        upload.sent_at -= 2 * store.KEPT
+        self.assertEqual(upload.reference(), upload.json)
+        upload.sent_at -= 2 * store.KEPT
+        array[0] = 2
+        self.assertRaisesRegex(ValueError, "has changed", upload.reference)
+
+    def test_another_version_of_a_library(self):
+        with unittest.mock.patch.dict(pickling.known_versions, numpy="0.1"):
+            with self.assertWarnsRegex(RuntimeWarning, "numpy is 0.1 in your program, but .* on the cluster"):
+                self.pool.submit(total, numpy.ones(3)).result()
+
+
+if __name__ == "__main__":
+    unittest.main()

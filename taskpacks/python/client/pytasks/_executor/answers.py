@@ -1,0 +1,152 @@
+"""Turns what a task has answered into results and exceptions.
+
+This is the only place where a client unpickles. It gets only tasks that its own session has submitted."""
+
+from __future__ import annotations
+
+import os
+import sys
+import warnings
+from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
+from typing import Any, Callable, Dict, List, Optional, Set, Tuple
+
+from .. import _runtime, _written
+from .._failures import TaskFailed, failure_of
+from .envelope import Answer, Failure, unseal
+from .pickling import Incompatible, Parcel, differences, load
+
+# Gets an error of pickle, "arguments" or "result", and a preview of the value. Returns the error for the caller.
+Wrap = Callable[[BaseException, str, str], BaseException]
+
+
+def answer_in(error: BaseException) -> Optional[Answer]:
+    """Returns the answer of a task in which calls have failed. Returns None if the whole task has."""
+    task = error._task if isinstance(error, TaskFailed) else {}
+    described = (task.get("error") or {}).get("exception") or {}
+    return unseal(described["answer"]) if task.get("reason") == "error" and "answer" in described else None
+
+
+def broken_by(error: BaseException, why: str) -> BrokenProcessPool:
+    broken = BrokenProcessPool("%s: %s: %s" % (why, type(error).__name__, error))
+    broken.__cause__ = error
+    return broken
+
+
+def crash_in(error: BaseException, name: str) -> Optional[BrokenProcessPool]:
+    """Returns the error of a local pool if a task has failed because its process has ended."""
+    if not isinstance(error, TaskFailed) or error.reason != "crash":
+        return None
+    broken = BrokenProcessPool("A worker was terminated abruptly while it ran %s: %s" % (name, error))
+    broken.__cause__ = error
+    return broken
+
+
+class Reader:
+    """Reads the answers for one session."""
+
+    def __init__(self, wrap: Wrap) -> None:
+        self.wrap = wrap
+        self.warned: Set[Any] = set()
+        self.streams: Set[str] = set()  # the generators that workers have used, with their first states
+
+    def read(
+        self, answer: Answer, name: str, id: str, url: str
+    ) -> Tuple[List[Any], Dict[int, BaseException], Optional[BaseException]]:
+        """Returns the values, the errors by index, and the error that would break a local pool, if any. name is that
+        of the function; id and url are those of the task."""
+        show(answer.output)
+        values, errors = answer.values, {}  # type: (List[Any], Dict[int, BaseException])
+        fatal = None
+        for index, value in enumerate(values):
+            if type(value) is Parcel:
+                try:
+                    values[index] = load(value, is_worker=False)[0]
+                except Incompatible as err:
+                    values[index], errors[index] = None, err
+                except BaseException as err:
+                    fatal = broken_by(err, "The result of %s cannot be unpickled" % name)
+                    values[index], errors[index] = None, fatal
+                if value.versions:
+                    answer.notes.setdefault("versions", []).extend(differences(value.versions, is_worker=False))
+            elif type(value) is Failure:
+                values[index], errors[index] = None, exception_of(value, id, url)
+                if value.result:
+                    errors[index] = self.wrap(errors[index], "result", value.result)
+                elif value.is_fatal:
+                    errors[index] = fatal = broken_by(errors[index], "A worker could not start %s" % name)
+        try:
+            self.warn(answer.notes, name)
+        except Warning as err:  # the program has turned warnings into errors
+            errors = {index: errors.get(index, err) for index in range(len(values))}
+        return values, errors, fatal
+
+    def warn(self, notes: Dict[str, List[str]], name: str) -> None:
+        """Tells the program, once, about each reason why results may differ from local ones."""
+        for difference in notes.get("versions", ()):
+            if self.is_new(difference):
+                warnings.warn(difference + ": its objects may be read wrongly, and results may differ", RuntimeWarning)
+        if notes.get("written") and self.is_new(("written", name)):
+            _written.warn(notes["written"], name)
+        for stream in notes.get("streams", ()):
+            generator = stream.rpartition(" ")[0]
+            if stream in self.streams and self.is_new(generator):
+                warnings.warn(
+                    "several workers have drawn the same random numbers from %s, because each has started with the same"
+                    " state: pass a seed to each call of %s" % (generator, name), RuntimeWarning
+                )
+            self.streams.add(stream)
+        here = [path for path in notes.get("missing", ()) if is_here(path)]
+        if here and self.is_new(("missing", name)):
+            warnings.warn(
+                "%s looked for %s, which is on this machine but not on the cluster: pass a pytasks.File, add it to the"
+                " list include in the header of the script, or use a shared disk" % (name, _written.listing(here)),
+                RuntimeWarning,
+            )
+
+    def is_new(self, warning: Any) -> bool:
+        known = warning in self.warned
+        self.warned.add(warning)
+        return not known
+
+
+def is_here(path: str) -> bool:
+    try:
+        return bool(os.listdir(path)) if os.path.isdir(path) else os.path.exists(path)
+    except OSError:
+        return False
+
+
+def exception_of(failure: Failure, id: str, url: str) -> BaseException:
+    """Returns the program's own exception. If that is impossible, it returns a TaskFailed that says why."""
+    why = "it cannot be pickled"
+    for parcel in failure.parcels:
+        try:
+            error = load(parcel, is_worker=False)[0]
+        except Exception as err:
+            why = "%s: %s" % (type(err).__name__, err)
+            continue
+        if isinstance(error, BaseException):
+            text = failure.described["traceback"] or "%s: %s\n" % (type(error).__name__, failure.described["message"])
+            where = "" if _runtime.current().id else "See %s\n" % url
+            error.__cause__ = _RemoteTraceback('\n"""\n%s%s"""' % (text, where))  # type: ignore[arg-type]
+            return error
+    note = "This stands in for an exception of the class %s, which cannot be restored here: %s\n"
+    described = dict(failure.described)
+    described["traceback"] += note % (described["type"], why)
+    stand_in: BaseException = failure_of({"id": id, "reason": "error", "error": described}, url)
+    return stand_in
+
+
+def show(output: List[Tuple[int, bytes]]) -> None:
+    """Prints what the calls have printed."""
+    for fd, data in output:
+        stream = sys.stdout if fd == 1 else sys.stderr
+        try:
+            try:
+                stream.write(data.decode())
+            except UnicodeError:
+                stream.flush()
+                stream.buffer.write(data)
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass  # the program has no such stream, or has closed it; the task's log has the text

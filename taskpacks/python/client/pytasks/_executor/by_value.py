@@ -1,0 +1,76 @@
+"""Pickles lambdas, closures and local classes as compiled code, with cloudpickle.
+
+cloudpickle alone would copy the global variables of a function for each call. Then a seeded generator would give every
+call the same number, and a cache would never be used. So here, a function gets the variables of its real module."""
+
+from __future__ import annotations
+
+import functools
+import pickle
+import sys
+import types
+from typing import Any, Dict, Optional, Sequence, Tuple
+
+from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Recorder, find_cloudpickle, import_module
+
+ATTRIBUTES = (
+    "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__annotations__", "__dict__"
+)
+
+
+def dump(values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None) -> Pickled:
+    """Pickles values. It uses cloudpickle only if they need it."""
+    try:
+        return Pickled(values, apart, inspect)
+    except NeedsCode as err:
+        nameless = err.args[0]
+    pickler = cloud_pickler()
+    if pickler is None:
+        raise pickle.PicklingError(
+            "%s cannot be found by its name: define it with def or class at the top level of a file, or install"
+            " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
+        )
+    return Pickled(values, apart, inspect, pickler)
+
+
+@functools.lru_cache(maxsize=None)
+def cloud_pickler() -> Optional[type]:
+    cloudpickle = find_cloudpickle()
+    if cloudpickle is None:
+        return None
+    base: Any = cloudpickle.CloudPickler
+
+    class Pickler(Recorder, base):  # type: ignore[misc]
+        versions = {"python": PYTHON}
+
+        def by_value(self, obj: Any) -> Any:
+            self.named.append(obj)
+            if isinstance(obj, types.FunctionType):
+                module = str(obj.__globals__.get("__name__"))
+                if getattr(sys.modules.get(module), "__dict__", None) is obj.__globals__:
+                    return new_function, (obj.__code__, module), state_of(obj), None, None, set_state
+            return base.reducer_override(self, obj)
+
+    return Pickler
+
+
+def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, Any]]:
+    cells = {}
+    for index, cell in enumerate(function.__closure__ or ()):
+        try:
+            cells[index] = cell.cell_contents
+        except ValueError:
+            pass  # the variable has no value yet
+    return {name: getattr(function, name) for name in ATTRIBUTES}, cells
+
+
+def new_function(code: types.CodeType, module: str) -> Any:
+    cells = tuple(types.CellType() for _ in code.co_freevars)
+    return types.FunctionType(code, vars(import_module(module, "on the other side")), closure=cells)
+
+
+def set_state(function: Any, state: Tuple[Dict[str, Any], Dict[int, Any]]) -> None:
+    for name, value in state[0].items():
+        setattr(function, name, value)
+    for index, value in state[1].items():
+        function.__closure__[index].cell_contents = value

@@ -1,0 +1,147 @@
+"""Keeps track of the code and the global variables that the calls of a session need."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import sys
+import threading
+import warnings
+from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
+
+from .. import _runtime
+from .._program.calls import program_of
+from . import by_value
+from .envelope import Setup
+from .jobs import Code
+from .pickling import Parcel, is_atom
+from .store import Store
+
+LARGE = 64 << 10  # bytes; see Variable
+
+Name = Tuple[str, str]  # a module, and a variable in it
+
+
+class Variable:
+    """A global variable, as it was last read. Reading a large one for each of many calls would take too long. So while
+    earlier calls are under way, only an assignment counts as a change; a local pool would not even see that."""
+
+    def __init__(self, name: Name, value: Any) -> None:
+        self.value, self.is_large = value, False
+        self.named: Sequence[Any] = ()
+        self.digest = b""  # empty if it cannot be pickled
+        try:
+            pickled = by_value.dump([value])
+        except Exception as err:
+            warnings.warn(
+                "the global variable %s of %s cannot be sent to the cluster (%s), so the workers have only what"
+                " importing the module gives them: set it in an initializer" % (name[1], name[0], err), RuntimeWarning
+            )
+            return
+        sha256, parts = hashlib.sha256(), [*pickled.segments[0], *pickled.buffers]
+        for part in parts:
+            sha256.update(part)
+        for file in pickled.files:
+            sha256.update(repr((file._path, file.name, file.size)).encode())
+        self.named, self.digest, self.is_large = pickled.named, sha256.digest(), sum(map(len, parts)) > LARGE
+
+    def is_current(self, value: Any, is_busy: bool) -> bool:
+        return value is self.value and (is_atom(value) or not self.digest or self.is_large and is_busy)
+
+
+class CodeTracker:
+    """The script only grows, so that the calls of all functions of a session can share its workers."""
+
+    def __init__(self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int]) -> None:
+        """initializer is the function, followed by its arguments."""
+        self.store, self.max_tasks = store, max_tasks
+        self.lock = threading.RLock()
+        self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
+        self.variables: Dict[Name, Variable] = {}
+        self.unsent = initializer
+        self.initializer: Optional[Parcel] = None
+        self.code: Optional[Code] = None
+
+    def knows(self, named: Iterable[Any]) -> bool:
+        return all(self.has(obj) for obj in named)
+
+    def has(self, obj: Any) -> bool:
+        key = key_of(obj)
+        return key in self.objects and (self.objects[key] is obj or "<" in key[1])
+
+    def add(self, named: Iterable[Any]) -> None:
+        self.objects.update({key_of(obj): obj for obj in named if not self.has(obj)})
+
+    def current(self, named: Iterable[Any], is_busy: bool) -> Code:
+        """Returns the Code for a call whose pickle names these objects. It is the same object as last time if nothing
+        has changed. is_busy says whether earlier calls are under way."""
+        with self.lock:
+            if self.unsent is not None:
+                pickled = self.store.dump(self.unsent)
+                self.initializer, self.unsent = self.store.parcel(pickled, shared=True), None
+                self.add(pickled.named)
+            before = dict(self.objects)
+            try:
+                self.add(named)
+                self.code = self.read(is_busy)
+            except BaseException:
+                self.objects = before  # one function that cannot be sent must not fail the calls of others
+                raise
+            return self.code
+
+    def read(self, is_busy: bool) -> Code:
+        count, variables = -1, {}  # type: (int, Dict[Name, Variable])
+        while count != len(self.objects):  # a variable may name more code, which may use more variables
+            count = len(self.objects)
+            program = program_of(list(self.objects.values()))
+            for module, values in program.state.items():
+                for name, value in values.items():
+                    if (module, name) not in variables:
+                        variables[module, name] = self.variable((module, name), value, is_busy)
+                        self.add(variables[module, name].named)
+        self.variables = variables
+        digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
+        pack, release = place_of(program)
+        last = self.code
+        if last is not None and last.setup.digests == digests:
+            return last if last.release == release else Code(pack, release, last.setup)
+        state: Dict[str, Dict[str, Any]] = {}
+        for module, name in digests:
+            state.setdefault(module, {})[name] = variables[module, name].value
+        # One pickle, because variables may share objects. Large ones are apart, so that they are not sent again.
+        large = [variable.value for variable in variables.values() if variable.is_large]
+        parcel = self.store.parcel(self.store.dump([*large, state]), shared=True) if state else None
+        return Code(pack, release, Setup(parcel, digests, self.initializer, settings(), self.max_tasks))
+
+    def variable(self, name: Name, value: Any, is_busy: bool) -> Variable:
+        known = self.variables.get(name)
+        return known if known is not None and known.is_current(value, is_busy) else Variable(name, value)
+
+
+def place_of(program: Any) -> Tuple[str, str]:
+    """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
+    source = program.script or getattr(_runtime.runtime, "pack")
+    return source.name, source.release
+
+
+def key_of(obj: Any) -> Any:
+    """A loop may create any number of closures from the same code, and a notebook any number of versions of a
+    function. The first closure stands for all, and the newest version replaces the others."""
+    name = obj.__qualname__
+    return obj.__module__, name, getattr(obj, "__code__", None) if "<" in name else None
+
+
+def settings() -> Dict[str, Any]:
+    """Returns the settings of the interpreter that the workers of a local pool would inherit."""
+    found: Dict[str, Any] = {"recursion_limit": sys.getrecursionlimit(), "log_level": int(logging.root.level)}
+    for handler in logging.root.handlers:
+        if type(handler) is logging.StreamHandler and type(handler.formatter) is logging.Formatter:
+            formatter = handler.formatter
+            styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}  # type: Dict[type, str]
+            found["log_handler"] = {
+                "format": formatter._fmt, "datefmt": formatter.datefmt,
+                "style": styles.get(type(formatter._style), "%"),
+                "stream": "stdout" if handler.stream is sys.stdout else "stderr",
+            }
+            break
+    return found

@@ -1,0 +1,323 @@
+"""Sends waiting calls to the cluster as workers become free, and passes their outcomes on.
+
+Only a few tasks are in the cluster at a time. So a call that waits can be cancelled at no cost, the size of chunks can
+follow what calls really take, and no map fills the queue."""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import json
+import os
+import sys
+import threading
+from concurrent.futures import CancelledError
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any, Deque, Dict, List, Optional, Set, Tuple
+from urllib.parse import quote
+
+from .. import _cancel, _queue, _runtime, _waits
+from .._failures import ClusterError, TaskFailed
+from .._future import FINAL, TaskFuture
+from .._lost import log
+from . import answers, capacity, display
+from .envelope import Answer, Request, seal, unseal
+from .jobs import LONGEST, Call, Calls
+from .store import Store, Upload
+
+FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cluster
+TASKS_PER_SLOT = 2  # one runs, and one waits at the node
+SHORT_TASKS_PER_SLOT = 16  # for tasks that take less time than their way through the cluster
+SHORT = 0.005  # seconds
+STREAK = 32  # after so many short tasks in a row, the next ones are expected to be short
+REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
+
+
+class Chunk:
+    """The calls of one task."""
+
+    def __init__(self, job: Calls, calls: List[Call]) -> None:
+        self.job, self.calls = job, calls
+        self.task: Any = None  # a TaskFuture
+
+
+class Dispatcher:
+    """Its thread exists only while there is work. Outcomes are delivered from that thread, without the lock."""
+
+    def __init__(
+        self, cluster: Any, store: Store, reader: answers.Reader, workers: str, max_workers: Optional[int],
+        options: Dict[str, Any], breaks: bool,
+    ) -> None:
+        self.cluster, self.store, self.workers = cluster, store, workers
+        self.max_workers, self.options, self.breaks = max_workers, options, breaks
+        self.reader = reader
+        self.window, self.streak = max_workers or FIRST_WINDOW, 0
+        self.wait_at_exit = True
+        self.changed = threading.Condition()  # guards the following
+        self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
+        self.running: Set[Chunk] = set()
+        self.finished: Deque[Chunk] = collections.deque()
+        self.thread: Optional[threading.Thread] = None
+        self.broken: Optional[BaseException] = None
+
+    def add(self, job: Calls, calls: List[Call]) -> None:
+        with self.changed:
+            job.waiting.extend(calls)
+            if not job.is_listed:
+                job.is_listed = True
+                self.jobs.append(job)
+            error = self.broken or (CancelledError() if job.is_cancelled else None)
+            if error is None and self.thread is None:
+                thread = threading.Thread(target=self.run, name="pytasks executor", daemon=True)
+                thread.start()
+                self.thread = thread
+                active.add(self)
+            elif len(self.running) < self.window:
+                self.changed.notify_all()
+        if error is not None:  # it has happened while the caller prepared the calls
+            self.drop(error, job)
+
+    def drop(self, error: BaseException, only: Optional[Calls] = None) -> None:
+        """Fails the waiting calls of one job, or of all."""
+        with self.changed:
+            dropped = [(job, list(job.waiting)) for job in ([only] if only else self.jobs)]
+            for job, _ in dropped:
+                job.waiting.clear()
+            self.changed.notify_all()
+        for job, calls in dropped:
+            if calls:
+                guard(job.fail, calls, error)
+
+    def abort(self, error: BaseException, waiting: Optional[BaseException] = None) -> None:
+        """Fails all calls, and cancels their tasks in the background. waiting is another error for unsent calls."""
+        with self.changed:
+            self.broken = self.broken or error
+            chunks, self.running = self.running, set()
+        tasks = [chunk.task for chunk in chunks if chunk.task is not None]
+        if tasks:
+            _cancel.cancel(tasks)
+        self.drop(waiting or error)
+        for chunk in chunks:
+            guard(chunk.job.fail, chunk.calls, error)
+
+    def join(self, timeout: Optional[float] = None) -> bool:
+        """Waits until all calls are done. Returns False if the time is up, or if a callback calls this."""
+        if self.thread is threading.current_thread():
+            return False
+        try:
+            return _waits.wait_for(self.changed, lambda: self.thread is None, timeout)
+        except BaseException:
+            self.interrupt()
+            raise
+
+    def interrupt(self) -> None:
+        """Ctrl-C also reaches the workers of a local pool."""
+        self.abort(BrokenProcessPool("The program was interrupted."), CancelledError())
+
+    def run(self) -> None:
+        with _runtime.waiting():  # inside a task, the calls may need its CPUs
+            try:
+                while self.step():
+                    pass
+            except BaseException as err:  # nobody else would notice
+                self.abort(answers.broken_by(err, "The executor has failed"))
+                while self.step():
+                    pass
+
+    def step(self) -> bool:
+        """Does the next piece of work. Returns False if there is no more."""
+        with self.changed:
+            while True:
+                while self.jobs and not self.jobs[0].waiting:
+                    self.jobs.popleft().is_listed = False
+                can_send = bool(self.jobs) and len(self.running) < self.window and self.broken is None
+                if can_send or self.finished:
+                    break
+                if not self.running and not self.jobs:
+                    self.thread = None
+                    active.discard(self)
+                    self.changed.notify_all()
+                    return False
+                self.changed.wait()
+            if can_send:
+                job = self.jobs[0]
+                chunk = Chunk(job, job.take(self.window))
+                if not job.begin():
+                    return True
+                self.running.add(chunk)
+            else:
+                chunk = self.finished.popleft()
+        if can_send:
+            self.send(chunk)
+            if self.max_workers is None and self.jobs and len(self.running) >= self.window:
+                self.resize()
+        else:
+            self.receive(chunk)
+        return True
+
+    def resize(self) -> None:
+        each = SHORT_TASKS_PER_SLOT if self.streak >= STREAK else TASKS_PER_SLOT
+        self.window = each * capacity.slots(self.store.nodes, self.options)
+
+    def send(self, chunk: Chunk) -> None:
+        try:
+            task = self.cluster._submit(self.request_for(chunk))
+        except Exception as err:
+            if self.claim(chunk):
+                self.fail(chunk, err)
+            return
+        with self.changed:
+            chunk.task, is_aborted = task, chunk not in self.running
+        if is_aborted:
+            _cancel.cancel([task])
+            return
+
+        def finish(_: Any) -> None:
+            with self.changed:
+                if chunk in self.running:
+                    self.finished.append(chunk)
+                    self.changed.notify_all()
+
+        task._when_done(finish)
+
+    def request_for(self, chunk: Chunk) -> str:
+        """Returns the JSON for POST /task."""
+        job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
+        arguments, seconds = [call.arguments for call in calls], None if job.chunksize else LONGEST
+        request = Request(first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds)
+        data = seal(request, Upload, self.store.place_once)
+        preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())
+        if len(calls) > 1:
+            preview += " (the first of %d calls)" % len(calls)
+        task = {
+            "type": "%s.call.%s" % (first.code.pack, display.type_name(job.name)),
+            "args": {"workers": self.workers, "call": preview, "data": data},
+            **self.options, "release": first.code.release,
+        }
+        return json.dumps(task, separators=(",", ":"), default=Upload.reference)
+
+    def claim(self, chunk: Chunk, rest: Optional[List[Call]] = None) -> bool:
+        """Ends a chunk, and lets the calls in rest wait again. Returns False if it has been aborted."""
+        with self.changed:
+            if chunk not in self.running:
+                return False
+            self.running.remove(chunk)
+            if rest:
+                chunk.job.waiting.extendleft(reversed(rest))
+                if not chunk.job.is_listed:
+                    chunk.job.is_listed = True
+                    self.jobs.appendleft(chunk.job)
+        if rest and chunk.job.is_cancelled:
+            self.drop(CancelledError(), chunk.job)
+        return True
+
+    def receive(self, chunk: Chunk) -> None:
+        job, task = chunk.job, chunk.task
+        answer, error = self.outcome_of(task)
+        with self.changed:
+            chunk.task = None  # the task's callback refers to the chunk
+        if answer is None:
+            if self.claim(chunk):
+                self.fail(chunk, error, task.is_queued())
+            return
+        count = len(answer.values)
+        job.measure(count, answer.seconds)
+        self.streak = self.streak + 1 if answer.seconds < SHORT else 0
+        if self.max_workers is None and not self.streak and self.window > FIRST_WINDOW:
+            self.resize()
+        if self.claim(chunk, chunk.calls[count:]):
+            values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
+            if fatal is not None and self.breaks:
+                self.abort(fatal)
+            guard(job.deliver, chunk.calls[0].number, values, errors)
+
+    def outcome_of(self, task: Any) -> Tuple[Optional[Answer], BaseException]:
+        """Returns the answer of a finished task, or else why there is none."""
+        try:
+            if not task.cancelled() and type(task.exception()) is RuntimeError and task.is_queued():
+                task = self.wait_here(task)
+            if task.cancelled():
+                why = task.info().get("reason") or "cancelled"
+                return None, ClusterError("The task %s did not finish: it is %s." % (task.id, why), "revoked", 409)
+            error = task.exception()
+            if error is None:
+                return unseal(task.result()["data"]), Exception()
+            return answers.answer_in(error), error
+        except Exception as err:
+            return None, err
+
+    def wait_here(self, task: Any) -> Any:
+        """Waits for a task without another thread. Some versions of Python start none while the program ends."""
+        while True:
+            described = task.queue.nodes.request("GET", "/task/%s?wait=30s" % quote(task.id), wait=30)
+            if described["status"] in FINAL:
+                finished = TaskFuture(task.queue, id=task.id)
+                finished.finish(described)
+                return finished
+
+    def fail(self, chunk: Chunk, error: BaseException, was_queued: bool = False) -> None:
+        """Handles a task that has no answer."""
+        crash = answers.crash_in(error, chunk.job.name)
+        if crash is not None and self.breaks:
+            self.abort(crash)
+        guard(chunk.job.fail, chunk.calls, crash or error)
+        if isinstance(error, ClusterError) and not isinstance(error, TaskFailed) and not was_queued:
+            self.drop(error, None if error.status in REFUSES_ALL else chunk.job)
+
+
+def guard(function: Any, *args: Any) -> None:
+    """Calls code that may run callbacks of the program. Their errors must not keep other calls from finishing."""
+    try:
+        function(*args)
+    except BaseException as err:
+        if not isinstance(err, Exception) and threading.current_thread() is threading.main_thread():
+            raise
+        log.exception("a callback of an executor has raised an exception")
+
+
+# ---- The end of the program, or of the task in which it runs ----
+
+active: Set[Dispatcher] = set()  # those that have work
+is_exiting = False
+
+
+def finish_all(is_interrupted: bool) -> None:
+    """Waits for all calls, as Python does for local pools."""
+    try:
+        while active:
+            for dispatcher in active.copy():
+                if is_interrupted or not dispatcher.wait_at_exit:
+                    dispatcher.interrupt()
+                dispatcher.join()
+    except BaseException:
+        for dispatcher in active.copy():
+            dispatcher.interrupt()
+        raise
+
+
+def at_exit() -> None:
+    global is_exiting
+    is_exiting = True
+    finish_all(isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1"))
+
+
+def at_end_of_task(has_failed: bool) -> None:
+    """The token of the next task in this process may belong to another user."""
+    if _runtime.current().id:
+        finish_all(has_failed)
+        _cancel.wait_for_cancelling()
+
+
+def wait_at_exit() -> None:
+    """Makes at_exit run before the functions that atexit has so far, such as the one that stops pytasks.local."""
+    atexit.unregister(at_exit)
+    atexit.register(at_exit)
+
+
+try:  # where concurrent.futures waits: before all functions of atexit, and also in a process of multiprocessing
+    getattr(threading, "_register_atexit")(at_exit)
+except AttributeError:
+    pass  # Python 3.8
+_queue.before_flush.append(at_end_of_task)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=active.clear)

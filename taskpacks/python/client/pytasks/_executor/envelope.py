@@ -1,0 +1,103 @@
+"""What an Executor and a worker send each other, and how that fits into the JSON of a task.
+
+An envelope is {"format": 1, "pickle": BASE64 or a file, "files": [...]}. Its pickle has only plain data and Parcels, so
+it always opens, and a value that cannot be unpickled fails only its own call."""
+
+from __future__ import annotations
+
+import binascii
+import io
+import pickle
+from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+
+from .._files import File
+from .pickling import PROTOCOL, Incompatible, Parcel, Unpickler, file_at
+
+FORMAT = 1  # a client may be older or newer than the nodes
+MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
+MAX_FILES = 400  # no more calls join a task after so many; the cluster takes 1,000
+
+
+class Setup(NamedTuple):
+    """What a worker needs before it runs calls."""
+
+    variables: Optional[Parcel]  # the global variables of the program: {module: {name: value}}
+    digests: Dict[Tuple[str, str], bytes]  # of each of them, by module and name
+    initializer: Optional[Parcel]  # the function, then its arguments
+    settings: Dict[str, Any]  # of the caller's interpreter
+    max_tasks: Optional[int]
+
+
+class Request(NamedTuple):
+    """The calls of one task. Each is a tuple of atoms or a Parcel, with the arguments."""
+
+    setup: Setup
+    function: Optional[Parcel]  # None if it is the first value of each call
+    calls: List[Any]
+    keywords: Tuple[str, ...]  # the names of the last arguments
+    fresh: bool  # each call gets a new copy of the function, which may be an object with state
+    seconds: Optional[float]  # after this time, the worker starts no more calls
+
+
+class Failure(NamedTuple):
+    """An exception on the worker."""
+
+    parcels: List[Parcel]  # ways to restore it, the best one first
+    described: Dict[str, Any]  # as in the error of a task
+    is_fatal: bool  # the worker could not even start the call
+    result: str  # a preview of the result if pickling it has raised the exception, or ""
+
+
+class Answer(NamedTuple):
+    """The outcome of a task. The Executor sends the calls without a value again."""
+
+    values: List[Any]  # an atom, a Parcel or a Failure for each of the first calls
+    seconds: float  # how long they took
+    output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor
+    notes: Dict[str, List[str]]  # how they may differ from local calls, by kind
+
+
+def seal(content: Any, file_class: type, place: Optional[Callable[[List[Any]], Any]] = None) -> Dict[str, Any]:
+    """Returns an envelope. Its files are the instances of file_class in content. place stores a large pickle."""
+    indexes: Dict[int, int] = {}
+    files: List[Any] = []
+
+    def reduce_file(file: Any) -> Any:
+        if id(file) not in indexes:
+            indexes[id(file)] = len(files)
+            files.append(file)
+        return file_at, (indexes[id(file)],)
+
+    out = io.BytesIO()
+    pickler = pickle.Pickler(out, PROTOCOL)
+    pickler.dispatch_table = {file_class: reduce_file}
+    pickler.dump(content)
+    data = out.getvalue()
+    blob = place([data]) if place else data
+    text = binascii.b2a_base64(blob, newline=False).decode() if type(blob) is bytes else blob
+    return {"format": FORMAT, "pickle": text, "files": files}
+
+
+def unseal(envelope: Dict[str, Any]) -> Any:
+    """Returns the content of an envelope. This runs whatever code the sender has chosen."""
+    if envelope.get("format") != FORMAT:
+        raise Incompatible("this is no call of a pytasks.Executor of this release: install the client from the cluster")
+    blob = envelope["pickle"]
+    reader = Unpickler(io.BytesIO(blob._buffer() if isinstance(blob, File) else binascii.a2b_base64(blob)))
+    reader.files = envelope["files"]
+    return reader.load()
+
+
+def blobs_of(parcel: Parcel) -> List[Any]:
+    return [*parcel.segments, *(blob for blob, offset, _ in parcel.buffers if offset == 0), *parcel.files]
+
+
+def weigh(parcel: Parcel) -> Tuple[int, int]:
+    """Returns how many bytes a parcel adds to an envelope, and how many files."""
+    size = files = 0
+    for blob in blobs_of(parcel):
+        if type(blob) is bytes:
+            size += len(blob)
+        else:
+            files += 1
+    return size, files

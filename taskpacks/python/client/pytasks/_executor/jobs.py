@@ -1,0 +1,128 @@
+"""The calls of one function that wait for their turn, and how many of them go into one task."""
+
+from __future__ import annotations
+
+import collections
+import concurrent.futures
+from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
+
+from .envelope import MAX_FILES, Setup
+from .pickling import Parcel
+
+TARGET = 0.2  # how long an automatic chunk should take, in seconds
+LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
+SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
+GROWTH = 16  # a chunk has at most so many times the calls that have been measured
+MAX_CALLS = 50_000  # in an automatic chunk
+MAX_BYTES = 4 << 20  # no more calls join a task after so many
+
+Deliver = Callable[[int, List[Any], Dict[int, BaseException]], None]
+
+
+class Code(NamedTuple):
+    """The program as it was when a call was made."""
+
+    pack: str
+    release: str
+    setup: Setup
+
+
+class Call(NamedTuple):
+    number: int  # its place in the job
+    code: Code
+    arguments: Any  # a tuple of atoms, or a Parcel
+    preview: str = ""  # only for a Parcel
+    size: int = 64  # bytes
+    files: int = 0
+
+
+class Calls:
+    """Calls that a Session runs. Its lock guards waiting."""
+
+    function: Optional[Parcel] = None
+    keywords: Tuple[str, ...] = ()
+    fresh = False
+
+    def __init__(self, name: str, deliver: Deliver, chunksize: Optional[int]) -> None:
+        """deliver(start, values, errors) gets the outcome of each call once. values[i] belongs to the call number
+        start + i, unless errors has the key i."""
+        self.name, self.deliver, self.chunksize = name, deliver, chunksize
+        self.waiting: Deque[Call] = collections.deque()
+        self.is_listed = False  # the session knows that calls are waiting
+        self.is_cancelled = False
+        self.measured = 0  # how many calls have run
+        self.seconds = 0.0  # what a call has taken lately
+
+    def begin(self) -> bool:
+        """Is called before calls are sent. Returns False if nobody wants them any more."""
+        return True
+
+    def measure(self, count: int, seconds: float) -> None:
+        latest = max(seconds / count, 1e-7)
+        self.seconds = max(latest, (latest + self.seconds) / 2)  # reacts to slow calls at once
+        self.measured += count
+
+    def next_size(self, window: int) -> int:
+        """Returns how many calls the next task gets. window is the number of tasks that can be under way."""
+        if self.chunksize or not self.measured:
+            return self.chunksize or 1
+        share = -(-len(self.waiting) // window)  # leaves work for the other workers
+        least = min(SHORTEST / self.seconds, self.measured / window / 4)
+        return max(1, int(min(max(share, least), TARGET / self.seconds, self.measured * GROWTH, MAX_CALLS)))
+
+    def take(self, window: int) -> List[Call]:
+        """Removes the calls for the next task, and returns them."""
+        count, waiting = self.next_size(window), self.waiting
+        first = waiting.popleft()
+        calls, size, files = [first], first.size, first.files
+        while waiting and len(calls) < count and size < MAX_BYTES and files < MAX_FILES:
+            call = waiting[0]
+            if call.number != first.number + len(calls) or call.code is not first.code:
+                break
+            calls.append(waiting.popleft())
+            size += call.size
+            files += call.files
+        return calls
+
+    def fail(self, calls: List[Call], error: BaseException) -> None:
+        """Delivers the same error for calls. A CancelledError means that they were never sent."""
+        start = 0
+        for end in range(1, len(calls) + 1):
+            if end == len(calls) or calls[end].number != calls[end - 1].number + 1:
+                self.deliver(calls[start].number, [None] * (end - start), dict.fromkeys(range(end - start), error))
+                start = end
+
+
+class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
+    seconds = 0.0  # how long the call took on the worker
+
+
+class Single(Calls):
+    """One call with a future."""
+
+    def __init__(self, name: str) -> None:
+        future = self.future = Future()
+        self.has_begun = False
+
+        def deliver(start: int, values: List[Any], errors: Dict[int, BaseException]) -> None:
+            if errors:
+                future.set_exception(errors[0])
+            else:
+                future.set_result(values[0])
+
+        super().__init__(name, deliver, 1)
+
+    def begin(self) -> bool:
+        if not self.has_begun:
+            self.has_begun = True
+            self.is_cancelled = not self.future.set_running_or_notify_cancel()
+        return not self.is_cancelled
+
+    def measure(self, count: int, seconds: float) -> None:
+        self.future.seconds = seconds
+
+    def fail(self, calls: List[Call], error: BaseException) -> None:
+        if isinstance(error, concurrent.futures.CancelledError):
+            self.future.cancel()
+        if self.begin():
+            self.deliver(0, [None], {0: error})

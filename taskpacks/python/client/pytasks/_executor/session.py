@@ -1,0 +1,229 @@
+"""What Executor, Pool and the joblib backend have in common: workers of their own, and calls for them."""
+
+from __future__ import annotations
+
+import operator
+import os
+import time
+from concurrent.futures import CancelledError
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Sequence, Tuple
+
+from .. import _options, _runtime
+from .._cluster import cluster
+from .._failures import ClusterError
+from . import capacity, dispatch, display
+from .answers import Reader, Wrap
+from .code import CodeTracker
+from .envelope import weigh
+from .jobs import Call, Calls, Code, Deliver, Future, Single
+from .pickling import Inspect, Pickled, is_atom
+from .store import Store
+
+NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
+BATCH = 1000  # how many calls of a map are handed to the dispatcher together, at most
+SLOW_ITEMS = 0.001  # if the items of a map take longer than this, they are handed over at once, in seconds
+REFUSED = {  # the options of tasks that make no sense here
+    "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
+    "id": "each task needs an id of its own. Use tags",
+    "release": "the release is the code of this program",
+    **dict.fromkeys(_options.STEP_OPTIONS, "it is only for the steps of a workflow"),
+    **dict.fromkeys(_options.MAP_OPTIONS, "it is only for the method map of a @task"),
+}
+
+
+class Session:
+    """It is safe to use from several threads."""
+
+    def __init__(
+        self, max_workers: Optional[int] = None, initializer: Optional[Callable[..., object]] = None,
+        initargs: Iterable[Any] = (), max_tasks_per_child: Optional[int] = None,
+        options: Optional[Mapping[str, Any]] = None, breaks: bool = True, workers: Optional[str] = None,
+        inspect: Optional[Inspect] = None, wrap: Wrap = lambda error, stage, preview: error,
+    ) -> None:
+        """With breaks, a crash or a failed initializer fails all calls, and not only those of its task. workers is
+        the attribute of an earlier session whose processes this one continues to use. inspect gets the objects that
+        are pickled, other than built-in containers and atoms, and may raise an error."""
+        if max_workers is not None and operator.index(max_workers) <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        if initializer is not None and not callable(initializer):
+            raise TypeError("initializer must be a callable")
+        if max_tasks_per_child is not None and not isinstance(max_tasks_per_child, int):
+            raise TypeError("max_tasks_per_child must be an integer")
+        if max_tasks_per_child is not None and max_tasks_per_child <= 0:
+            raise ValueError("max_tasks_per_child must be >= 1")
+        for name, value in (options or {}).items():
+            if name in REFUSED and value is not None:
+                raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
+        given = _options.read(options or {})
+        # These are about one call, so each needs a task of its own.
+        self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
+        self.workers = workers or os.urandom(16).hex()
+        self.closed, self.process, self.wrap = False, os.getpid(), wrap
+        chosen = cluster._chosen()
+        self.store = Store(chosen._queue.nodes, inspect)
+        self.tracker = CodeTracker(
+            self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child
+        )
+        self.dispatcher = dispatch.Dispatcher(
+            chosen, self.store, Reader(wrap), self.workers, max_workers and int(max_workers),
+            {"timeout": NO_TIMEOUT, **given}, breaks,
+        )
+        dispatch.wait_at_exit()
+
+    @property
+    def broken(self) -> Optional[BaseException]:
+        return self.dispatcher.broken
+
+    @property
+    def wait_at_exit(self) -> bool:
+        """Whether the end of the program waits for the calls, or aborts them."""
+        return self.dispatcher.wait_at_exit
+
+    @wait_at_exit.setter
+    def wait_at_exit(self, wait: bool) -> None:
+        self.dispatcher.wait_at_exit = wait
+
+    def slots(self) -> int:
+        """Returns how many calls can run at once."""
+        return self.dispatcher.max_workers or capacity.slots(self.store.nodes, self.dispatcher.options)
+
+    def check_open(self) -> None:
+        if self.broken is not None and not self.closed:
+            raise BrokenProcessPool("The pool is not usable anymore. %s" % self.broken) from self.broken
+        if self.closed:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        if dispatch.is_exiting:
+            raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+        if self.process != os.getpid():
+            raise RuntimeError("this pool belongs to the parent process: create a new one after a fork")
+        if _runtime.runtime.importing:
+            raise RuntimeError(
+                "the cluster imports this file, so it must not use a pool outside of functions:"
+                ' put such calls below `if __name__ == "__main__":`'
+            )
+
+    def submit(
+        self, fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], name: Optional[str] = None
+    ) -> Future:
+        """Starts one call. If it cannot be sent, the future has the error."""
+        self.check_open()
+        job = Single(name or display.name_of(fn))
+        job.keywords = tuple(kwargs)
+        try:
+            values = [*args, *kwargs.values()]
+            pickled = self.dump([fn, *values])
+            code = self.code_for(pickled.named)
+            call = self.call(0, code, pickled, display.preview_arguments(values, job.keywords))
+        except Exception as err:
+            job.fail([], err)
+        else:
+            self.dispatcher.add(job, [call])
+        return job.future
+
+    def job(
+        self, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int] = None, name: Optional[str] = None,
+        fresh: bool = False,
+    ) -> Job:
+        """Returns a Job for many calls of a function. Without a chunksize, it follows how long the calls take. With
+        fresh, no call sees what another one has changed in fn, as if each had a task of its own."""
+        self.check_open()
+        return Job(self, fn, deliver, chunksize or (1 if self.never_chunks else None), name, fresh)
+
+    def dump(self, values: Sequence[Any]) -> Pickled:
+        try:
+            return self.store.dump(values)
+        except Exception as err:
+            wrapped = self.wrap(err, "arguments", display.preview_arguments(values))
+            if wrapped is err:
+                raise
+            raise wrapped from err
+
+    def code_for(self, named: Iterable[Any]) -> Code:
+        return self.tracker.current(named, is_busy=bool(self.dispatcher.running or self.dispatcher.jobs))
+
+    def call(
+        self, number: int, code: Code, pickled: Pickled, preview: str, unchanged: Optional[Dict[Any, Any]] = None
+    ) -> Call:
+        parcel = self.store.parcel(pickled, unchanged=unchanged)
+        return Call(number, code, parcel, preview, *weigh(parcel))
+
+    def close(self, cancel: bool = False) -> None:
+        """Refuses new calls. With cancel, it also drops those that have not been sent."""
+        self.closed = True
+        self.store.clear()
+        if cancel:
+            self.dispatcher.drop(CancelledError())
+
+    def join(self, timeout: Optional[float] = None) -> bool:
+        """Waits until all calls are done. Returns False if the time is up. Ctrl-C aborts them."""
+        return self.process != os.getpid() or self.dispatcher.join(timeout)
+
+    def abort(self, error: Optional[BaseException] = None) -> None:
+        """Ends the session without waiting. Running calls are stopped and get the error; the others are cancelled."""
+        self.close()
+        if self.process == os.getpid():
+            self.dispatcher.abort(error or BrokenProcessPool("The workers were terminated."), CancelledError())
+
+
+class Job(Calls):
+    """Calls of one function. Only one thread at a time may add some."""
+
+    def __init__(
+        self, session: Session, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int], name: Optional[str],
+        fresh: bool,
+    ) -> None:
+        super().__init__(name or display.name_of(fn), deliver, chunksize)
+        self.session, self.count = session, 0
+        self.code: Any = None
+        self.error: Optional[Exception] = None  # why the function cannot be sent
+        try:
+            pickled = session.dump([fn])
+            self.code = session.tracker.current(pickled.named, is_busy=False)
+            self.function = session.store.parcel(pickled, shared=True)
+            self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
+        except Exception as err:
+            self.error = err
+
+    def add(self, items: Iterable[Tuple[Any, ...]], stable: bool = False) -> None:
+        """Adds a call for each tuple of arguments, as they are now. stable says that no code of the program runs
+        between the items, so that an object that comes again has not changed."""
+        ready: List[Call] = []
+        unchanged: Optional[Dict[Any, Any]] = {} if stable else None
+        began = time.monotonic()
+        try:
+            for item in items:
+                self.count += 1
+                try:
+                    ready.append(self.prepare(self.count - 1, item, unchanged))
+                except Exception as err:
+                    self.deliver(self.count - 1, [None], {0: err})
+                if self.chunksize and self.count % self.chunksize:
+                    continue
+                # The next item of a generator may take any time, and this one must not wait for it.
+                if not stable or len(ready) >= BATCH or time.monotonic() - began > SLOW_ITEMS:
+                    ready, calls, began = [], ready, time.monotonic()
+                    self.session.dispatcher.add(self, calls)
+        finally:
+            if ready:
+                self.session.dispatcher.add(self, ready)
+
+    def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+        if all(map(is_atom, item)):
+            return Call(number, self.code, tuple(item))
+        try:
+            pickled = self.session.dump(item)
+            if not self.session.tracker.knows(pickled.named):
+                self.code = self.session.code_for(pickled.named)
+            return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged)
+        except ClusterError as err:
+            if err.status in dispatch.REFUSES_ALL:  # do not wait again for each item
+                self.error = err
+            raise
+
+    def cancel(self) -> None:
+        """Drops the calls that have not been sent. They get a CancelledError."""
+        self.is_cancelled = True
+        self.session.dispatcher.drop(CancelledError(), self)

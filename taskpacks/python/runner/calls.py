@@ -1,0 +1,283 @@
+"""Runs the calls of a pytasks.Executor. This is the only code of a worker that unpickles, and the node sends it only
+tasks whose callers may send code anyway. A process that has run one such task runs only those of the same Executor."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+import time
+from typing import Any, Dict, List, Optional, Sequence, Tuple
+
+from pytasks import Permanent, TaskStopped, _logs, _program
+from pytasks._executor import by_value, display
+from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Request, Setup, seal, unseal
+from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
+from pytasks._files import File
+from pytasks._values import encode
+
+from .errors import describe_error
+from .files import ResultFiles
+from .observer import Generators, Observer
+
+MAX_BYTES = 32 << 20  # after results of this size, a task starts no more calls
+MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
+
+
+class CallsFailed(Exception):
+    """Calls of a task have failed. The worker sends the frame as the task's error."""
+
+    def __init__(self, frame: Dict[str, Any]) -> None:
+        self._pytasks_frame = frame
+
+
+def call(workers: str, call: str, data: dict):  # type: ignore[no-untyped-def,type-arg]  # the node reads this signature
+    """Runs calls of pytasks.Executor, Pool or joblib. Only the program that made them can read their results."""
+
+
+class CallTask:
+    """The task type PACK.call.*. It has the same interface as pack.Task."""
+
+    fn, doc = staticmethod(call), call.__doc__
+    strict = bound = ignore_result = is_celery = exact = False
+    converters: List[Any] = []
+    path = name = ""
+
+    def __init__(self, worker: Any = None) -> None:
+        self.worker = worker
+
+    def find_wrapper(self, warn: bool) -> str:
+        return ""
+
+    def options(self) -> Dict[str, Any]:
+        return {"runs_code": True}
+
+    def is_permanent(self, err: BaseException) -> bool:
+        return True
+
+    def run(self, kwargs: Dict[str, Any]) -> Dict[str, Any]:
+        if not hasattr(self.worker, "calls"):
+            self.worker.calls = Process(self.worker)
+        return Batch(self.worker.calls, unseal(kwargs["data"])).run()
+
+
+def add_spec(pack: Any) -> None:
+    pack.tasks[pack.name + ".call.*"] = CallTask()
+
+
+class Process:
+    """What lasts from one task of an Executor to the next."""
+
+    def __init__(self, worker: Any) -> None:
+        self.worker, self.observer = worker, Observer()
+        self.tasks = 0
+        self.is_initialized = False
+        self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have been applied
+        self.own: set[Tuple[int, str]] = set()  # what the initializer has assigned: the id of the module, and the name
+        worker.process.keeps_changes = True
+
+    def prepare(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
+        self.tasks += 1
+        if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
+            self.worker.process.retire("it has run max_tasks_per_child tasks")
+        if not self.is_initialized:
+            inherit(setup.settings)
+        changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
+        if changed and setup.variables is not None:
+            state = unpack(setup.variables, notes)[-1]
+            for name, value in state.pop("", {}).items():  # the environment
+                if ("", name) in changed and not self.is_own("", name):
+                    os.environ.pop(name, None)
+                    os.environ.update({} if value is None else {name: value})
+            _program.apply({
+                module: {
+                    name: value for name, value in values.items()
+                    if (module, name) in changed and not self.is_own(module, name)
+                }
+                for module, values in state.items()
+            })
+            self.digests.update(setup.digests)
+        if not self.is_initialized and setup.initializer is not None:
+            function, *args = unpack(setup.initializer, notes)
+            self.initialize(function, args)
+        self.is_initialized = True
+
+    def is_own(self, module: str, name: str) -> bool:
+        return bool(self.own) and (id(_program.module_for(module) if module else os.environ), name) in self.own
+
+    def initialize(self, function: Any, args: List[Any]) -> None:
+        """Runs the initializer, and notes which variables it assigns. The caller's values must not replace those."""
+        import tempfile
+
+        contains = self.worker.pack.modules.contains
+        modules = [module for module in list(sys.modules.values()) if contains(getattr(module, "__file__", None))]
+        before, environment = [dict(vars(module)) for module in modules], dict(os.environ)
+        # The temporary folder of a call is emptied after it, but the files of an initializer must last.
+        usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(dir=os.environ.get("HOME"))
+        try:
+            function(*args)
+        finally:
+            tempfile.tempdir = usual
+        for module, old in zip(modules, before):
+            self.own.update((id(module), name) for name, new in vars(module).items() if old.get(name, old) is not new)
+        self.own.update((id(os.environ), name) for name, new in os.environ.items() if environment.get(name) != new)
+
+
+def inherit(settings: Dict[str, Any]) -> None:
+    """Gives this interpreter the settings of the caller's."""
+    import logging
+
+    sys.setrecursionlimit(max(sys.getrecursionlimit(), settings["recursion_limit"]))
+    if "log_handler" in settings:
+        options = dict(settings["log_handler"])
+        logging.basicConfig(stream=getattr(sys, options.pop("stream")), **options)
+    if settings["log_level"] != logging.WARNING or isinstance(logging.root.level, _logs.DefaultLevel):
+        logging.root.setLevel(settings["log_level"])
+    if logging.lastResort is not None:
+        logging.lastResort.setLevel(logging.WARNING)
+
+
+def unpack(parcel: Parcel, notes: Dict[str, List[str]]) -> List[Any]:
+    values = load(parcel, is_worker=True)
+    for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
+        if difference not in notes.setdefault("versions", []):
+            notes["versions"].append(difference)
+    return values
+
+
+class Batch:
+    """The calls of one task."""
+
+    def __init__(self, process: Process, request: Request) -> None:
+        self.process, self.worker, self.request = process, process.worker, request
+        self.values: List[Any] = []
+        self.notes: Dict[str, List[str]] = {}
+        self.size = 0  # of the values, in bytes
+        self.preview = ""  # of the first result
+        self.error: Optional[Dict[str, Any]] = None  # describes the first exception
+
+    def run(self) -> Dict[str, Any]:
+        observer = self.process.observer
+        observer.start()
+        try:
+            seconds = self.run_calls()
+        finally:
+            output, missing = observer.stop()
+        self.notes.update(written=self.worker.process.written.names(), missing=missing)
+        answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
+        if self.error is not None:
+            raise CallsFailed(with_answer(self.worker, self.error, answer))
+        more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
+        return {"value": self.preview + more, "data": seal(answer, File, place)}
+
+    def run_calls(self) -> float:
+        """Returns how long the calls have taken, without what only the first call of a process needs."""
+        request, values, function = self.request, self.values, None
+        try:
+            self.process.prepare(request.setup, self.notes)
+            if request.function is not None:
+                function = unpack(request.function, self.notes)[0]
+        except BaseException as err:
+            if not self.process.is_initialized:
+                self.worker.process.retire("its initializer has failed")
+            values += [self.failure(err, is_fatal=not isinstance(err, Incompatible))] * len(request.calls)
+            return 0.0
+        generators = Generators(request.setup.digests) if self.process.tasks == 1 else None
+        began = time.monotonic()
+        end = began + (request.seconds or float("inf"))
+        for arguments in request.calls:
+            if values and (time.monotonic() > end or self.size > MAX_BYTES):
+                break
+            values.append(self.run_call(function, arguments))
+        seconds = time.monotonic() - began
+        if generators is not None:
+            self.notes["streams"] = generators.used(self.worker.pack)
+        return seconds
+
+    def run_call(self, function: Any, arguments: Any) -> Any:
+        request = self.request
+        try:
+            if type(arguments) is not tuple:
+                arguments = unpack(arguments, self.notes)
+            if request.function is None:
+                function, *arguments = arguments
+            elif request.fresh and self.values:
+                function = unpack(request.function, self.notes)[0]
+        except BaseException as err:
+            return self.failure(err, is_fatal=not isinstance(err, Incompatible))
+        try:
+            if request.keywords:
+                count = len(arguments) - len(request.keywords)
+                result = function(*arguments[:count], **dict(zip(request.keywords, arguments[count:])))
+            else:
+                result = function(*arguments)
+        except BaseException as err:
+            return self.failure(err)
+        try:
+            if not self.values:
+                self.preview = display.shorten(display.preview(result), display.MAX_PREVIEW)
+            return result if is_atom(result) else self.pack(result)
+        except BaseException as err:
+            return self.failure(err)._replace(result=display.preview(result))
+
+    def pack(self, value: Any) -> Parcel:
+        pickled = by_value.dump([value])
+        self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
+        # The next call may change the memory of this result, so it gets copied. All copies become one file.
+        is_last = len(self.values) + 1 == len(self.request.calls) or self.size > MAX_BYTES
+        parcel = pickled.parcel(place if is_last else b"".join, apart=0)
+        for file in parcel.files:
+            if file._path is not None:
+                self.worker.process.written.returned(file._path)
+                self.size += MAX_BYTES  # ends the task, because the next call may write to the same file
+        return parcel
+
+    def failure(self, err: BaseException, is_fatal: bool = False) -> Failure:
+        if isinstance(err, TaskStopped) or self.worker.forked:
+            raise err
+        described = describe_error(self.worker.pack, err, "the call")
+        if self.error is None:
+            self.error = dict(described, permanent=is_fatal or isinstance(err, (Permanent, Incompatible)))
+        parcels = []
+        for version in lambda: err, lambda: without_unpicklable(err):
+            try:
+                parcels.append(self.pack(version()))
+                break
+            except Exception:
+                pass  # without a parcel, the caller gets a stand-in
+        return Failure(parcels, described, is_fatal, "")
+
+
+def without_unpicklable(err: BaseException) -> BaseException:
+    """Returns a copy of an exception that has a text in place of each argument or attribute that pickle refuses."""
+
+    def usable(value: Any) -> Any:
+        try:
+            by_value.dump([value])
+        except (pickle.PicklingError, TypeError, AttributeError, RuntimeError, ValueError):
+            return "<%s, which cannot be pickled>" % type(value).__name__
+        return value
+
+    copy: BaseException = new_exception(type(err), tuple(map(usable, err.args)))
+    vars(copy).update({name: usable(value) for name, value in vars(err).items()})
+    return copy
+
+
+def place(parts: Sequence[Any]) -> Any:
+    return b"".join(parts) if sum(map(len, parts)) <= MAX_INLINE else File._of_buffers(parts, "result")
+
+
+def with_answer(worker: Any, error: Dict[str, Any], answer: Answer) -> Dict[str, Any]:
+    """Returns the error of a task with its answer inside, because a failed task has no result."""
+    described = error.get("exception") or {}
+    room = (MAX_EXCEPTION - len(json.dumps(described))) * 3 // 4
+
+    def place_in_error(parts: List[Any]) -> Any:
+        return parts[0] if len(parts[0]) <= room else File._of_buffers(parts, "result")
+
+    files = ResultFiles(worker.folder, False)
+    envelope = json.loads(encode(seal(answer, File, place_in_error), "result", files.send))
+    if files.paths:
+        worker.send(json.dumps({"files": files.paths}))
+    return dict(error, exception=dict(described, answer=envelope))

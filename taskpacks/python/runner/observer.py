@@ -1,0 +1,127 @@
+"""Notes what the calls of an Executor print, which files they miss and which random numbers they draw, so that
+their caller learns of it."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import pickle
+import sys
+import types
+from typing import Any, Callable, Dict, Iterable, List, Tuple
+
+from pytasks._program import module_for
+
+MAX_OUTPUT = 8 << 20  # of one task, in bytes
+MAX_MISSING = 50
+
+
+class Observer:
+    def __init__(self) -> None:
+        self.is_on = False
+        self.output: List[Tuple[int, bytearray]] = []
+        self.size = 0
+        self.missing: Dict[str, None] = {}
+        self.folder = ""  # where the task has started
+        for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
+            raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
+            raw.write = functools.partial(self.write, fd, raw.write)
+        for name in "stat", "lstat", "listdir", "scandir":
+            self.watch(name)
+
+    def start(self) -> None:
+        self.is_on, self.output, self.size, self.missing, self.folder = True, [], 0, {}, os.getcwd()
+
+    def stop(self) -> Tuple[List[Tuple[int, bytes]], List[str]]:
+        """Returns the output with its file descriptors, and the relative paths that the calls have missed."""
+        for stream in sys.stdout, sys.stderr:
+            try:
+                stream.flush()
+            except Exception:
+                pass  # the call has closed or replaced it
+        self.is_on = False
+        output = [(fd, bytes(data)) for fd, data in self.output]
+        if self.size > MAX_OUTPUT:
+            output.append((2, b"\npytasks: the output of a task is cut off after %d MiB\n" % (MAX_OUTPUT >> 20)))
+        return output, list(self.missing)
+
+    def write(self, fd: int, write: Callable[[Any], int], data: Any) -> int:
+        count = write(data)
+        if self.is_on and count:
+            if self.size < MAX_OUTPUT:
+                if not self.output or self.output[-1][0] != fd:
+                    self.output.append((fd, bytearray()))
+                self.output[-1][1].extend(bytes(data)[:min(count, MAX_OUTPUT - self.size)])
+            self.size += count
+        return count
+
+    def watch(self, name: str) -> None:
+        """Wraps a function of os. Opening a missing file raises an error, but os.path.exists and glob would just give
+        another answer than on the caller's machine."""
+        original = getattr(os, name)
+
+        @functools.wraps(original)
+        def watched(*args: Any, **kwargs: Any) -> Any:
+            path = args[0] if args else kwargs.get("path")
+            try:
+                result = original(*args, **kwargs)
+            except (FileNotFoundError, PermissionError):
+                if kwargs.get("dir_fd") is None:
+                    self.note(path)
+                raise
+            if name in ("listdir", "scandir") and path in (None, ".", self.folder) and not listdir(self.folder):
+                self.note(".")
+            return result
+
+        listdir = getattr(os.listdir, "__wrapped__", os.listdir)
+        watched.__module__ = "os"  # for pickle
+        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks:
+            if original in functions:
+                functions.add(watched)
+        setattr(os, name, watched)
+
+    def note(self, path: Any) -> None:
+        if self.is_on and len(self.missing) < MAX_MISSING and isinstance(path, (str, bytes, os.PathLike)):
+            text = os.fsdecode(path)
+            if text.startswith(self.folder + os.sep):
+                text = text[len(self.folder) + 1:]
+            if text and not os.path.isabs(text):
+                self.missing[text] = None
+
+
+class Generators:
+    """The global generators of random numbers, before the first calls of a worker. If the program has seeded one, every
+    worker has the same stream."""
+
+    def __init__(self, variables: Iterable[Tuple[str, str]]) -> None:
+        """variables are the modules and names of the globals that the calls use."""
+        found = {
+            "random": getattr(sys.modules.get("random"), "_inst", None),
+            "numpy.random": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
+            **{name: getattr(module_for(module), name, None) for module, name in variables if module},
+        }
+        self.generators = {name: value for name, value in found.items() if is_generator(value)}
+        self.before = {name: state_of(value) for name, value in self.generators.items()}
+
+    def used(self, pack: Any) -> List[str]:
+        """Returns the name and the first state of each generator that the calls have drawn from. It returns none if a
+        function of the program sets a seed, because then each call may have its own stream."""
+        used = [name for name, value in self.generators.items() if state_of(value) != self.before[name]]
+        modules = [module for module in list(sys.modules.values()) if used and hasattr(module, "__dict__")]
+        for module in [module for module in modules if pack.modules.contains(vars(module).get("__file__"))]:
+            for value in list(vars(module).values()):
+                for function in list(vars(value).values()) if isinstance(value, type) else [value]:
+                    if isinstance(function, types.FunctionType) and "seed" in function.__code__.co_names:
+                        return []
+        return ["%s %s" % (name, self.before[name]) for name in used]
+
+
+def is_generator(value: object) -> bool:
+    return (type(value).__module__.partition(".")[0], type(value).__name__) in (
+        ("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator")
+    )
+
+
+def state_of(generator: object) -> str:
+    return hashlib.sha256(pickle.dumps(generator)).hexdigest()
