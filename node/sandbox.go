@@ -56,7 +56,7 @@ func (n *Node) openPack(ctx context.Context, dir, name string, packages []string
 			addHint(n.sandbox, err)
 			return result, err
 		})
-		funcs[i].Offline, funcs[i].Stacks = f.Offline, f.Stacks
+		funcs[i].Offline, funcs[i].Stacks, funcs[i].Tags = f.Offline, f.Stacks, f.Tags
 	}
 	opened.Pack.Funcs = funcs
 	return opened, nil

@@ -47,6 +47,7 @@ const (
 	OptionSecrets
 	OptionSchedule
 	OptionVersion
+	OptionExact
 )
 
 // TaskOptions declares every option of a task. Nodes and the command line read it when they run. The
@@ -217,6 +218,12 @@ var TaskOptions = [...]Option{
 		Name: "version", Kind: KindVersion, In: InDecorator, Example: `"2"`,
 		Doc:     "With a version, the cache ignores changes of the code: results stay valid until you change the version.",
 		Without: "each change of the code counts",
+	},
+	OptionExact: {
+		Name: "exact", Kind: KindBool, In: InDecorator, Example: `true`,
+		Doc: "With `true`, Python callers get the result with its types, and all arguments keep theirs. " +
+			"With `false`, results and arguments without a declared type are converted to JSON.",
+		Without: "`exact` under `[tool.pytasks]`, or else `false`",
 	},
 }
 

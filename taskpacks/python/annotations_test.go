@@ -88,7 +88,8 @@ var lateCases = []annotationCase{
 	{annotation: "Hiddens", arg: `[{"x":1}]`, want: "[Far(x=1.0)]"},
 	{annotation: "Missing", arg: `{"x":1}`, want: "{'x': 1}", warning: "No module named 'not_installed'"},
 	{annotation: "Missing[P]", arg: `{"x":1}`, want: "{'x': 1}", warning: "No module named 'not_installed'"},
-	{annotation: "Decimal", arg: `"1"`, want: "'1'", warning: "JSON has no value for the type Decimal"},
+	{annotation: "Decimal", arg: `"1"`, want: "Decimal('1')"},
+	{annotation: "'decimal.Context'", arg: `"1"`, want: "'1'", warning: "JSON has no value for the type Context"},
 	{annotation: "tuple[P, Nowhere]", arg: `[{"x":1},2]`, want: "(P(x=1.0), 2)", warning: "'Nowhere' is not defined"},
 	{
 		define:     "@dataclass\nclass D:\n    a: list[Hidden]\n    b: Missing\n    c: Later\n@dataclass\nclass Later:\n    p: P",
@@ -114,14 +115,14 @@ var lateCases = []annotationCase{
 var plainCases = []annotationCase{
 	{annotation: "List['Hidden']", arg: `[{"x":1}]`, want: "[Far(x=1.0)]"},
 	// A type without a form in JSON stops a pack only if plain evaluation finds it. Installed packs must still open.
-	{annotation: "Tuple['decimal.Decimal', 'Hidden']", arg: `["1",{"x":1}]`, want: "('1', Far(x=1.0))", warning: "Decimal"},
-	{annotation: "Dict['Hidden', P]", arg: `{"a":{"x":1}}`, want: "{'a': P(x=1.0)}", warning: "keys of JSON objects"},
-	{define: "K = TypeVar('K', int, str)", annotation: "Dict[K, int]", arg: `{"a":1}`, want: "{'a': 1}", warning: "keys of"},
+	{annotation: "Tuple['decimal.Context', 'Hidden']", arg: `["1",{"x":1}]`, want: "('1', Far(x=1.0))", warning: "Context"},
+	{annotation: "Dict['decimal.Decimal', P]", arg: `{"1":{"x":1}}`, want: "{Decimal('1'): P(x=1.0)}"},
+	{define: "K = TypeVar('K', int, str)", annotation: "Dict[K, int]", arg: `{"a":1}`, want: "{'a': 1}"},
 	{annotation: "'Dict[str]'", arg: `{"a":1}`, want: "{'a': 1}", warning: "cannot be read"},
-	{define: "class Cost(TypedDict):\n    a: 'decimal.Decimal'\n    b: 'Hidden'", annotation: "Cost",
-		arg: `{"a":"1","b":{"x":1}}`, want: "{'a': '1', 'b': Far(x=1.0)}", warning: "Decimal"},
+	{define: "class Cost(TypedDict):\n    a: 'decimal.Context'\n    b: 'Hidden'", annotation: "Cost",
+		arg: `{"a":"1","b":{"x":1}}`, want: "{'a': '1', 'b': Far(x=1.0)}", warning: "Context"},
 	{define: "@dataclass\nclass Item(Priced):\n    b: 'Hidden'", annotation: "Item",
-		arg: `{"price":"1","b":{"x":1}}`, want: "Item(price='1', b=Far(x=1.0))", warning: "Decimal"},
+		arg: `{"price":"1","b":{"x":1}}`, want: "Item(price=Decimal('1'), b=Far(x=1.0))"},
 
 	{annotation: "List", arg: `[{"x":1}]`, want: "[{'x': 1}]"},
 	{annotation: "List[P] = None", arg: `null`, want: "None"},

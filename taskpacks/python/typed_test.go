@@ -87,7 +87,8 @@ func TestSignatures(t *testing.T) {
 		}
 	}
 	point := `{"kind":"object","fields":[{"name":"x","type":{"kind":"float"},"required":true},{"name":"y","type":{"kind":"float"},"default":0.0},` +
-		`{"name":"tags","type":{"kind":"list","of":{"kind":"str"},"text":"typing.List[str]"}}]`
+		`{"name":"tags","type":{"kind":"list","of":{"kind":"str"},"text":"typing.List[str]"}},` +
+		`{"name":"cached","type":{"kind":"any"}}]`
 	tests := []struct{ param, text, want string }{
 		{"plain.a", "<class 'int'>", `{"kind":"int"},"required":true}`},
 		{"plain.g", "None", `{"kind":"null"},"required":true}`},

@@ -3,14 +3,16 @@
 import collections.abc as abc
 import itertools
 
+from pytasks import _runtime
 from pytasks._hints import split
+from pytasks._project import is_exact_folder
 from pytasks._signature import signature
 from pytasks._values import simplifiers_of, to_json, writing
 
 from .channel import Channel
 from .errors import PackError, describe_error
 from .kinds import with_annotation_text
-from .params import hint_in, read_params
+from .params import hint_in, is_exact, read_params
 from .types import TypeReader
 
 
@@ -18,6 +20,7 @@ def describe(pack):
     channel = Channel(4)
     writing.send_file = upload_default
     try:
+        _runtime.runtime.is_exact = is_exact_folder(pack.folder, pack.script)
         pack.load(warn=True)
         answer = {"specs": read_specs(pack), "warnings": pack.warnings}
     except BaseException as err:
@@ -45,6 +48,9 @@ def read_specs(pack):
             pack.warnings.append("task %s is left out: %s" % (name, err))
             continue
         spec.update(task.options())
+        spec.pop("exact", None)
+        if is_exact(task):
+            spec["exact"] = True
         doc = first_paragraph(task.doc)
         if doc:
             spec["doc"] = doc
@@ -72,7 +78,8 @@ def read_codes(pack):
 def warn_about_types(pack, name, fn):
     """Warns if parameters have no annotation, because callers then learn about wrong arguments
     only when the task fails."""
-    untyped = [p.name for p in signature(fn).parameters.values() if p.annotation is p.empty]
+    named = [p for p in signature(fn).parameters.values() if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+    untyped = [p.name for p in named if p.annotation is p.empty]
     if untyped:
         pack.warnings.append(
             "task %s accepts any value for %s: add types, such as %s: int" % (name, ", ".join(untyped), untyped[0])
@@ -89,6 +96,7 @@ class ResultReader(TypeReader):
     simplify. If it does not know the type, any value fits."""
 
     imports = False  # nothing is converted, so a slow import would not be worth it
+    knows_all = False  # results are described by their conversions
 
     def __init__(self):
         super().__init__(strict=False)

@@ -17,12 +17,12 @@ class Recursion(dict):
         self.real = real
 
 
-def read_simple(hint):
+def read_simple(hint, is_exact=False):
     """Does what types.TypeReader does, for the hints that need none of its imports. Returns None for all others."""
     if hint is None or type(hint) is type and hint in SIMPLE_TYPES:
         return {"kind": SIMPLE_TYPES[hint]}, None
     if hint is float:
-        return {"kind": "float"}, float
+        return {"kind": "float"}, None if is_exact else float
     if hint is object:
         return {"kind": "any"}, None
     return None

@@ -1,6 +1,7 @@
 """Turns hints into the types that a node checks, and into functions that convert JSON values to them.
 A worker loads this file only for hints that are not simple."""
 
+import collections
 import collections.abc as abc
 import enum
 import re
@@ -8,13 +9,15 @@ import typing
 
 from pytasks import _hints
 from pytasks._hints import fields_of, name_of, split, wrappers_of
+from pytasks._signature import annotations_of
 from pytasks._values import message_of, to_array, to_date, to_datetime
 
 from .kinds import HIDDEN_DEFAULT, Recursion, describe_param, fits, is_any, or_none, read_simple, with_annotation_text
+from .scalars import constructor, convert_items, is_model, read_model, read_scalar, read_special_dict
 
 JSON_TYPES = (
-    "int, float, str, bool, list, dict, Optional, Union, Literal, datetime, an Enum, a dataclass"
-    " or a TypedDict"
+    "int, float, str, bool, list, dict, Optional, Union, Literal, datetime, an Enum, a dataclass,"
+    " a TypedDict or a pydantic model. To send other objects, use pytasks.Executor"
 )
 MAX_NESTING = 8  # of one generic type in itself, each time with other arguments
 WRAPPERS = ("Required", "NotRequired", "ReadOnly", "Final")
@@ -29,16 +32,17 @@ class TypeReader:
     """
 
     imports = True  # whether to import what a module imports only for type checkers
+    knows_all = True  # False for the types that only @task converts: packs for the old pytasks expect JSON for them
 
-    def __init__(self, strict):
-        self.strict = strict
+    def __init__(self, strict, is_exact=False):
+        self.strict, self.is_exact = strict, is_exact
         self.unfinished = []  # the classes and aliases that are being read, because they may contain themselves
         self.unread = []  # why parts of the hint became "any"
-        self.lenient = 0  # how many lenient hints were read
 
     def read(self, hint):
         try:
-            return read_simple(hint) or self.read_indirect(hint) or self.read_generic(hint) or self.read_class(hint)
+            simple = read_simple(hint, self.is_exact)
+            return simple or self.read_indirect(hint) or self.read_generic(hint) or self.read_class(hint)
         except TypeError as err:
             if self.strict:
                 raise
@@ -53,7 +57,6 @@ class TypeReader:
             return {"kind": "any"}, None
         if isinstance(hint, _hints.Lenient):
             strict, self.strict = self.strict, False
-            self.lenient += 1
             try:
                 return self.read(hint.hint)
             except Exception as err:  # such as "Dict[str]", which Python has not checked
@@ -122,7 +125,11 @@ class TypeReader:
             return self.read_tuple(args)
         if origin in (abc.Mapping, abc.MutableMapping, dict):
             return self.read_mapping(args)
+        if self.knows_all and origin in (collections.OrderedDict, collections.Counter, collections.defaultdict):
+            return read_special_dict(origin, *self.read_mapping(args + (object,) if len(args) == 1 else args))
         makers = {tuple: tuple, set: set, frozenset: frozenset, abc.Set: set, abc.MutableSet: set}
+        if self.knows_all:
+            makers[collections.deque] = collections.deque
         if origin in makers or origin in (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable):
             return self.read_sequence(args[0] if args else object, makers.get(origin))
         return read_array(origin, args)
@@ -134,11 +141,15 @@ class TypeReader:
         whole, hint = hint, split(hint)[0]
         if isinstance(hint, type):
             if issubclass(hint, enum.Enum):
-                return self.read_literal([(member.value, member) for member in hint])
+                return self.read_enum(hint)
             if issubclass(hint, dict) and hasattr(hint, "__total__"):
                 return self.read_record(whole, self.read_typed_dict)
             if hasattr(hint, "__dataclass_fields__"):
                 return self.read_record(whole, self.read_dataclass)
+            if self.knows_all and hasattr(hint, "__attrs_attrs__"):
+                return self.read_record(whole, self.read_attrs)
+            if self.knows_all and is_model(hint):
+                return read_model(hint)
             if issubclass(hint, tuple) and hasattr(hint, "_fields"):
                 return self.read_once(whole, lambda: self.read_named_tuple(whole), inside_itself("list"))
             if hint is datetime.datetime:
@@ -149,8 +160,17 @@ class TypeReader:
                 return {"kind": "file"}, None
             if hint.__module__ == "uuid" or hint.__module__.split(".")[0] == "pathlib":
                 return {"kind": "str"}, hint
+            scalar = self.knows_all and read_scalar(hint)
+            if scalar:
+                return scalar
         name = getattr(hint, "__name__", hint)
         raise TypeError("JSON has no value for the type %s: use %s" % (name, JSON_TYPES))
+
+    def read_enum(self, cls):
+        """Callers name a member by its value, or by its name if JSON lacks the values."""
+        if not self.knows_all or all(isinstance(member.value, (int, float, str, type(None))) for member in cls):
+            return self.read_literal([(member.value, member) for member in cls])
+        return self.read_literal([(member.name, member) for member in cls])
 
     def read_sequence(self, hint, make):
         of, convert = self.read(hint)
@@ -194,15 +214,14 @@ class TypeReader:
     def read_mapping(self, args):
         if not args:
             return {"kind": "dict"}, None
-        lenient = self.lenient
         key, convert_key = self.read(args[0])
-        if key["kind"] not in ("str", "any") or convert_key is not None:
-            if self.lenient == lenient:
-                raise TypeError("the keys of JSON objects are strings: use dict[str, ...]")
-            self.unread.append("the keys of JSON objects are strings")
+        if not self.knows_all and (key["kind"] not in ("str", "any") or convert_key is not None):
+            raise TypeError("the keys of JSON objects are strings: use dict[str, ...]")
         of, convert = self.read(args[1])
         kind = {"kind": "dict"} if is_any(of) else {"kind": "dict", "of": of}
-        return kind, convert and (lambda values: {key: convert(value) for key, value in values.items()})
+        if key["kind"] in ("str", "any") and convert_key is None:
+            return kind, convert and (lambda values: {key: convert(value) for key, value in values.items()})
+        return kind, lambda values: convert_items(values, key, convert_key, convert)
 
     def read_union(self, hints):
         modules = [str(getattr(getattr(hint, "origin", hint), "__module__", "")) for hint in hints]
@@ -262,15 +281,29 @@ class TypeReader:
     def read_dataclass(self, cls, hints):
         import dataclasses
 
-        declared = [field for field in dataclasses.fields(cls) if field.init]
         fields = []
-        for field in declared:
+        for field in dataclasses.fields(cls):
+            if not field.init:  # the class computes it, but it is in the JSON of an instance
+                fields.append((describe_param(field.name, {"kind": "any"}, HIDDEN_DEFAULT, None), None))
+                continue
             kind, convert = self.read_field(cls, field.name, hints[field.name][1])
             missing = dataclasses.MISSING
             default = field.default if field.default_factory is missing else HIDDEN_DEFAULT
             kind = with_annotation_text(kind, field.type)
             fields.append((describe_param(field.name, kind, default, missing), convert))
-        return fields, lambda values: cls(**values)
+        return fields, constructor(cls, {field.name: field.name for field in dataclasses.fields(cls) if field.init})
+
+    def read_attrs(self, cls, _):
+        fields, names = [], {}
+        for field in cls.__attrs_attrs__:
+            owner = next((base for base in cls.__mro__ if field.name in annotations_of(base)), cls)
+            hint = _hints.Scope(owner).hint(field.type) if field.init and field.type and not field.converter else object
+            kind, convert = self.read_field(cls, field.name, hint)
+            is_required = field.init and repr(field.default) == "NOTHING"
+            fields.append((describe_param(field.name, kind, None if is_required else HIDDEN_DEFAULT, None), convert))
+            if field.init:
+                names[field.name] = getattr(field, "alias", None) or field.name.lstrip("_")
+        return fields, constructor(cls, names)
 
     def read_typed_dict(self, cls, hints):
         required = getattr(cls, "__required_keys__", hints if cls.__total__ else ())
@@ -312,7 +345,12 @@ def read_array(cls, args):
     for inner in getattr(args[1], "args", ()) if len(args) > 1 and isinstance(args[1], tuple) else ():
         inner = getattr(inner, "hint", inner)  # it is Lenient if NDArray comes from a type statement
         dtype = inner if read_array(inner, ()) else None
-    return {"kind": "list"}, lambda values: to_array(values, dtype)
+
+    def convert(values):
+        return to_array(values, dtype)
+
+    convert.dtype = dtype
+    return {"kind": "list"}, convert
 
 
 def union_converter(members):

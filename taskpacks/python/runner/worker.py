@@ -9,13 +9,15 @@ import types
 
 from pytasks import Call, TaskStopped, _logs, _runtime
 from pytasks._json import JSONError
-from pytasks._values import SIMPLIFIERS, decode_request, encode, to_json
+from pytasks._project import is_exact_folder
+from pytasks._values import SIMPLIFIERS, decode_request, to_json
 
 from .channel import Channel, start_stack_thread
-from .errors import ArgumentError, PackError, ResultError, describe_error
+from .errors import ArgumentError, PackError, describe_error
 from .pack import Task
-from .params import convert_arguments
+from .params import call_task, is_exact
 from .process import ProcessState
+from .results import Results
 
 call_of_context = contextvars.ContextVar("pytasks_call")  # the call that started the running coroutine or asyncio task
 
@@ -24,6 +26,7 @@ class Worker(_runtime.Runtime):
     """Runs one call after the other in the main thread. It is also what the package pytasks knows of this process."""
 
     importing = True  # until the pack has been loaded
+    is_exact = False  # the pack's default for its tasks
 
     def __init__(self, pack):
         self.pack = pack
@@ -34,6 +37,7 @@ class Worker(_runtime.Runtime):
 
         self.call = None  # the running call
         self.folder = None  # its working directory
+        self.results = None  # writes what it returns or yields
         self.running = False  # True while the pack's code runs and stop may interrupt it
         self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
         self.stop_pending = False  # stop was called while writing was True
@@ -153,6 +157,7 @@ class Worker(_runtime.Runtime):
         process = ProcessState(self)
         _logs.show_info()
         try:
+            self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
@@ -175,7 +180,7 @@ class Worker(_runtime.Runtime):
             if "resumed" in request:
                 continue  # the last task was stopped in Waiting.__exit__, before it could read this
             process.start_call(request, self.pack.workdir)
-            answer = contextvars.copy_context().run(self.run_request, request)
+            answer = contextvars.copy_context().run(self.run_request, request, b'"$pytasks"' in frame)
             if self.forked:  # the task forked, and this is the child, which returned from the task as well
                 return 0
             why_spent = process.finish_call()
@@ -200,22 +205,32 @@ class Worker(_runtime.Runtime):
                 self.loop.remove_reader(requests)
         return self.channel.read()
 
-    def run_request(self, request):
-        """Runs a task and returns the frame with its result or error."""
+    def find_task(self, request):
+        if request.get("runs_code"):
+            from .calls import CallTask
+
+            return CallTask(self)
         if request["task"] not in self.pack.tasks:
             self.pack.import_late_tasks()
-        task = self.pack.tasks.get(request["task"])
+        return self.pack.tasks.get(request["task"])
+
+    def run_request(self, request, has_tags):
+        """Runs a task and returns the frame with its result or error. has_tags is False if the request has none."""
+        task = self.find_task(request)
         if task is None:
             return self.error_frame(PackError("the pack on this node has no task %s" % request["task"]))
         self.stop_pending, self.waits = False, 0
         self.folder = request["dir"]
         self.call = Call(request["id"], request["attempt"], request["node"])
         call_of_context.set(self.call)
+        self.results = Results(request, is_exact(task), self.process.written.returned)
         try:
             try:
                 self.running = True
                 try:
-                    result = task.run(convert_arguments(task, request["args"] or {}))
+                    values = request["args"] or {}
+                    self.pack.prepare(values.pop("$settings", None), task)
+                    result = call_task(task, values, has_tags and request.get("tags"), self.results.messages)
                     if isinstance(result, types.GeneratorType):
                         self.send_items(result)
                         return '{"yielded":true}'
@@ -238,29 +253,15 @@ class Worker(_runtime.Runtime):
                 self.call = None
 
     def error_frame(self, err, permanent=True):
+        if hasattr(err, "_pytasks_frame"):  # calls.py has described it
+            return to_json({"error": err._pytasks_frame})
         return to_json({"error": dict(describe_error(self.pack, err, "the task"), permanent=permanent)})
 
     def encode_result(self, result, continues=False):
         """Returns a result as JSON. continues is True if the task is still running, and this is one of the
         items that it yields."""
-        paths = []  # of the files in the result
-
-        def send_file(file):
-            """The node runs on the same machine, so it only needs the path. If the task continues, it may change the
-            file, so the node gets a copy."""
-            path, folder = os.path.realpath(file._path), os.path.realpath(self.folder)
-            if continues or not path.startswith(os.path.dirname(folder) + os.sep):  # that has all folders of the task
-                import shutil
-                import tempfile
-
-                path = shutil.copyfile(path, os.path.join(tempfile.mkdtemp(dir=folder), "file"))
-            paths.append(path)
-            return {"$file": "", "path": path, "name": file.name, "type": file.type or ""}
-
-        try:
-            text = encode(result, "result", send_file)
-        except JSONError as err:
-            raise ResultError(str(err)) from None
+        text = self.results.write(result, continues)
+        paths = self.results.files.paths
         if paths and not self.forked:
             self.send(to_json({"files": paths}))
         return text

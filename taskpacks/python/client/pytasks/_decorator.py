@@ -22,6 +22,7 @@ def task(
     schedule: object = None,
     cache: object = None,
     version: object = None,
+    exact: object = None,
     **unknown: object
 ) -> object:
     """Makes a function a task. Use it as @task or @task(...).
@@ -58,6 +59,9 @@ def task(
         runs. Example: "7d".
     version: With a version, the cache ignores changes of the code: results stay valid until you
         change the version. Example: "2".
+    exact: With `true`, Python callers get the result with its types, and all arguments keep
+        theirs. With `false`, results and arguments without a declared type are converted to JSON.
+        Example: True.
     """
     return decorate(fn, unknown, {
         "timeout": ("duration", timeout),
@@ -75,6 +79,7 @@ def task(
         "schedule": ("schedule", schedule),
         "cache": ("age", cache),
         "version": ("version", version),
+        "exact": ("bool", exact),
     })
 
 

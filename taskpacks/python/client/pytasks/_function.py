@@ -1,13 +1,14 @@
 """What a task can do on the cluster: remote, submit, stream, map and options."""
 
 import contextvars
-import inspect
 import itertools
 import json
 import math
 
+from . import _runtime
 from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
-from ._script import locate
+from ._passing.arguments import Parameters, shrink
+from ._script import _scripts as scripts, locate, settings_for
 from ._signature import signature as signature_of
 from ._values import encode
 
@@ -18,8 +19,12 @@ block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", defau
 class RemoteTask:
     """A task type of a cluster, with the options for its next calls."""
 
-    def __init__(self, cluster, type, signature, options=None):
+    task = None  # the pytasks._task.Task, if its code is on this machine
+    settings = None  # the JSON of settings_for, if all calls get the same
+
+    def __init__(self, cluster, type, signature, options=None, parameters=None):
         self.cluster, self.type, self.signature = cluster, type, signature
+        self.parameters = parameters or signature and Parameters.of_function(type, signature, False)
         self._options = options or {}
         self.step_options = {key: value for key, value in self._options.items() if key in STEP_OPTIONS}
         self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
@@ -36,7 +41,9 @@ class RemoteTask:
         return self.with_options(merge(self._options, options))
 
     def with_options(self, options):
-        return RemoteTask(self.cluster, self.type, self.signature, options)
+        remote = RemoteTask(self.cluster, self.type, self.signature, options, self.parameters)
+        remote.task = self.task
+        return remote
 
     def submit(self, /, *args, **kwargs):
         """Starts a task on the cluster and returns a TaskFuture at once. In the block of a workflow, adds a step to it
@@ -63,7 +70,19 @@ class RemoteTask:
 
     def start(self, args, kwargs):
         """Starts a task."""
-        return self.cluster._submit(self.describe(args, kwargs))
+        request = self.describe(args, kwargs)
+        return self.cluster._submit(request, self.look_again if len(request) > 2000 else None)
+
+    def look_again(self, request, err):
+        """Returns what to send instead of a request that the cluster has refused."""
+        return shrink(request, self.cluster._queue.nodes) if getattr(err, "status", 0) == 413 else request
+
+    def current_settings(self):
+        """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
+        return "" if self.task is None else settings_for(self.task, self.cluster._queue)
+
+    def current_parameters(self):
+        return self.parameters
 
     def describe(self, args, kwargs):
         """Returns a call as JSON for POST /task."""
@@ -83,13 +102,13 @@ class RemoteTask:
             if unknown and "missing" in str(err):
                 also = "; there is no argument %s" % ", ".join(map(repr, unknown))
             raise TypeError("%s: %s%s" % (self.type, err, also)) from None
-        last = next(reversed(arguments), None)
-        if last is not None and description.signature.parameters[last].kind is inspect.Parameter.VAR_KEYWORD:
-            arguments.update(arguments.pop(last))
-        text = self.encode(arguments)
-        if "null" in text:
+        text = description.parameters.write(arguments, self.cluster)
+        if "null" in text and not (description.parameters.reads_tags and self.cluster._queue.nodes.has_tags):
             refuse_nan(arguments, description.signature)
         description.check(text)
+        settings = self.current_settings() if self.settings is None else self.settings
+        if settings:
+            text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
         return '{"type":%s,"args":%s%s}' % (json.dumps(self.type), text, self._suffix)
 
     def encode(self, arguments, name="arguments"):
@@ -172,6 +191,9 @@ def of_task(task, cluster, known=None):
     type, release = locate(task)
     if known is not None and (known.type, known.release) == (type, release):
         return known
-    remote = RemoteTask(cluster, type, signature_of(task.fn), options={"release": release} if release else None)
-    remote.release = release
+    pack = scripts[release].exact if release in scripts else getattr(_runtime.runtime, "is_exact", False)
+    signature = signature_of(task.fn)
+    parameters = Parameters.of_function(type, signature, task.is_exact(pack))
+    remote = RemoteTask(cluster, type, signature, {"release": release} if release else None, parameters)
+    remote.release, remote.task = release, task
     return remote

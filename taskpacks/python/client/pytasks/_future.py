@@ -14,6 +14,8 @@ from . import _runtime, _waits
 from ._failures import ClusterError, explain_type, failure_of
 from ._json import loads
 from ._lost import Loss, Reporter, log
+from ._passing.received import Received, readable
+from ._values import Tagged
 from ._watcher import before_blocking
 
 cancelling = threading.RLock()  # held while a future becomes cancelled
@@ -49,8 +51,8 @@ class TaskFuture(concurrent.futures.Future):
     """
 
     def __init__(self, queue, request=None, id=None, look_again=None):
-        """Takes the task's JSON if it is not in the cluster yet, otherwise its id. look_again returns the JSON
-        for the current release of the task's pack."""
+        """Takes the task's JSON if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
+        look_again gets the JSON and the error, and returns the JSON to try instead."""
         super().__init__()
         self.queue, self.request, self.look_again = queue, request, look_again
         self._id, self._task = id, None  # _task is the result of info once the task has finished
@@ -72,10 +74,10 @@ class TaskFuture(concurrent.futures.Future):
         """Takes the reason why the cluster refuses the task. Returns True if the future has a new request that
         may work."""
         look_again, self.look_again = self.look_again, None
-        if look_again is not None and isinstance(err, TypeError):
+        if look_again is not None:
             refused = self.request
             try:
-                self.request = look_again()
+                self.request = look_again(refused, err)
             except Exception as better:  # this error is about the current parameters
                 err = better.with_traceback(None)
             if self.request != refused:
@@ -94,10 +96,11 @@ class TaskFuture(concurrent.futures.Future):
     def finish(self, task):
         """Takes the finished task, as the API describes it. If the task has succeeded, this keeps only its result,
         because programs may have many futures."""
+        task = self._task or task  # info returns it without its tags
         self._status = status_of(task)
         try:
             if self._status in ("SUCCESS", SKIPPED):
-                self.set_result(None if self._status == SKIPPED else task["result"])
+                self.set_result(None if self._status == SKIPPED else part_of(task, "result"))
             elif self._status == "REVOKED":
                 self._set_cancelled()
             else:
@@ -191,10 +194,15 @@ class TaskFuture(concurrent.futures.Future):
     @property
     def args(self) -> dict:
         """The arguments of the task, by name."""
-        return self.info()["args"] if self._args is None else self._args
+        args = part_of(self._describe(), "args") if self._args is None else self._args
+        return args.get() if type(args) is Received else args
 
     def info(self) -> dict:
         """Everything that the cluster knows about the task, as GET /task/:id describes it."""
+        task = self._describe()
+        return readable(dict(task)) if type(task) is Tagged else task
+
+    def _describe(self):
         if self._task is None:
             task = self.queue.nodes.request("GET", self._path())
             if task["status"] not in FINAL:
@@ -257,7 +265,8 @@ class TaskFuture(concurrent.futures.Future):
         """Calls get, and notes that the caller knows what happened to the task."""
         try:
             self._wait(timeout)
-            return get(0)
+            value = get(0)
+            return value.get() if type(value) is Received else value
         finally:
             if self._unread is not None and self.done():
                 self._acknowledge()
@@ -305,6 +314,12 @@ class TaskFuture(concurrent.futures.Future):
         if self.cancelled():
             raise asyncio.CancelledError()
         return self._read(super().result, 0)
+
+
+def part_of(task, name):
+    """Returns the args or the result of a task, as a Received if it may have tags."""
+    part = task[name]
+    return Received(part) if type(task) is Tagged and type(part) in (list, dict) else part
 
 
 def type_in(request):

@@ -19,13 +19,14 @@ from ._login import Renewal
 from ._lost import log
 from ._settings import proxy_hint, read_proxy, read_token
 from ._text import read_text
-from ._values import decode_answer
+from ._values import Tagged, decode_answer
 
 SLOWEST_UPLOAD = 50_000  # bytes per second
 PATIENCE = 20  # how long to try again while no node can answer, in seconds
 LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
+VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
 WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
 
 
@@ -48,6 +49,8 @@ class Nodes:
         self.learned_at = 0.0
         self.preferred = None  # the address that answered last
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
+        self.has_tags = False  # whether a node has said that the cluster takes tags
+        self.answered_at = None  # when a node last answered a request
         self.reset()
 
     def reset(self):
@@ -93,7 +96,18 @@ class Nodes:
 
     def decode(self, text):
         """Decodes the JSON of an answer. Files in it become objects of the class File."""
-        return decode_answer(text, self)
+        answer = decode_answer(text, self)
+        return Tagged(answer) if self.has_tags and b'"$pytasks"' in text and type(answer) is dict else answer
+
+    def takes_tags(self):
+        """Reports whether the cluster takes exact values. It asks only if no node has answered lately."""
+        if not self.has_tags and (self.answered_at is None or time.monotonic() - self.answered_at > LEARN_AFTER):
+            try:
+                self.read("GET", "/whoami")
+            except ClusterError as err:
+                if err.status == 0 or err.status in TEMPORARY:
+                    raise
+        return self.has_tags
 
     def upload(self, file):
         """Makes sure that the cluster has a local File, and returns it as a JSON object."""
@@ -181,7 +195,7 @@ class Nodes:
 
     def send(self, address, method, path, body, headers, wait):
         """Sends a request to one node."""
-        all_headers = {"Content-Type": "application/json"}
+        all_headers = {"Content-Type": "application/json", VALUES: "exact"}
         token = self.renewal.newest(self.token) or local_token(address)
         if token:
             all_headers["Authorization"] = "Bearer " + token
@@ -204,6 +218,9 @@ class Nodes:
                 upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
                 answer = exchange(connection, method, target, body, all_headers, size)
+                self.has_tags = self.has_tags or answer.getheader(VALUES) == "exact"
+                if answer.status not in TEMPORARY:  # those may be from a proxy
+                    self.answered_at = time.monotonic()
                 return Response(self, address, connection, sock, answer)
             except BaseException as err:
                 connection.close()

@@ -8,6 +8,7 @@ from ._errors import not_celery
 from ._failures import ClusterError, InvalidCall
 from ._function import RemoteTask
 from ._json import loads
+from ._passing.arguments import Parameters
 
 
 class Name:
@@ -101,7 +102,16 @@ class InstalledTask(RemoteTask):
         Then the task is sent again as that release expects it."""
         known = self.description()
         request = self.describe(args, kwargs, known)
-        return self.cluster._submit(request, lambda: self.request(self.description(known), args, kwargs))
+
+        def look_again(refused, err):
+            if isinstance(err, TypeError):
+                return self.request(self.description(known), args, kwargs)
+            return self.look_again(refused, err) if known.parameters.reads_tags else refused
+
+        return self.cluster._submit(request, look_again)
+
+    def current_parameters(self):
+        return self.description().parameters
 
     def describe(self, args, kwargs, known=None):
         """Returns a call as JSON for POST /task. If the arguments do not fit the known Description, looks for a newer
@@ -145,6 +155,7 @@ class Description:
     def __init__(self, pack, task):
         self.pack, self.doc, self.schema = pack, task.get("doc"), task["schema"]
         self.signature = signature_of(self.schema)
+        self.parameters = Parameters(task["type"], self.signature, task.get("annotations"), task.get("exact", False))
 
     def check(self, arguments):
         check(self.schema, loads(arguments))
@@ -185,16 +196,30 @@ def signature_of(schema):
     """Returns the signature for the JSON Schema of a task's arguments."""
     empty = inspect.Parameter.empty
     # Python wants parameters with a default at the end, but other languages do not.
+    rest = next((name for name, inner in schema["properties"].items() if inner.get("x-variadic")), None)
     optional = [name not in schema["required"] for name in schema["properties"]]
-    mixed = sorted(optional) != optional
+    mixed = sorted(optional) != optional and rest is None
     kind = inspect.Parameter.KEYWORD_ONLY if mixed else inspect.Parameter.POSITIONAL_OR_KEYWORD
     parameters = []
     for name, inner in schema["properties"].items():
+        if name == rest:
+            items = inner.get("items")
+            annotation = Type(items) if items else empty
+            parameters.append(inspect.Parameter(name, inspect.Parameter.VAR_POSITIONAL, annotation=annotation))
+            kind = inspect.Parameter.KEYWORD_ONLY
+            continue
         default = empty if name in schema["required"] else inner.get("default")
         annotation = Type(inner) if inner.keys() - {"default"} else empty
         parameter = inspect.Parameter("_", kind, default=default, annotation=annotation)
         parameter._name = name  # other languages allow names that the constructor refuses, such as "from"
         parameters.append(parameter)
+    others = schema.get("additionalProperties", False)
+    if others is not False:
+        name = "kwargs"
+        while name in schema["properties"]:
+            name += "_"
+        annotation = Type(others) if others and others is not True else empty
+        parameters.append(inspect.Parameter(name, inspect.Parameter.VAR_KEYWORD, annotation=annotation))
     return inspect.Signature(parameters)
 
 
@@ -216,7 +241,9 @@ def name_of(schema):
 def check(schema, arguments):
     """Raises an InvalidCall if the node would refuse the arguments. The messages are like the node's."""
     for name, value in arguments.items():
-        inner = schema["properties"][name]
+        inner = schema["properties"].get(name, schema.get("additionalProperties"))
+        if not isinstance(inner, dict):
+            continue
         path = mismatch(inner, value)
         if path is not None:
             where = " (%s)" % (name + path) if path else ""
@@ -229,6 +256,10 @@ def mismatch(schema, value):
     "[2]". It is "" for the value itself. The node is stricter about numbers and times."""
     if isinstance(value, dict) and ("$from" in value or "$item" in value):
         return None  # the result of another step of a workflow
+    if isinstance(value, dict) and "$pytasks" in value:
+        if value["$pytasks"] in ("converted", "note", "tuple") and "as" not in value and "value" in value:
+            return mismatch(schema, value["value"])
+        return None  # the node knows the rules for the others
     if "enum" in schema:
         return None if value in schema["enum"] else ""
     if "anyOf" in schema:

@@ -1,9 +1,12 @@
 """Reads what a task yields while it runs."""
 
+import itertools
 import os
 
 from ._backoff import Backoff
 from ._failures import ClusterError
+from ._passing.received import Received, kind_of
+from ._values import Tagged
 
 
 class TaskItems:
@@ -48,7 +51,7 @@ class Position:
 def read(future, position, cancel):
     """Yields the items of a task."""
     end, process = None, os.getpid()  # end is the last line
-    nodes, backoff = future.queue.nodes, Backoff()
+    nodes, backoff, is_inexact = future.queue.nodes, Backoff(), False
     try:
         while end is None:  # the connection may break
             response = nodes.open("GET", future._path("/items?follow=1"))
@@ -59,9 +62,11 @@ def read(future, position, cancel):
                         event = nodes.decode(line)
                         if "item" in event:
                             count += 1
-                            if count > position.count:
+                            if type(event) is Tagged and kind_of(event["item"]) == "inexact":
+                                is_inexact = True  # only the result has the exact items
+                            elif count > position.count:
                                 position.count = count
-                                yield event["item"]
+                                yield Received(event["item"]).get() if type(event) is Tagged else event["item"]
                                 backoff.reset()
                         elif "attempt" in event:
                             position.attempt, count = event["attempt"], 0
@@ -82,10 +87,22 @@ def read(future, position, cancel):
             except ClusterError:
                 pass  # nobody waits for an answer
         raise
-    if "code" in end:
+    if nodes.has_tags and (end.get("code") == "no_items" or is_inexact):
+        yield from rest_of(future, position, end)
+    elif "code" in end:
         raise ClusterError(end["message"], end["code"], 409)
     if end["status"] != "SUCCESS":
         future.result()
+
+
+def rest_of(future, position, end):
+    """Yields the items of a result into which the node cannot look, such as a long list in a file."""
+    result = future.result()
+    if not hasattr(result, "__iter__") or isinstance(result, (str, bytes, dict)):
+        raise ClusterError(end.get("message", "This task did not return a list."), "no_items", 409)
+    for item in itertools.islice(result, position.count, None):
+        position.count += 1
+        yield item
 
 
 TaskItems.__module__ = "pytasks"

@@ -2,7 +2,7 @@
 
 from urllib.parse import urlencode
 
-from ._future import FINAL, TaskFuture
+from ._future import FINAL, TaskFuture, part_of
 from ._json import loads
 from ._values import dump
 
@@ -15,7 +15,7 @@ def find(queue, filters, with_failed):
     while True:
         text = queue.nodes.read("GET", "/task?" + urlencode(query))
         page = loads(text)
-        if b'"$file"' in text:  # each file must know its task
+        if b'"$file"' in text or b'"$pytasks"' in text:  # each file must know its task
             page["items"] = [queue.nodes.decode(dump(task).encode()) for task in page["items"]]
         yield from futures_of(queue, [
             task for task in page["items"] if with_failed or task["status"] not in ("FAILURE", "REVOKED")
@@ -29,7 +29,7 @@ def futures_of(queue, tasks):
     found, watched, failed = [], [], []
     for task in tasks:
         future = TaskFuture(queue, id=task["id"])
-        future._args = task.pop("args")
+        future._args = part_of(task, "args")
         found.append(future)
         if task["status"] in FINAL and task["status"] != "FAILURE":
             future.finish(task)

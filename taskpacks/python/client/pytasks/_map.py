@@ -18,12 +18,14 @@ from ._failures import ClusterError, InvalidCall
 from ._forms import parse_bool
 from ._future import TaskFuture
 from ._lost import Loss, log
+from ._passing.arguments import Shared, share, share_repeated
 from ._progress import INTERVAL, Bar
 from ._watcher import before_blocking
 
 ASK_EVERY = 2  # how often the bar asks for the progress of a task, in seconds
 REMEMBERED = 1_000_000  # calls that again can repeat
 MAX_UNREAD = 1_000_000  # calls that a map starts by itself if nobody reads it; a longer range stands for "endless"
+FIXED = (list, tuple, range, itertools.repeat)  # unlike a generator, these cannot change an object between two calls
 SLOW_INPUT = 0.5  # an input is slow if it takes this many seconds to provide one window of items
 
 
@@ -69,9 +71,14 @@ class TaskMap:
         self.task = object.__new__(type(task))  # copy.copy would import the program's copyreg.py, if it has one
         vars(self.task).update(vars(task))
         self.task.cluster = task.cluster._chosen()  # after pytasks.local() has ended, its calls must not go elsewhere
+        self.task.settings = self.task.current_settings()
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
         sizes = [size_of(items) for items in iterables]
         calls = map(arguments, iterables[0]) if unpack else ((args, {}) for args in zip(*iterables))
+        same = {name: share(value) for name, value in same.items()}
+        self._shared = [value for value in same.values() if type(value) is Shared]
+        if (unpack or len(iterables) > 1) and all(type(items) in FIXED for items in iterables):
+            calls = share_repeated(calls, self._shared)
         self._begin(((args, {**same, **named}) for args, named in calls) if same else calls,
                     None if None in sizes else min(sizes), min((size for size in sizes if size is not None), default=None))
 
@@ -239,7 +246,9 @@ class TaskMap:
         if self._past is None:
             raise ValueError("again works for up to %d calls" % REMEMBERED)
         run = TaskMap.__new__(TaskMap)
-        run.task, run.settings = self.task, self.settings
+        run.task, run.settings, run._shared = self.task, self.settings, self._shared
+        for value in self._shared:  # the program may have repaired it
+            value.written.clear()
         self._settled = True  # the new map takes over the rest
         for future in self._open:
             future._acknowledge()

@@ -6,6 +6,8 @@ from urllib.parse import quote
 
 from ._future import TaskFuture
 from ._installed import InstalledTask
+from ._passing.received import readable
+from ._values import Tagged
 
 
 class Schedules:
@@ -65,7 +67,8 @@ class Schedules:
 
     def _request(self, method, name, body=None, action=""):
         path = "/schedules" + ("/" + quote(name, safe="") if name else "") + action
-        return self._cluster._queue.nodes.request(method, path, None if body is None else body.encode())
+        answer = self._cluster._queue.nodes.request(method, path, None if body is None else body.encode())
+        return readable(dict(answer)) if type(answer) is Tagged else answer
 
 
 Schedules.__module__ = "pytasks"

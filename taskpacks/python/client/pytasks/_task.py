@@ -21,11 +21,17 @@ def decorate(fn, unknown, options):
         if "." in getattr(fn, "__qualname__", "").rpartition("<locals>.")[2]:
             raise TypeError("@task is for functions, not for the method %s" % fn.__qualname__)
         task = Task(fn, options)
-        _runtime.runtime.add_task(task)
+        not_python = TypeError("@task is for functions written in Python, not for %r: write one that calls it" % (fn,))
+        try:
+            _runtime.runtime.add_task(task)
+        except AttributeError:
+            if hasattr(_runtime.original(fn), "__globals__"):
+                raise
+            raise not_python from None
         try:
             fn.__dict__ = Attributes({**vars(fn), **task.methods()})
         except (AttributeError, TypeError):
-            raise TypeError("@task is for functions written in Python, not for %r" % (fn,)) from None
+            raise not_python from None
         return fn
 
     return define if fn is None else define(fn)
@@ -62,7 +68,7 @@ class Task:
                 converted = (READERS.get(option) or READERS[kind])(value)
             except ValueError as err:
                 raise ValueError("task %s: %s=%r: %s" % (fn.__name__, option, value, err)) from None
-            if converted or kind == "failures":  # for the others, an empty value means the default
+            if converted or kind == "failures" or option == "exact":  # for the others, an empty value means the default
                 self._spec[option] = converted
         self.name = self._spec.pop("name", None)
         if self._spec.get("retry_on"):
@@ -71,6 +77,10 @@ class Task:
     def spec(self):
         """Returns the options that the node needs to know, as JSON values."""
         return dict(self._spec)
+
+    def is_exact(self, default):
+        """Reports whether all values of the task are exact. default is the setting of its pack or script."""
+        return self._spec.get("exact", default)
 
     def methods(self):
         """Returns the methods that the function gets, by name."""
@@ -208,6 +218,7 @@ def checked(is_valid, use, convert=lambda value: value):
 
 
 READERS = {  # by the name of an option, or else by its kind
+    "exact": checked(lambda value: type(value) is bool, "True or False"),
     "gpu": checked(lambda n: type(n) is int and 0 <= n <= 1000, "a whole number"),
     "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
     "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),

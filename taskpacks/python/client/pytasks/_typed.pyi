@@ -130,6 +130,7 @@ def task(
     schedule: Union[str, Mapping[str, str]] = ...,
     cache: Union[bool, Time] = ...,
     version: Union[int, str] = ...,
+    exact: bool = ...,
 ) -> Decorator:
     """Makes a function a task. You can still call it as before, and f.remote(...) runs it on the cluster.
 
@@ -160,4 +161,7 @@ def task(
         runs. Example: "7d".
     version: With a version, the cache ignores changes of the code: results stay valid until you
         change the version. Example: "2".
+    exact: With `true`, Python callers get the result with its types, and all arguments keep
+        theirs. With `false`, results and arguments without a declared type are converted to JSON.
+        Example: True.
     """

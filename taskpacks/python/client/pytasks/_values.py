@@ -136,9 +136,10 @@ NOT_FINITE = r'("[^"\\]*(?:\\.[^"\\]*)*")|NaN|-?Infinity'  # not compiled here, 
 writing = _thread._local()  # its send_file is that of the call of encode in this thread
 
 
-def encode(value, name="result", send_file=None):
+def encode(value, name="result", send_file=None, floats=False):
     """Returns a value as JSON. NaN and infinity become null, because JSON cannot represent them. name is
-    what errors call the value. send_file passes a File of this machine on, and returns the JSON object for it."""
+    what errors call the value. send_file passes a File of this machine on, and returns the JSON object for it.
+    With floats, the text keeps NaN and Infinity."""
     outer, writing.send_file = getattr(writing, "send_file", None), send_file
     try:
         text = dump(value, name)
@@ -147,7 +148,7 @@ def encode(value, name="result", send_file=None):
     except JSONError as err:
         why = str(err)
     else:
-        if "NaN" in text or "Infinity" in text:
+        if not floats and ("NaN" in text or "Infinity" in text):
             text = re.sub(NOT_FINITE, lambda match: match.group(1) or "null", text)
         return text
     finally:
@@ -220,6 +221,10 @@ def simplify_key(key, where):
 
 
 # ---- Reading arguments and results ----
+
+
+class Tagged(dict):
+    """An answer of the API with tags in its arguments, results or items. See _passing."""
 
 
 def decode_answer(text, nodes):

@@ -16,6 +16,8 @@ from typing import Any, Iterable
 
 from . import _backoff
 from ._failures import ClusterError
+from ._passing.fetch import Fetcher
+from ._values import Tagged
 
 MAX_STREAMS = 4
 MAX_IDS = 10_000  # that one request can wait for
@@ -48,6 +50,7 @@ class Watcher:
         self.streams: list[Stream] = []  # guarded by lock
         self.dropped: collections.deque[Any] = collections.deque()  # the garbage collector appends each dead Watch
         self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
+        self.fetcher = Fetcher(here)
 
     def add(self, futures: Iterable[Any]) -> None:
         """Waits for the results of futures whose tasks are queued."""
@@ -212,7 +215,12 @@ class Stream:
             return True
         if "id" not in task:
             return False
-        for future in self.take(task["id"]):
+        futures = self.take(task["id"])
+        if futures and type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line:
+            task.pop("args", None)
+            self.watcher.fetcher.add(futures, task)
+            return True
+        for future in futures:
             try:
                 if "status" in task:
                     future.finish(task)

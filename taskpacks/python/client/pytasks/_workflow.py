@@ -23,11 +23,13 @@ from ._function import block
 from ._future import FINAL, SKIPPED
 from ._json import loads
 from ._options import MAP_OPTIONS
+from ._passing.arguments import STEP_TEXT, has_item, share
+from ._passing.received import readable
 from ._progress import Bar
 from ._queue import use_installed
 from ._script import _scripts as scripts, locate, script_in
 from ._steps import Placeholder, Step, condition, item, line_of_caller, refuse_texts
-from ._values import dump
+from ._values import Tagged, dump
 
 POLL = 10  # how long one request waits for the end of a workflow, in seconds
 MAX_NAME = 60  # characters in the name of a step; the API allows a few more, for a number at the end
@@ -157,7 +159,7 @@ class Workflow:
         """Adds a call of map. Its items are either a list in this program, or the result of another step."""
         misplaced = dict(task.map_options)
         if options.keys() & set(MAP_OPTIONS):
-            positional = 0 if '{"$item":' in task.encode(options) else len(iterables)
+            positional = 0 if has_item(options) else len(iterables)
             misplaced.update(task.split(options, task.current_signature(), positional))
         for option in misplaced:
             hint = {
@@ -169,15 +171,22 @@ class Workflow:
             raise TypeError("map needs a step, or a list of items")
         if not any(isinstance(items, Placeholder) for items in iterables):
             # One by one, because a generator may change an item after it has yielded it.
-            values = zip(*iterables) if len(iterables) > 1 else iterables[0]
-            each = "[%s]" % ",".join(task.encode(value, "items[%d]" % n) for n, value in enumerate(values))
+            write, texts = task.current_parameters().write_item, []
+            for n, values in enumerate(zip(*iterables)):
+                if len(values) == 1:
+                    texts.append(write(values[0], "items[%d]" % n, task.cluster))
+                else:
+                    parts = (write(value, "items[%d][%d]" % (n, m), task.cluster) for m, value in enumerate(values))
+                    texts.append("[%s]" % ",".join(parts))
+            each = "[%s]" % ",".join(texts)
             items = [item[n] for n in range(len(iterables))] if len(iterables) > 1 else [item]
         elif len(iterables) > 1:
             raise TypeError("map takes only one step: let a task combine the lists first")
         else:
             each, items = task.encode(iterables[0], "items"), [item]
-        if '{"$item":' in task.encode(options):
+        if has_item(options):
             items = []
+        options = {name: share(value, STEP_TEXT) for name, value in options.items()}
         return self._add(task, items, options, loads(each))
 
     def _send(self):
@@ -249,7 +258,8 @@ class Workflow:
 
     def info(self) -> dict:
         """Everything that the cluster knows about the workflow, as GET /workflows/:id describes it."""
-        return self._ask("")
+        info = self._ask("")
+        return readable(dict(info)) if type(info) is Tagged else info
 
     def _ask(self, query, wait=0, patience=None):
         path = "/workflows/%s%s" % (self.id, query)

@@ -199,7 +199,9 @@ def caller(wrapper: Function, fn: Function) -> Callable[[Dict[str, Any]], Any]:
     except (TypeError, ValueError):
         signature = None  # it is written in C
 
-    def call(values: Dict[str, Any]) -> Any:
+    def call(values: Dict[str, Any], positional: Optional[List[Any]] = None) -> Any:
+        if positional is not None:  # the function has *args or positional-only parameters
+            return wrapper(*positional, **values)
         given = next((index for index, name in enumerate(names) if name not in values), len(names))
         for count in min(required, given), given, 0:
             args = [values[name] for name in names[:count]]

@@ -1,0 +1,11 @@
+"""Passes the arguments and results of @task: exactly, or converted to JSON as the first releases did.
+
+pytasks._exact knows the tags for Python's types. This package chooses between them and the conversions of _values.py,
+and adds two kinds of tags:
+
+- "converted" belongs to a task that is not exact. Callers and parameters without a type get its value as JSON, but with
+  NaN and infinity. A declared parameter gets the value itself, which is in "exact" if "value" lacks something. "json"
+  replaces "value" for Python if that has null for NaN.
+- "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is from Python.
+
+converted.py writes JSON, arguments.py writes the arguments of a call, received.py reads, and fetch.py downloads."""

@@ -1,0 +1,239 @@
+"""Writes the arguments of a call.
+
+An exact task gets every value exactly, and another task those of its declared parameters. The worker knows the types, so
+it decides whether a value has the declared one. This side knows only the text of each annotation."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import json
+import time
+from typing import Any, Dict, Iterator, Mapping, Tuple
+
+from .._failures import ClusterError
+from .._json import JSONError, loads
+from .._values import dump, encode
+from . import converted
+from .annotations import NOT_ARRAYS, Annotation, read_annotation
+from .converted import SCALARS, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap
+
+Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
+
+MAX_TEXT = 63 << 20  # of one argument; nodes take 64 MiB of arguments at most
+SHARED_TEXT = 32 << 10  # a longer argument of all calls of a map becomes a file
+STEP_TEXT = 8 << 10  # the same in a workflow, where all of them together may have 16 KiB
+SMALL_TEXT = 2 << 10  # a shorter argument is never worth a file
+ENCODE_AGAIN = 1200  # the cluster may delete a file after an hour, so a map sends it again; in seconds
+
+
+class Shared:
+    """An argument of many calls, which is written once."""
+
+    def __init__(self, value: Any, max_text: int = SHARED_TEXT) -> None:
+        self.value, self.max_text = value, max_text
+        self.written: dict[Any, tuple[str, float]] = {}  # its JSON and the time of that, by parameter
+
+
+def share(value: Any, max_text: int = SHARED_TEXT) -> Any:
+    """Returns a Shared for a value, unless writing it takes no time."""
+    is_small = type(value) in SCALARS and (type(value) is not str or len(value) < SMALL_TEXT)
+    return value if is_small else Shared(value, max_text)
+
+
+def share_repeated(calls: Iterator[Call], found: list[Shared]) -> Iterator[Call]:
+    """Yields calls with a Shared for each object that the first two both get, and adds those to found."""
+    first = list(itertools.islice(calls, 2))
+    values = [[*args, *named.values()] for args, named in first]
+    pairs = zip(*values) if len(first) == 2 else ()
+    repeated = {id(one): share(one) for one, other in pairs if one is other and share(one) is not one}
+    found += repeated.values()
+    if not repeated:
+        yield from itertools.chain(first, calls)
+    for args, named in itertools.chain(first, calls) if repeated else ():
+        yield tuple(repeated.get(id(v), v) for v in args), {name: repeated.get(id(v), v) for name, v in named.items()}
+
+
+def has_item(value: Any) -> bool:
+    """Reports whether pytasks.item, or a part of it, is in a value."""
+    if converted.passes_through(type(value)):
+        return type(value).__name__ == "Item"
+    if hasattr(type(value), "__dataclass_fields__"):
+        value = converted.convert_outside(value)
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple, set)) else ()
+    return any(has_item(part) for part in parts if type(part) not in SCALARS)
+
+
+class Parameters:
+    """The parameters of a task type."""
+
+    def __init__(
+        self, type: str, signature: inspect.Signature, texts: Mapping[str, str] | None, is_exact: bool = False
+    ) -> None:
+        """texts has the annotation of each parameter, and that of **kwargs under "**". It is None if the task reads
+        no tags, because it is not in Python or the nodes are old."""
+        self.type, self.is_exact, self.reads_tags = type, is_exact, texts is not None
+        self.annotations = {name: read_annotation(text) for name, text in (texts or {}).items()}
+        kinds = {p.kind: p.name for p in signature.parameters.values()}
+        self.rest, self.keywords = kinds.get(inspect.Parameter.VAR_POSITIONAL), kinds.get(inspect.Parameter.VAR_KEYWORD)
+        self.names = signature.parameters.keys() - {self.keywords}
+        self.is_simple = not any(annotation.is_ambiguous for annotation in self.annotations.values())
+
+    @classmethod
+    def of_function(cls, type: str, signature: inspect.Signature, is_exact: bool) -> Parameters:
+        texts = {
+            "**" if p.kind is p.VAR_KEYWORD else p.name: "" if p.annotation is p.empty else str(p.annotation)
+            for p in signature.parameters.values()
+        }
+        return cls(type, signature, texts, is_exact)
+
+    def write(self, arguments: dict[str, Any], cluster: Any) -> str:
+        """Returns bound arguments as a JSON object. It sends their files to the cluster first."""
+        if self.keywords in arguments:
+            for name, value in arguments.pop(str(self.keywords)).items():
+                # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
+                arguments["**" + name if name in self.names or name.startswith(("$", "**")) else name] = value
+        if self.is_exact and not cluster._queue.nodes.takes_tags():
+            raise ClusterError(
+                "%s is exact, which this cluster does not support yet. Upgrade all of its nodes." % self.type
+            )
+        if self.is_simple and SCALARS.issuperset(map(type, arguments.values())):
+            text: str = encode(arguments, "arguments", floats=True)
+            if len(text) < SHARED_TEXT and "NaN" not in text and "Infinity" not in text and "\\ud" not in text:
+                return text
+        writer = Writer(self, cluster._queue.nodes)
+        members = []
+        for name, value in arguments.items():
+            if name == self.rest:
+                text = "[%s]" % ",".join(writer.write(name, inner, "[%d]" % n) for n, inner in enumerate(value))
+            else:
+                text = writer.write(name, value)
+            members.append("%s:%s" % (json.dumps(name), text))
+        return "{%s}" % ",".join(members)
+
+    def write_item(self, value: Any, where: str, cluster: Any) -> str:
+        """Returns an item of a map in a workflow. Only the worker knows which parameters get its parts."""
+        writer = Writer(self, cluster._queue.nodes)
+        writer.where = writer.noun = where
+        if not self.is_exact and not (not_json(value) and writer.takes_tags()):
+            return writer.as_json(value, MAX_TEXT)
+        return writer.exactly(value, Annotation(True, False, False, frozenset()), MAX_TEXT)
+
+
+class Writer:
+    """Writes the arguments of one call."""
+
+    def __init__(self, parameters: Parameters, nodes: Any) -> None:
+        self.parameters, self.nodes = parameters, nodes
+        self.name = self.where = ""  # of the current argument: its parameter, and what errors call it
+        self.noun = "arguments"
+
+    def takes_tags(self) -> bool:
+        return self.parameters.reads_tags and bool(self.nodes.takes_tags())
+
+    def write(self, name: str, value: Any, index: str = "") -> str:
+        self.name = name if name in self.parameters.names else "**"
+        self.where = "arguments[%s]%s" % (json.dumps(name), index)
+        annotation = self.parameters.annotations.get(self.name) or read_annotation("")
+        if type(value) is not Shared:
+            return self.choose(value, annotation, MAX_TEXT)
+        key = self.nodes, annotation, self.parameters.is_exact
+        if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
+            value.written[key] = self.choose(value.value, annotation, value.max_text), time.monotonic()
+        return value.written[key][0]
+
+    def choose(self, value: Any, annotation: Annotation, max_text: int) -> str:
+        if self.parameters.is_exact:
+            return self.exactly(value, annotation, max_text)
+        if not annotation.is_declared:
+            text = self.as_json(value, max_text)
+            if self.parameters.reads_tags:
+                self.warn(not_json(value, only_losses=True), "Give the parameter a type, or use @task(exact=True)")
+            return text
+        if annotation.converts_arrays and hasattr(value, "dtype") and not isinstance(value, (float, str)):
+            return self.as_json(value, max_text)
+        if not not_json(value) and not (annotation.is_ambiguous and isinstance(value, (str, list, dict))):
+            return self.as_json(value, max_text)
+        if self.takes_tags():
+            return self.exactly(value, annotation, max_text)
+        text = self.as_json(value, max_text)
+        if type(value).__module__.startswith(("numpy", "pandas")):
+            self.warn(not_json(value, only_losses=True), "Upgrade all nodes to keep it as it is")
+        return text
+
+    def exactly(self, value: Any, annotation: Annotation, max_text: int) -> str:
+        try:
+            text = self.tagged(value, max_text)
+        except JSONError as err:
+            if self.parameters.is_exact:
+                raise
+            text, why = "", str(err).partition(": ")[2]
+        if not text:
+            text = self.as_json(value, max_text)
+            self.warn(not_json(value, only_losses=True), "It has no exact form: " + why)
+            return text
+        # The node compares the JSON with the declared type. That would refuse a subclass, or an array without axes.
+        is_instance = any(cls.__name__ in annotation.outer - NOT_ARRAYS for cls in type(value).__mro__)
+        kind = "note" if self.parameters.is_exact else "converted"
+        if is_instance and text.startswith('{"%s":' % converted.TAG) and '"$from"' not in text and '"$item"' not in text:
+            return wrap(kind, text, ',"as":"any"')
+        return text if self.parameters.is_exact and not annotation.is_ambiguous else wrap(kind, text)
+
+    def tagged(self, value: Any, max_text: int) -> str:
+        from .. import _exact
+
+        try:
+            tree = _exact.encode(value, self.where, min(max_text, 1 << 20))
+        except JSONError as err:
+            raise self.renamed(err) from None
+        return str(encode(tree, self.where, self.nodes.upload))
+
+    def as_json(self, value: Any, max_text: int) -> str:
+        """Returns a value as JSON with tags only for NaN and infinity, or as a file with that."""
+        if (max_text < MAX_TEXT or is_huge(value, max_text)) and self.parameters.reads_tags:
+            try:
+                value = convert(value)  # once, also if it then goes into a file
+            except Exception:
+                pass  # encode says where the problem is
+            else:
+                if is_huge(value, max_text) and self.takes_tags():
+                    return self.tagged(value, max_text)
+        try:
+            text: str = encode(value, self.where, self.nodes.upload, floats=True)
+        except JSONError as err:
+            raise self.renamed(err) from None
+        if (len(text) > max_text or converted.has_many_floats(text)) and self.takes_tags():
+            return self.tagged(convert(value), max_text)
+        if '{"%s":' % converted.TAG in text and self.nodes.takes_tags():
+            text = escape(text)
+        if not has_floats(text):
+            return text
+        if self.takes_tags():
+            return tag_floats(text)
+        if not isinstance(value, float) or self.parameters.annotations.get(self.name) != read_annotation("float"):
+            self.warn("NaN or infinity", "It arrives as null, unless the task is in Python and all nodes are upgraded")
+        return null_floats(text)
+
+    def renamed(self, err: JSONError) -> JSONError:
+        return JSONError(str(err).replace("the " + self.where, "the " + self.noun, 1))
+
+    def warn(self, part: str, advice: str) -> None:
+        if part:
+            from .received import warn_once
+
+            what = "an argument" if self.name in ("", "**") else "the argument " + self.name
+            warn_once("%s of %s has %s, which is converted to JSON. %s." % (what, self.parameters.type, part, advice))
+
+
+def shrink(request: str, nodes: Any) -> str:
+    """Returns a call with its long arguments in files, for nodes with a low --max-args or --max-body."""
+    if not nodes.takes_tags():
+        return request
+    from .. import _exact
+
+    call, changed = loads(request), False
+    for name, value in call["args"].items():
+        text = dump(value)
+        if len(text) > SMALL_TEXT and '{"$' not in text:  # the cluster must see files, tags and references
+            call["args"][name], changed = _exact.encode(value, name, SMALL_TEXT // 2), True
+    return str(encode(call, "arguments", nodes.upload)) if changed else request

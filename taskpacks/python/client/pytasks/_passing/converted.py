@@ -1,0 +1,177 @@
+"""The conversions to JSON: what they give, what they lose, and how their text gets tags.
+
+Every worker loads this file when it starts, so it imports little."""
+
+from __future__ import annotations
+
+import json
+import re
+from itertools import chain
+
+from .._json import JSONError, loads
+from .._values import NOT_FINITE, dump, simplify, simplify_key, to_json
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+TAG = "$pytasks"
+SCALARS = frozenset((type(None), bool, int, float, str))
+PLAIN = SCALARS | {list, dict}
+FLOAT_TAGS = {
+    word: '{"%s":"float","value":null,"as":"float","text":"%s","truth":true}' % (TAG, text)
+    for word, text in (("NaN", "nan"), ("Infinity", "inf"), ("-Infinity", "-inf"))
+}
+MAX_GROWTH = 1 << 20  # of a text by FLOAT_TAGS, in bytes; beyond it, a file is cheaper
+SAMPLE = 200  # items from which is_huge estimates
+SHARED = "a list or dict that occurs twice"
+KEYS = "a dict whose keys are not all strings"
+# The kinds of numpy's scalars that become an equal number, boolean or string.
+NUMPY_SCALARS = "biufU"
+
+
+def passes_through(cls: type) -> bool:
+    """Reports whether a class is File or a placeholder of a workflow, which the cluster understands."""
+    return any(base.__name__ in ("File", "Placeholder") and base.__module__.startswith("pytasks") for base in cls.__mro__)
+
+
+def not_json(value: Any, only_losses: bool = False) -> str:
+    """Describes a part of a value that JSON lacks, such as "a tuple", or returns "". NaN and infinity do not count.
+    only_losses leaves out what still compares equal after a conversion, and behaves much the same.
+
+    It looks at one level of the value at a time, so that the loops run in C."""
+    level, found = [value], ""
+    seen: set[int] = set()
+    while level:
+        types = set(map(type, level))
+        if types <= SCALARS:
+            break
+        if not types <= PLAIN:
+            for inner in dict(zip(map(type, level), level)).values():
+                cls = type(inner)
+                if cls not in PLAIN and not passes_through(cls) and not (only_losses and is_numpy_scalar(inner)):
+                    return "%s %s" % ("an" if cls.__name__[:1] in "AEIOUaeiou" else "a", cls.__name__)
+        containers = [inner for inner in level if type(inner) is list or type(inner) is dict]
+        by_id = dict(zip(map(id, containers), containers))
+        if len(by_id) < len(containers) or not seen.isdisjoint(by_id):
+            found = "" if only_losses else SHARED
+            containers = [inner for key, inner in by_id.items() if key not in seen]
+        seen.update(by_id)
+        dicts = [inner for inner in containers if type(inner) is dict] if dict in types else []
+        if not set(map(type, chain.from_iterable(dicts))) <= {str}:
+            return KEYS
+        lists = [inner for inner in containers if type(inner) is list] if list in types else []
+        level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
+    return found
+
+
+def is_numpy_scalar(value: Any) -> bool:
+    is_scalar = any(base.__name__ == "generic" and base.__module__ == "numpy" for base in type(value).__mro__)
+    return is_scalar and value.dtype.kind in NUMPY_SCALARS
+
+
+def convert(value: Any) -> Any:
+    """Returns what a value is after it has travelled as JSON, but keeps NaN, infinity and files."""
+    value = convert_outside(value)
+    if type(value) is list:
+        return value if SCALARS.issuperset(map(type, value)) else list(map(convert, value))
+    if type(value) is dict:
+        return {key: inner if type(inner) in SCALARS else convert(inner) for key, inner in value.items()}
+    return value
+
+
+def convert_outside(value: Any) -> Any:
+    """Is like convert, but leaves the items of a list and the values of a dict as they are."""
+    while type(value) not in SCALARS and type(value) is not list:
+        if isinstance(value, dict):
+            return {key if type(key) is str else key_text(key): inner for key, inner in value.items()}
+        if isinstance(value, (list, tuple)):
+            return list(value)
+        if isinstance(value, (str, int, float)):
+            return loads(dump(value))
+        if passes_through(type(value)):
+            break
+        try:
+            value = simplify(value)
+        except JSONError as err:
+            raise JSONError("a part of it %s" % err) from None
+    return value
+
+
+def key_text(key: Any) -> str:
+    name = simplify_key(key, "a dict")
+    return str(json.loads(to_json(name)) if isinstance(name, str) else dump(name))
+
+
+def is_huge(value: Any, limit: int, depth: int = 2) -> bool:
+    """Reports whether the JSON of a value is clearly longer than limit. That is much faster than writing it. It looks
+    only at the usual places, and at a sample of the items."""
+    if isinstance(value, (str, bytes, bytearray)):
+        return len(value) > limit
+    package = type(value).__module__.partition(".")[0]
+    if isinstance(value, (list, tuple)) and len(value) > SAMPLE:
+        count, items = len(value), value
+    elif package == "numpy" and getattr(value, "size", 0) > SAMPLE:
+        count, items = value.size, value.flat
+    elif package == "pandas" and hasattr(value, "iloc") and len(value) > SAMPLE:
+        count, items = len(value), value.iloc
+    else:
+        if hasattr(type(value), "__dataclass_fields__"):
+            value = getattr(value, "__dict__", ())
+        parts = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple)) else ()
+        return depth > 0 and len(parts) <= SAMPLE and any(
+            is_huge(part, limit, depth - 1) for part in parts if type(part) not in (int, float)
+        )
+    if count < SAMPLE * 50 and limit > MAX_GROWTH:
+        return False  # the sample would be a large part of the work
+    step = count // SAMPLE | 1  # odd, so that it does not follow one column
+    try:
+        return len(null_floats(SAMPLER(items[::step]))) * step > limit * 1.25
+    except Exception:  # whoever writes the value says what is wrong
+        return False
+
+
+def simplify_sample(value: Any) -> Any:
+    return None if passes_through(type(value)) else simplify(value)  # a sample must not send files
+
+
+SAMPLER = json.JSONEncoder(separators=(",", ":"), default=simplify_sample).encode
+
+
+# ---- Texts from _values.encode with floats=True ----
+
+
+def has_floats(text: str) -> bool:
+    """Reports whether a text has NaN or infinity outside of its strings."""
+    return ("NaN" in text or "Infinity" in text) and any(not match.group(1) for match in re.finditer(NOT_FINITE, text))
+
+
+def null_floats(text: str) -> str:
+    if "NaN" not in text and "Infinity" not in text:
+        return text
+    return re.sub(NOT_FINITE, lambda match: match.group(1) or "null", text)
+
+
+def tag_floats(text: str) -> str:
+    if "NaN" not in text and "Infinity" not in text:
+        return text
+    return re.sub(NOT_FINITE, lambda match: match.group(1) or FLOAT_TAGS[match.group()], text)
+
+
+def has_many_floats(text: str) -> bool:
+    """Reports whether tag_floats would make a text much longer."""
+    return (text.count("NaN") + text.count("Infinity")) * len(FLOAT_TAGS["NaN"]) > MAX_GROWTH and has_floats(text)
+
+
+def escape(text: str) -> str:
+    """Marks the program's own dicts that look like tags."""
+    return str(dump(loads(text, object_hook=escape_dict))) if '{"%s":' % TAG in text else text
+
+
+def escape_dict(members: dict[str, Any]) -> dict[str, Any]:
+    return {TAG: "escaped", "value": members} if next(iter(members), None) == TAG else members
+
+
+def wrap(kind: str, text: str, more: str = "") -> str:
+    """Returns a tag around JSON. more are further members, each with a comma in front."""
+    return '{"%s":"%s","value":%s%s}' % (TAG, kind, text, more)

@@ -1,0 +1,160 @@
+"""Writes results and items as JSON for the node. See pytasks._passing for the tags."""
+
+from __future__ import annotations
+
+from pytasks._json import JSONError
+from pytasks._passing import converted
+from pytasks._passing.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
+from pytasks._values import encode, to_json
+
+from .errors import ResultError
+from .files import ResultFiles
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable, Iterator
+
+MAX_RESULT = 64 << 20  # if the node does not say, in bytes
+SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file
+
+
+class Results:
+    """Writes what one call returns or yields."""
+
+    def __init__(self, request: dict[str, Any], is_exact: bool, returned: Callable[[str], object]) -> None:
+        """returned gets the path of each file of the task that is in a result."""
+        self.request, self.is_exact, self.returned = request, is_exact, returned
+        self.room: int = request.get("max_result") or MAX_RESULT  # for all items together
+        self.limit = self.room  # of the current value
+        self.messages: list[str] = []  # for the caller; they go with the next value
+        self.has_warned = False
+        self.files = ResultFiles(request["dir"], False)  # of the latest text
+
+    def write(self, value: Any, continues: bool = False) -> str:
+        """Returns the JSON of a result, or with continues of an item. Afterwards, files has its new files."""
+        self.limit = self.room
+        if continues:  # leave room for the references to further items in files
+            self.limit = max(SMALL_ITEM, self.room - (self.request.get("max_result") or MAX_RESULT) // 128)
+        self.files.continues = continues
+        try:
+            text = self.choose(value)
+        except JSONError as err:
+            raise ResultError(str(err)) from None
+        except RecursionError:
+            raise ResultError("the result cannot be written as JSON: it has too many levels") from None
+        if self.messages and self.request.get("tags"):
+            noted = wrap("note", text, ',"messages":' + to_json(self.messages))
+            if len(noted) <= self.room:
+                text, self.messages = noted, []
+        self.room -= len(text) + 1
+        return text
+
+    def choose(self, value: Any) -> str:
+        if not self.request.get("tags"):
+            return self.without_tags(value)
+        if type(value) in SCALARS and (type(value) is not str or len(value) < SMALL_ITEM and value.isascii()):
+            return converted.tag_floats(self.text_of(value))
+        text = ""
+        for text in self.exact_forms(value) if self.is_exact else self.converted_forms(value):
+            if len(text) <= self.limit:
+                break
+        return text  # if it is too long, the node says so
+
+    def without_tags(self, value: Any) -> str:
+        text = self.text_of(value)
+        if self.is_exact:
+            part = "NaN or infinity" if converted.has_floats(text) else not_json(value)
+            if part:
+                raise JSONError("the result has %s, which can be exact only when all nodes are upgraded" % part)
+        return converted.null_floats(text)
+
+    def exact_forms(self, value: Any) -> Iterator[str]:
+        """Yields the forms of an exact value, the most readable one first."""
+        from pytasks import _exact
+
+        if not is_huge(value, self.limit) and not not_json(value):
+            yield self.text_of(_exact.encode(value, "result", None))
+        else:
+            tree = _exact.encode(value, "result", self.inline())
+            if self.request.get("step") and type(tree) is dict and tree.get(TAG) == "document":
+                yield self.text_of(_exact.encode(value, "result", self.limit // 2))  # for paths and each
+            yield self.text_of(tree)
+        yield self.text_of(_exact.encode(value, "result", self.inline() // 2))
+
+    def converted_forms(self, value: Any) -> Iterator[str]:
+        """Yields the forms of a value that is converted to JSON, the most useful one first."""
+        text = "" if is_huge(value, self.limit) else self.text_of(value)
+        files = self.files
+        lost = not_json(value, only_losses=True)
+        if lost and not self.has_warned:
+            self.has_warned = True
+            self.messages.append(
+                "the result of %s has %s, which is converted to JSON. To keep it, use @task(exact=True)."
+                % (self.request["task"], lost)
+            )
+        if text and len(text) <= self.limit + 5 * text.count("Infinity"):  # it becomes null if need be
+            if self.request.get("step") and not_json(value):
+                yield self.text_of(self.with_originals(value))
+            text, self.files = converted.escape(text), files
+            if self.request.get("step") and lost:
+                yield self.beside(converted.tag_floats(text), "exact", self.original(value, SMALL_ITEM), files)
+            if self.request.get("step") or not converted.has_many_floats(text):
+                self.files = files
+                yield converted.tag_floats(text)
+            if converted.has_floats(text):
+                tree = self.original(convert(value), SMALL_ITEM)
+                yield self.beside(converted.null_floats(text), "json", tree, files, ',"lossy":true')
+        tree = self.original(value, self.inline() // 2)
+        if tree is None:
+            self.text_of(value)  # says what is wrong if the value is not JSON either
+            tree = self.original(convert(value), self.inline() // 2)
+        yield wrap("converted", self.text_of(tree)) if tree is not None else self.text_of(value)
+
+    def with_originals(self, value: Any) -> Any:
+        """Returns the tree of a converted value in which each converted part also has its exact form. The next step of
+        a workflow may declare the type of any part."""
+        if type(value) is float and value - value != 0:
+            return self.original(value, SMALL_ITEM)
+        if type(value) in SCALARS or converted.passes_through(type(value)):
+            return value
+        tree = converted.convert_outside(value)
+        if type(tree) is list and not set(map(type, tree)) <= {str, int}:
+            tree = list(map(self.with_originals, tree))
+        elif type(tree) is dict:
+            tree = converted.escape_dict({key: self.with_originals(inner) for key, inner in tree.items()})
+        elif type(tree) is float:
+            tree = self.with_originals(tree)
+        if type(value) is list or type(value) is dict and set(map(type, value)) <= {str}:
+            return tree
+        exact = self.original(value, self.inline())
+        return tree if exact is None else {TAG: "converted", "value": tree, "exact": exact}
+
+    def original(self, value: Any, inline: int) -> Any:
+        """Returns the exact tree of a value, or None if it has none."""
+        from pytasks import _exact
+
+        try:
+            return _exact.encode(value, "result", inline)
+        except JSONError:
+            return None
+
+    def beside(self, text: str, key: str, tree: Any, files: ResultFiles, more: str = "") -> str:
+        """Returns a text, whose files are known, with a tree for Python beside it."""
+        self.files = files
+        if tree is None:
+            return text
+        return wrap("converted", text, ',"%s":%s%s' % (key, encode(tree, "result", self.send_file), more))
+
+    def inline(self) -> int:
+        return min(1 << 20, self.limit // 2)
+
+    def text_of(self, value: Any) -> str:
+        """Returns a value or a tree as JSON with NaN and Infinity, and forgets the files of earlier texts."""
+        if self.files.paths:
+            self.files = ResultFiles(self.files.folder, self.files.continues)
+        return str(encode(value, "result", self.send_file, floats=True))
+
+    def send_file(self, file: Any) -> dict[str, str]:
+        if file._path is not None:
+            self.returned(file._path)
+        return self.files.send(file)

@@ -1,0 +1,83 @@
+"""Reads arguments that have tags. See pytasks._passing."""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any, Callable, List, Optional, Set
+
+from pytasks._exact import DecodeError, decode
+from pytasks._passing.annotations import read_annotation
+from pytasks._passing.converted import SCALARS
+from pytasks._passing.received import as_json, exact_tree, kind_of
+
+from .declared import DeclaredReader, is_null
+from .errors import ArgumentError
+
+LOSSLESS = {"converted", "document", "escaped", "float", "int", "note", "numbers", "scalar", "scope", "shared", "str"}
+
+
+class TaggedParameter:
+    """A parameter that gets exact values."""
+
+    def __init__(
+        self, task: str, parameter: inspect.Parameter, hint: Any, is_exact: bool,
+        from_json: Optional[Callable[[Any], Any]],
+    ) -> None:
+        self.title = "the argument %s of %s" % (parameter.name, task)
+        self.is_exact, self.from_json, self.takes_none = is_exact, from_json, parameter.default is None
+        self.is_declared = parameter.annotation is not parameter.empty and (
+            read_annotation(str(parameter.annotation)).is_declared
+        )
+        reader = DeclaredReader(is_exact)
+        self.kind, self.adopt = reader.read(hint)
+        self.classes = reader.classes
+
+    def read(self, tree: Any, messages: List[str]) -> Any:
+        """Returns the value for the function. It adds a warning to messages if that lacks something."""
+        kinds = kinds_in(tree, set())
+        if not kinds:
+            return self.from_json(tree) if self.from_json else tree
+        if self.is_declared or self.is_exact:
+            value = self.decode(tree, messages)
+            if self.takes_none and not self.adopt.matches(value) and is_null(value, self.kind):
+                return None
+            return self.adopt(value)
+        if kinds - LOSSLESS:  # a caller would have converted it, so it is from a step of a workflow
+            advice = "Give the parameter a type, or use @task(exact=True)."
+            messages.append("%s is converted to JSON. %s" % (self.title, advice))
+        return as_json(tree)
+
+    def decode(self, tree: Any, messages: List[str]) -> Any:
+        def lacks(name: str) -> None:
+            message = "%s has an instance of %s, which the pack has not loaded: it gets only the data." % (self.title, name)
+            if message not in messages:
+                messages.append(message)
+
+        # A declared type can take the data of a class that only the caller has.
+        missing = lacks if self.is_declared else None
+        try:
+            return decode(exact_tree(tree), classes=self.classes, missing=missing)
+        except DecodeError as err:
+            if self.is_exact:
+                raise
+            messages.append("%s is converted to JSON: %s." % (self.title, err))
+        return as_json(tree)
+
+
+def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
+    """Adds the kinds of all tags in a tree to found, and returns that."""
+    if kind_of(tree) is not None:
+        found.add(str(kind_of(tree)))
+    for inner in tree.values() if type(tree) is dict else tree if type(tree) is list else ():
+        if type(inner) not in SCALARS:
+            kinds_in(inner, found)
+    return found
+
+
+def items_in(tree: Any) -> List[Any]:
+    """Returns the trees of the items of a list that is inside tags."""
+    while kind_of(tree) is not None and "as" not in tree:
+        tree = tree["value"]
+    if type(tree) is not list:
+        raise ArgumentError("the values for *args are too large together: pass them as one list")
+    return tree
