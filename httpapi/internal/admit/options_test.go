@@ -79,7 +79,7 @@ func TestOptions(t *testing.T) {
 		if tt.want.Priority == 0 && !strings.Contains(tt.options, `"priority":0`) {
 			tt.want.Priority = fsm.DefaultPriority
 		}
-		tt.want.Key, tt.want.Type, tt.want.Args = got.Key, "test.main.none", []byte("{}")
+		tt.want.Key, tt.want.Type, tt.want.Args, tt.want.Tagged = got.Key, "test.main.none", []byte("{}"), true
 		if !proto.Equal(got, tt.want) {
 			t.Errorf("%s:\n got %v\nwant %v", tt.options, got, tt.want)
 		}

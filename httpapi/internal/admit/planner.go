@@ -49,7 +49,8 @@ func NewPlanner(o PlannerOptions) *Planner {
 	return &Planner{
 		PlannerOptions: o,
 		rules: Rules{
-			Catalog: o.Catalog, State: o.State, MaxArgs: fsm.MaxScheduleTask, CatchUp: noCatchUp, CatchUpEnv: noCatchUp,
+			Catalog: o.Catalog, State: o.State, MaxArgs: rawjson.MaxGrowth * fsm.MaxScheduleTask,
+			CatchUp: noCatchUp, CatchUpEnv: noCatchUp,
 		},
 		times: map[[2]string]*cron.Times{},
 	}

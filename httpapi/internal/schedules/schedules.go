@@ -3,6 +3,7 @@ package schedules
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -153,6 +154,9 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 	}
 	type scheduleChange admit.ScheduleChange // the name appears in the messages of encoding/json
 	var change admit.ScheduleChange
+	if c.Exact {
+		c.BodyLimit = rawjson.MaxGrowth * rest.MaxAdminBody
+	}
 	if err := c.ReadStruct((*scheduleChange)(&change)); err != nil {
 		return nil, err
 	}
@@ -163,10 +167,15 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 	if faults != nil {
 		return nil, &problem.Problem{Code: wire.CodeInvalid, Message: faults[0].Message, Faults: faults}
 	}
+	text := slices.Concat(plan.Task, plan.Workflow)
+	plan.Tagged = c.Exact && rawjson.HasTags(text)
+	if size := len(rawjson.Plain(text)); c.Exact && size > fsm.MaxScheduleTask {
+		return nil, problem.Newf(wire.CodeTooLarge,
+			"The task or workflow of a schedule has %d bytes, but the limit is %d.", size, fsm.MaxScheduleTask)
+	}
 	if p := a.Rules.For(&c.Sender).StartPlan(c.Request.Context(), plan, new(fsm.ScheduleFire), c.Server.Now()); p != nil {
 		return nil, p
 	}
-	plan.Tagged = c.Exact && (rawjson.HasTags(plan.Task) || rawjson.HasTags(plan.Workflow))
 	put := &fsm.SchedulePut{Name: change.Name, Plan: plan, Owner: c.Caller.Sub}
 	c.CatchUp()
 	if old := a.Schedules.Schedule(change.Name); old != nil {

@@ -33,7 +33,7 @@ func TestRetry(t *testing.T) {
 		if a.ID != fsm.RetryID("mine") || a.Type != "test.main.hypot" || a.Status != "PENDING" || w.Header().Get("Location") != "/task/"+a.ID {
 			t.Errorf("%s: got %+v and %v", status, a, w.Header())
 		}
-		want := &fsm.NewTask{Key: n.Key, CustomId: a.ID, Type: "test.main.hypot", Args: []byte(`{"x":3,"y":4.0}`), Priority: 8, TimeoutMs: 1500,
+		want := &fsm.NewTask{Key: n.Key, CustomId: a.ID, Type: "test.main.hypot", Args: []byte(`{"x":3,"y":4.0}`), Priority: 8, TimeoutMs: 1500, Tagged: true,
 			Tags: []string{"a", "b"}, Where: "zone=eu", Resources: &fsm.Resources{CpuMilli: 2000}, Retry: admit.NewRetry(4), Limit: &fsm.Limit{Key: "a", Running: 3}, Release: "0.2+new", Expires: &fsm.Moment{AfterMs: 1000}}
 		if !proto.Equal(n, want) {
 			t.Errorf("%s: submitted %v, want %v", status, n, want)

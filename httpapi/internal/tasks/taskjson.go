@@ -90,8 +90,11 @@ func (e *encoder) appendSummary(b []byte, t *fsm.Task, show shownFields) []byte 
 	b = e.appendHead(b, t, show.args, show.result && t.Parts == nil) // the parts are in the list, with their results
 	if show.preview {
 		text := t.Args
-		if t.Tagged {
+		switch {
+		case t.Tagged && e.Exact:
 			text = rawjson.Readable(text)
+		case t.Tagged:
+			text = rawjson.Plain(text)
 		}
 		text = text[:min(len(text), previewBytes)]
 		b = jsonbuf.Text(b, "preview", strings.ToValidUTF8(string(text), ""))
