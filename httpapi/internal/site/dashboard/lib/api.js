@@ -29,8 +29,8 @@ export const isDefaultAddress = address === "http://127.0.0.1:8080";
 // get returns the JSON at a path, such as get("task", { status: "FAILURE" }). A query value can be a
 // list. Fields that are undefined or "" are left out.
 //
-// Options: signal ends the request. exact keeps numbers as they were written, see json.js. token replaces the
-// session's token. retryFor is how long to retry after temporary errors, in milliseconds.
+// Options: signal ends the request. exact keeps numbers and tags as they were written, see json.js. token
+// replaces the session's token. retryFor is how long to retry after temporary errors, in milliseconds.
 export const get = (path, query, options) => ask("GET", path, query, options);
 
 // post, put and remove are like get. The body is a Blob or a value for json.print. They retry while the cluster
@@ -42,8 +42,11 @@ export const remove = (path, query, options) => ask("DELETE", path, query, optio
 async function ask(method, path, query, options = {}) {
   const answer = await request(method, path, query, { timeout: method === "GET" ? 30_000 : undefined, ...options });
   const text = await answer.text();
-  return options.exact ? json.parse(text) : JSON.parse(text);
+  return options.exact ? json.parse(text, { isPlain: !hasTags(answer) }) : JSON.parse(text);
 }
+
+const valuesHeader = "Pytasks-Values";
+const hasTags = (answer) => answer.headers.has(valuesHeader);
 
 // blob returns the file at a path. It throws an error instead of loading more than maxBytes.
 export async function blob(path, { maxBytes = Infinity, ...options } = {}) {
@@ -59,11 +62,11 @@ export async function text(path, query, options) {
 }
 
 // chunks yields an answer as it arrives, as pieces of text. It ends when the answer is complete, and
-// throws an Unreachable when the connection breaks. The option method replaces GET, and onType gets the
-// answer's Content-Type.
+// throws an Unreachable when the connection breaks. The option method replaces GET, and onAnswer gets the
+// answer before its body.
 async function* chunks(path, query, options) {
   const answer = await request(options?.method || "GET", path, query, options);
-  options?.onType?.(answer.headers.get("Content-Type") || "");
+  options?.onAnswer?.(answer);
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   try {
     for (;;) {
@@ -81,16 +84,19 @@ async function* chunks(path, query, options) {
 // lines yields an answer of JSON lines as objects. With the option orText, an answer that is plain text
 // yields its pieces as { plain }, and then { end: true }.
 export async function* lines(path, query, options) {
-  let rest = "", isText = false;
-  const onType = (type) => (isText = options?.orText && type.startsWith("text/plain"));
-  for await (const chunk of chunks(path, query, { ...options, accept: "application/x-ndjson", onType })) {
+  let rest = "", isText = false, isPlain = true;
+  const onAnswer = (answer) => {
+    isText = options?.orText && answer.headers.get("Content-Type")?.startsWith("text/plain");
+    isPlain = !hasTags(answer);
+  };
+  for await (const chunk of chunks(path, query, { ...options, accept: "application/x-ndjson", onAnswer })) {
     if (isText) {
       yield { plain: chunk };
       continue;
     }
     const parts = (rest + chunk).split("\n");
     rest = parts.pop();
-    for (const line of parts) if (line) yield options?.exact ? json.parse(line) : JSON.parse(line);
+    for (const line of parts) if (line) yield options?.exact ? json.parse(line, { isPlain }) : JSON.parse(line);
   }
   if (isText) yield { end: true };
 }
@@ -121,6 +127,7 @@ async function request(method, path, query, options = {}) {
   const { signal, timeout, token: otherToken, retryFor = method === "GET" ? 0 : 15_000 } = options;
   let { body } = options;
   const headers = options.accept ? { Accept: options.accept } : {};
+  if (options.exact) headers[valuesHeader] = "exact";
   if (method === "POST") headers["Idempotency-Key"] = randomText();
   if (body !== undefined && !(body instanceof Blob)) {
     headers["Content-Type"] = "application/json";

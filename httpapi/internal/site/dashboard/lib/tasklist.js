@@ -25,7 +25,7 @@ export class TaskList {
   }
 
   async #load(cursor) {
-    const { items, next_cursor } = await get("task", { ...this.query, cursor }, { signal: this.signal });
+    const { items, next_cursor } = await get("task", { ...this.query, cursor }, { signal: this.signal, exact: true });
     return { cursor, tasks: items, next: next_cursor, near: true };
   }
 
@@ -140,7 +140,7 @@ export function argsInWords(text) {
     const args = Object.entries(JSON.parse(text));
     return args.map(([name, value]) => `${name}=${JSON.stringify(value)}`).join(", ") || "no arguments";
   } catch {
-    return text.slice(1) + "…"; // it was cut off
+    return text.endsWith("}") ? text.slice(1, -1) : text.slice(1) + "…"; // it has values such as inf, or was cut off
   }
 }
 

@@ -9,6 +9,7 @@
 
 import { blob } from "./api.js";
 import { h, render } from "./dom.js";
+import { isContainer, isPreview, kindOf, readable } from "./exact.js";
 import { bytes, count, plural } from "./format.js";
 import { Exact, print } from "./json.js";
 import { actionButton, copyButton, dialog, dialogButtons, say } from "./ui.js";
@@ -22,21 +23,26 @@ export const filesOf = (id) => (file) => `task/${id}/files/${file.$file}`;
 
 class JSONValue extends HTMLElement {
   #data;
+  #value; // without tags
   #limit = step;
 
   set data(data) {
     this.#data = data;
+    this.#value = readable(data.value);
     if (!data.later) this.show();
   }
 
   show() {
-    const { value, fileAt } = this.#data;
+    const { fileAt, later } = this.#data;
+    const value = this.#value;
     if (!isContainer(value)) return render(this, scalar(value));
     if (isFile(value)) return render(this, file(value, fileAt));
+    if (isPreview(value)) return render(this, preview(value, fileAt));
     const entries = Object.entries(value);
     const columns = columnsOf(value);
     const shown = entries.slice(0, this.#limit);
     render(this,
+      !later && kindOf(value) && h("p", { class: "muted" }, sizeOf(value)),
       columns ? table(columns, value.slice(0, this.#limit))
         : isNumbers(value) ? h("code", {}, shown.map(([, v]) => print(v)).join(", "))
         : h("ul", { class: "entries" }, shown.map(([name, v]) => h("li", { key: name }, entry(name, v, fileAt)))),
@@ -59,19 +65,31 @@ const isFile = ({ $file, name = "", size = 0 }) =>
   /^[0-9a-f]{64}$/.test(typeof $file === "string" && $file) && typeof name === "string" && typeof size === "number";
 
 // copyValue is a button that copies a value, unless it is a file, which has buttons of its own.
-export const copyValue = (value) => (isContainer(value) && isFile(value) ? null
-  : copyButton(typeof value === "string" ? value : print(value, "  ")));
+export function copyValue(tagged) {
+  const value = readable(tagged);
+  if (isContainer(value) && (isFile(value) || isPreview(value))) return null;
+  return copyButton(typeof value === "string" ? value : print(value, "  "));
+}
 
-const isContainer = (value) => typeof value === "object" && value !== null && !(value instanceof Exact);
+// preview shows what a large value is, and its file.
+const preview = ({ preview: text, file: ref }, fileAt) =>
+  h("div", { class: "preview" }, scalar(text), isContainer(ref) && isFile(ref) && file(ref, fileAt));
+
+// sizeOf says how many entries a list or an object has, and which kind of exact value it is.
+function sizeOf(value) {
+  const size = Array.isArray(value) ? plural(value.length, "item") : plural(Object.keys(value).length, "field");
+  return kindOf(value) ? `${kindOf(value)}, ${size}` : size;
+}
 
 // entry shows a value with its name. Large ones are closed, and drawn when they are opened.
 function entry(name, value, fileAt) {
   const label = h("span", { class: "name" }, name);
-  if (!isContainer(value) || isShort(value)) return [label, " ", scalar(value)];
+  if (isPreview(value)) return [label, " ", preview(value, fileAt)];
+  if (!isContainer(value)) return [label, " ", scalar(value)];
+  if (isShort(value)) return [label, " ", scalar(value), kindOf(value) && h("span", { class: "muted" }, " ", kindOf(value))];
   if (isFile(value)) return [label, h("json-value", { data: { value, fileAt } })];
-  const size = Array.isArray(value) ? plural(value.length, "item") : plural(Object.keys(value).length, "field");
   return h("details", { open: hasFewer(value, 25), ontoggle: ({ target }) => target.open && target.lastChild.show() },
-    h("summary", {}, label, " ", h("span", { class: "muted" }, size)),
+    h("summary", {}, label, " ", h("span", { class: "muted" }, sizeOf(value))),
     h("json-value", { data: { value, fileAt, later: true } }));
 }
 
@@ -94,13 +112,13 @@ function hasFewer(value, n) {
 }
 
 const isShort = (value) => !isFile(value) && hasFewer(value, 12) && print(value, " ").length <= 60 && !hasFile(value);
-const hasFile = (value) => isContainer(value) && (isFile(value) || Object.values(value).some(hasFile));
+const hasFile = (value) => isContainer(value) && (isFile(value) || isPreview(value) || Object.values(value).some(hasFile));
 
 // columnsOf returns the columns if a list fits into a table: all items are objects with the same few fields and
 // simple values.
 function columnsOf(value) {
   if (!Array.isArray(value) || value.length < 2) return null;
-  const names = isContainer(value[0]) && !Array.isArray(value[0]) && !isFile(value[0]) ? Object.keys(value[0]) : [];
+  const names = isContainer(value[0]) && !Array.isArray(value[0]) && !hasFile(value[0]) ? Object.keys(value[0]) : [];
   const fits = (row) => isContainer(row) && Object.keys(row).length === names.length &&
     names.every((name) => name in row && !isContainer(row[name]) && String(row[name]).length <= 100);
   return names.length > 0 && names.length <= 12 && value.slice(0, 1000).every(fits) ? names : null;

@@ -113,7 +113,8 @@ const tasksCard = (page, pack) => card(plural(pack.tasks.length, "task"), {
   actions: h("a", { href: `#tasks?type=${pack.name}.*` }, "Past and running tasks"),
 }, h("ul", { class: "packs tasks" }, pack.tasks.map((t) => h("li", { key: t.type },
   h("a", { href: "#tasks?type=" + t.type }, h("strong", {}, t.type), h("span", { class: "muted" }, firstLine(t.doc))),
-  page.can.submit && h("a", { class: "button", href: "#run/" + t.type, "aria-label": "Run " + t.type }, "Run")))));
+  page.can.submit && !t.type.endsWith(".*") &&
+    h("a", { class: "button", href: "#run/" + t.type, "aria-label": "Run " + t.type }, "Run")))));
 
 const nodeStates = {
   preparing: badge("started", "Preparing"), failed: badge("failure", "Failed"), ineligible: badge("", "Cannot run it"),

@@ -18,7 +18,8 @@ export const show = (page) => (page.path[0] ? showForm(page, page.path[0]) : sho
 
 async function showTypes(page) {
   if (!page.can.submit) return page.render("Run a task", h("h1", {}, "Run a task"), mayNotRun(page.who));
-  const packs = (await loadPacks(page)).filter((p) => p.tasks.length);
+  const withForms = (p) => ({ ...p, tasks: p.tasks.filter((t) => !t.type.endsWith(".*")) });
+  const packs = (await loadPacks(page)).map(withForms).filter((p) => p.tasks.length);
   const hasOwn = packs.some((p) => p.kind !== "go");
   // Packs that are part of the program come last.
   packs.sort((a, b) => (a.kind === "go") - (b.kind === "go"));
@@ -134,7 +135,7 @@ class RunForm {
 
   draw() {
     const { type, doc } = this.task;
-    const allowed = mayRun(this.page.who, this.task);
+    const allowed = mayRun(this.page.who, this.task) && (!this.task.runs_code || this.page.can.packs);
     this.page.render(type,
       heading(type),
       doc && h("p", { class: "muted" }, doc),
@@ -153,7 +154,8 @@ class RunForm {
       this.page.query.has("from") && !earlier && notice("warning", "The cluster does not have the earlier task any more."),
       this.release && h("p", { class: "muted" }, this.#code()),
       form.fields(),
-      !Object.keys(this.task.schema.properties).length && h("p", { class: "muted" }, "This task has no arguments."),
+      !Object.keys(this.task.schema.properties).length && !this.task.schema.additionalProperties &&
+        h("p", { class: "muted" }, "This task has no arguments."),
       this.#optionFields(),
       this.#problem && errorNotice(this.#problem),
       h("div", { class: "actions" },

@@ -2,6 +2,7 @@
 
 import { get, post, remove } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { readable } from "../lib/exact.js";
 import { date } from "../lib/format.js";
 import { print } from "../lib/json.js";
 import { badge, card, code, confirm, errorNotice, facts, notice, signInTo, time } from "../lib/ui.js";
@@ -100,7 +101,7 @@ function drawOne(page, s) {
           : h("ul", { class: "entries" }, s.next_runs.map((t) =>
             h("li", { key: t }, date(t), " ", h("span", { class: "muted" }, time(t)))))),
         card("What it runs", {}, facts(["When", when(s)], ["Runs", target(s)], ["Owner", s.owner]),
-          s.task && code(print(s.task.args, "  "))))));
+          s.task && code(print(readable(s.task.args), "  "))))));
 }
 
 const lastRuns = ({ last_runs: runs }) => card("Last runs", {}, !runs.length ? h("p", { class: "muted" }, "It has not run yet.")

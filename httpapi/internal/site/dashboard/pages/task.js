@@ -2,6 +2,7 @@
 
 import { get, lines, post, queryText, remove, text } from "../lib/api.js";
 import { h } from "../lib/dom.js";
+import { readable } from "../lib/exact.js";
 import { ago, bytes, count, date, duration, plural, sentence } from "../lib/format.js";
 import { print } from "../lib/json.js";
 import {
@@ -39,7 +40,7 @@ async function refresh(view, id) {
     view.yields ||= task.status === "STARTED" && await hasItems(id, signal);
     if (task.attempt !== view.task?.attempt || isFinished(task)) view.stack = null;
     view.task = task;
-    view.args ||= { value: task.args, fileAt: filesOf(id), isLarge: print(task.args).length > 300 };
+    view.args ||= { value: task.args, fileAt: filesOf(id), isLarge: print(readable(task.args)).length > 300 };
     view.result = { value: task.result, fileAt: filesOf(id) };
   }
   if (!view.defaults) findDefaults(view); // the rest of the page does not wait for them
@@ -64,6 +65,7 @@ async function findDefaults(view) {
   const query = { release: task.release };
   const pack = await get("packs/" + task.type.split(".")[0], query, { signal, exact: true }).catch(() => null); // it may be gone
   const schema = pack?.tasks.find((t) => t.type === task.type)?.schema;
+  view.hasNoForm = pack && !schema; // a call of an Executor or a command
   view.defaults = Object.entries(schema?.properties || {})
     .filter(([name, s]) => s.default !== undefined && !(name in (args.value || {}))).map(([name, s]) => [name, s.default]);
   draw(view);
@@ -105,7 +107,7 @@ const revokedBecause = {
 
 const stepAddress = ({ workflow, step }) => `#workflow/${workflow}` + queryText({ step });
 
-function heading({ page, task }) {
+function heading({ page, task, hasNoForm }) {
   const { can, who } = page;
   const path = `task/${task.id}/`;
   const mayCancel = can.cancel || (task.owner ? task.owner === who.user : can.submit);
@@ -126,7 +128,7 @@ function heading({ page, task }) {
       h("a", { class: "plain", href: "#tasks?type=" + task.type, title: "All tasks of this type" }, task.type), " ",
       badge(task.status)),
     h("div", { class: "actions" },
-      can.submit && h("a", {
+      can.submit && !hasNoForm && h("a", {
         class: "button", href: `#run/${task.type}?from=${task.id}`, title: "Run it with other arguments",
       }, "Edit and run"),
       task.workflow && h("a", { class: "button", href: stepAddress(task) }, "Open the workflow"),

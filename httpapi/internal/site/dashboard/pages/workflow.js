@@ -33,7 +33,7 @@ async function failedParts(view, consistency) {
   if (!step.parts?.failed || !mayList(page)) return [];
   const { items } = await get("task", {
     workflow: workflow.id, step: step.name, status: "FAILURE", limit: shownFailures, fields: "preview", consistency,
-  }, { signal: page.signal });
+  }, { signal: page.signal, exact: true });
   return items.filter((t) => t.part !== undefined); // the task of the step has failed, too
 }
 

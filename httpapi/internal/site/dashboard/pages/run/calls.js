@@ -2,7 +2,7 @@
 // The options have the names of the query parameters of POST /run. Some are lists, the others text.
 
 import { address, isDefaultAddress } from "../../lib/api.js";
-import { print } from "../../lib/json.js";
+import { hasTagged, print } from "../../lib/json.js";
 import { optionNamed, requestOf, valueOf } from "./options.js";
 import { isObject, kindOf } from "./schema.js";
 
@@ -19,11 +19,15 @@ export function curl({ type, args, options, needsToken }) {
     `curl -s ${quoted(`${address}/${fitsQuery ? "run/" + type : "task"}?${query}`)}`,
     needsToken && '-H "Authorization: Bearer $PYTASKS_TOKEN"',
     `-H 'Content-Type: application/json'`,
+    hasTagged(args) && "-H 'Pytasks-Values: exact'",
     `-d ${quoted(print(fitsQuery ? args : requestOf({ type, args, options }), "  "))}`,
   ].filter(Boolean).join(" \\\n  ");
 }
 
+const noExample = "# The arguments have Python values that this page cannot write here. The example for curl has them.";
+
 export function commandLine({ type, schema, args, options }) {
+  if (hasTagged(args) || "$settings" in args) return noExample;
   const values = Object.entries(args).map(([name, value]) => quoted(`${name}=${argument(schema.properties[name] || {}, value)}`));
   const flags = optionList(options).map(([name, value]) =>
     `--${name.replaceAll("_", "-")}${name === "cache" ? "=" : " "}${quoted(value)}`);
@@ -45,12 +49,13 @@ function argument(schema, value) {
 
 const isFile = (value) => isObject(value) && "$file" in value && Boolean(value.name);
 
-export function python({ type, args, options }) {
+export function python({ type, schema, args, options }) {
+  if (hasTagged(args) || "$settings" in args) return noExample;
   const files = [];
   const isAttribute = (part) => isName(part) && !part.startsWith("_") && !methods.includes(part);
   const task = type.split(".").every(isAttribute) ? `cluster.${type}` : `cluster[${print(type)}]`;
   const chosen = Object.entries(options).map(([name, value]) => pythonOption(optionNamed(name), value));
-  const call = `${task}${chosen.length ? `.options(${chosen.join(", ")})` : ""}.remote(${pythonArguments(args, files)})`;
+  const call = `${task}${chosen.length ? `.options(${chosen.join(", ")})` : ""}.remote(${pythonArguments(schema, args, files)})`;
   return [
     `from pytasks import ${[files.length && "File", "cluster", !isDefaultAddress && "connect"].filter(Boolean).join(", ")}`, "",
     !isDefaultAddress && `connect(${print(address)})`,
@@ -58,9 +63,18 @@ export function python({ type, args, options }) {
   ].filter((line) => line !== false).join("\n");
 }
 
-function pythonArguments(args, files) {
-  const entries = Object.entries(args);
-  if (entries.some(([name]) => !isName(name))) return "**" + pythonValue(args, files);
+function pythonArguments(schema, args, files) {
+  const names = Object.keys(schema.properties);
+  const star = names.find((name) => schema.properties[name]["x-variadic"] && args[name]?.length);
+  if (star) { // Python takes *args, and the params before it, only by position
+    const before = names.slice(0, names.indexOf(star));
+    const values = [...before.map((name) => (name in args ? args[name] : schema.properties[name].default)), ...args[star]];
+    const others = Object.entries(args).filter(([name]) => name !== star && !before.includes(name));
+    return [...values.map((v) => pythonValue(v, files)), pythonArguments(schema, Object.fromEntries(others), files)]
+      .filter(Boolean).join(", ");
+  }
+  const entries = Object.entries(args).filter(([name]) => !schema.properties[name]?.["x-variadic"]);
+  if (entries.some(([name]) => !isName(name))) return "**" + pythonValue(Object.fromEntries(entries), files);
   return entries.map(([name, value]) => `${name}=${pythonValue(value, files)}`).join(", ");
 }
 

@@ -5,8 +5,9 @@
 
 import { post } from "../../lib/api.js";
 import { h } from "../../lib/dom.js";
+import { inWords } from "../../lib/exact.js";
 import { bytes } from "../../lib/format.js";
-import { print } from "../../lib/json.js";
+import { hasTagged, print } from "../../lib/json.js";
 import {
   clean, complete, isObject, kindOf, missing, readJSON, readNumber, readNumbers, same, variantOf, writeJSON,
 } from "./schema.js";
@@ -84,7 +85,16 @@ export class Form {
 
   // fields describes the form for render.
   fields() {
-    return this.editsJSON ? this.#wholeJSON() : this.#properties(this.schema, [], this.value);
+    return this.editsJSON ? this.#wholeJSON() : [this.#properties(this.schema, [], this.value), this.#others()];
+  }
+
+  // #others names the arguments that have no field: those for **kwargs, and the settings of a script.
+  #others() {
+    const names = Object.keys(this.value).filter((name) => !(name in this.schema.properties));
+    if (!names.length && !this.schema.additionalProperties) return null;
+    return h("p", { class: "muted" },
+      names.length ? `Further arguments: ${names.join(", ")}.` : "This task also takes arguments with other names.",
+      " Use “Edit as JSON” to change them.");
   }
 
   #wholeJSON() {
@@ -119,6 +129,7 @@ export class Form {
     const typeHint = !at.typeIsShown && (kind === "json" && !of.type ? "text or JSON" : hints[kind]);
     const hint = [typeHint, canBeEmpty && "optional"].filter(Boolean).join(", ");
     at = { ...at, of, empty, canBeEmpty, hint, name: nameOf(at.path) };
+    if (hasTagged(value) && !this.#typed.has(at.name)) return this.#exact(at, value);
     const text = (write, read, props) =>
       this.#text(at, isEmpty ? "" : write(value), (typed) => (typed.trim() ? read(typed) : empty), props);
     switch (kind) {
@@ -153,6 +164,14 @@ export class Form {
         if (isObject(value)) return this.#group(at, this.#properties(of, at.path, value));
     }
     return text((v) => writeJSON(v, of.type), (typed) => readJSON(typed, of.type), { rows: 1, spellcheck: "false" });
+  }
+
+  // #exact shows a value that the fields cannot edit, such as a tuple or an array. It is sent again as it is.
+  #exact(at, value) {
+    const replace = () => this.#put(at.path, complete(at.schema, undefined, !at.optional));
+    return this.#captioned({ ...at, hint: "Python value" }, h("div", { class: "actions" },
+      h("code", {}, inWords(value).slice(0, 200)),
+      h("button", { type: "button", class: "quiet", "aria-label": "Replace " + at.label, onclick: replace }, "Replace")));
   }
 
   // #labelled adds a label above a control, and its problem below it.

@@ -23,7 +23,7 @@ export async function edit(page, s, taken = []) {
       try {
         const schedule = read(form.elements, s);
         if (taken.includes(schedule.name)) throw new FieldError("name", "There is already a schedule with this name.");
-        await post("schedules", {}, schedule);
+        await post("schedules", {}, schedule, { exact: true });
         return close(schedule.name);
       } catch (err) {
         problems = problemsByField(err, form.elements);

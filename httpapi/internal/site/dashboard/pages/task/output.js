@@ -3,6 +3,7 @@
 import { blob, lines, sleep, Unreachable, visible } from "../../lib/api.js";
 import { Terminal } from "../../lib/ansi.js";
 import { h, render } from "../../lib/dom.js";
+import { readable } from "../../lib/exact.js";
 import { count } from "../../lib/format.js";
 import { print } from "../../lib/json.js";
 import { actionButton, card, errorNotice } from "../../lib/ui.js";
@@ -81,7 +82,7 @@ function followItems(page, id, element) {
       if ("status" in line) return;
       if ("attempt" in line) [all, last] = [0, []];
       if (!("item" in line)) continue;
-      last = [...last, { number: ++all, text: print(line.item).slice(0, 1000) }].slice(-maxItems);
+      last = [...last, { number: ++all, text: print(readable(line.item)).slice(0, 1000) }].slice(-maxItems);
       drawSoon();
     }
     throw new Unreachable(true); // some proxies end an answer properly even if the node has not
