@@ -124,7 +124,7 @@ func uploadFiles(ctx context.Context, api *client.Client, schema *paramSchema, t
 	texts = slices.Clone(texts)
 	for i, text := range texts {
 		name, value, _ := strings.Cut(text, "=")
-		param := schema.Properties[name]
+		param := schema.param(name)
 		path, named := strings.CutPrefix(value, "@")
 		if !named || param == nil || !slices.ContainsFunc(param.alternatives(), (*paramSchema).isFile) {
 			continue

@@ -32,7 +32,7 @@ func parseArgs(
 			if text == "-" {
 				fromStdin = "all arguments"
 			}
-			if err := readObject(task, declared, text, stdin, args); err != nil {
+			if err := readObject(task, schema, text, stdin, args); err != nil {
 				return nil, err
 			}
 			continue
@@ -41,8 +41,8 @@ func parseArgs(
 		if !ok || name == "" {
 			return nil, usagef("%q is not NAME=VALUE, such as x=1", text)
 		}
-		param, known := declared[name]
-		if !known {
+		param := schema.param(name)
+		if param == nil {
 			return nil, usagef("%s has no parameter %q; it has %s", task, name, parameterList(declared))
 		}
 		if _, twice := args[name]; twice {
@@ -81,7 +81,7 @@ func parseArgs(
 // readObject adds the fields of a JSON object to args. It reads the object from a file (@FILE) or
 // standard input (-).
 func readObject(
-	task string, declared map[string]*paramSchema, from string, stdin io.Reader, args map[string]json.RawMessage,
+	task string, schema *paramSchema, from string, stdin io.Reader, args map[string]json.RawMessage,
 ) error {
 	text, file, err := fetchValue(from, stdin)
 	if err != nil {
@@ -95,8 +95,8 @@ func readObject(
 		return usagef(`%s: %s is not a JSON object with args, such as {"x": 1}`, from, abbreviate(text))
 	}
 	for name, value := range object {
-		if declared[name] == nil {
-			return usagef("%s: %s has no parameter %q; it has %s", from, task, name, parameterList(declared))
+		if schema.param(name) == nil {
+			return usagef("%s: %s has no parameter %q; it has %s", from, task, name, parameterList(schema.Properties))
 		}
 		if _, twice := args[name]; twice {
 			return usagef("%s is given twice", name)
@@ -140,6 +140,19 @@ type paramSchema struct {
 	Items      *paramSchema            `json:"items"`
 	Properties map[string]*paramSchema `json:"properties"`
 	Required   []string                `json:"required"`
+	Others     json.RawMessage         `json:"additionalProperties"` // false, or the schema for **kwargs
+}
+
+// param returns the schema of an argument, or nil if the task does not take it.
+func (s *paramSchema) param(name string) *paramSchema {
+	if declared := s.Properties[name]; declared != nil {
+		return declared
+	}
+	var others *paramSchema
+	if json.Unmarshal(s.Others, &others) != nil {
+		return nil
+	}
+	return others
 }
 
 // decodeSchema decodes the schema of a task's args.

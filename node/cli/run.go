@@ -167,6 +167,7 @@ func (c *cli) finishRun(ctx context.Context, api *client.Client, t *client.Task,
 	}
 	// Submitting and waiting are two requests: if waiting fails, we still know the id.
 	id := t.ID
+	c.readExact(api)
 	t, err := c.await(ctx, api, id, logs)
 	if err != nil {
 		return &errorWithPage{fmt.Errorf("stopped waiting for task %s, which continues: %w", id, err), api.TaskPage(id)}
@@ -195,13 +196,13 @@ func (c *cli) printWarnings(warnings []string) {
 func (c *cli) warn(text string) { fmt.Fprintln(c.err, "warning: "+term.Printable(text)) }
 
 // printResult prints the result of a finished task, if it has one. With --json, it prints the whole
-// task.
+// task. The client must have read it after readExact.
 func (c *cli) printResult(t *client.Task) error {
 	switch {
 	case c.json:
 		return c.printJSON(t.Raw)
 	case t.Status == "SUCCESS":
-		return c.printJSON(t.Result)
+		return c.printPlain(t)
 	}
 	return nil
 }

@@ -222,7 +222,11 @@ func (c *cli) scheduleGetCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{
 		Use: "get NAME", Short: "Show a schedule with its next and its last runs", Args: exactly("NAME"),
 	})
-	cmd.RunE = showRun(c, (*client.Client).Schedule, c.showSchedule)
+	read := func(api *client.Client, ctx context.Context, name string) (*httpapi.ScheduleView, json.RawMessage, error) {
+		c.readExact(api)
+		return api.Schedule(ctx, name)
+	}
+	cmd.RunE = showRun(c, read, c.showSchedule)
 	return c.completeFirst(cmd, completeSchedules)
 }
 
@@ -233,7 +237,7 @@ func (c *cli) showSchedule(s *httpapi.ScheduleView) error {
 	}
 	table := c.details("", [][2]string{
 		{"name", s.Name}, {"when", whenOf(s)}, {"timezone", s.Timezone},
-		{"type", typeOf(s)}, {"task", string(s.Task)}, {"workflow", string(s.Workflow)},
+		{"type", typeOf(s)}, {"task", readable(s.Task)}, {"workflow", readable(s.Workflow)},
 		{"missed", s.Missed}, {"overlap", s.Overlap}, {"owner", s.Owner}, {"pack", s.Pack},
 		{"paused", paused}, {"problem", s.Problem},
 	})

@@ -37,6 +37,7 @@ its first characters are enough.`,
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until it is finished")
 	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
+		c.readExact(api)
 		read := func() (*client.Task, error) { return api.Task(ctx, id, 0) }
 		if wait {
 			read = func() (*client.Task, error) { return c.await(ctx, api, id, false) }
@@ -87,6 +88,7 @@ func (c *cli) taskListCommand() *cobra.Command {
 		filter := want.query()
 		if wide {
 			filter.Set("fields", "args,result")
+			c.readExact(api)
 		}
 		show := c.taskPrinter(wide)
 		for left, more := limit, true; more; {
@@ -128,7 +130,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"id", t.ID},
 		{"type", t.Type},
 		{"release", t.Release},
-		{"args", string(t.Args)},
+		{"args", readable(t.Args)},
 		{"status", t.Status + reason},
 		{"priority", string(t.Priority)},
 		{"tags", strings.Join(t.Tags, ", ")},
@@ -157,7 +159,10 @@ func (c *cli) showTask(t *client.Task, page string) error {
 	case t.Error != nil:
 		table.Row("error", t.Error.String())
 	case t.Status == "SUCCESS":
-		table.Row("result", string(t.Result))
+		table.Row("result", readable(t.Result))
+		if hint := downloadHint(t); hint != "" {
+			table.Row("download", hint)
+		}
 	}
 	if err := table.Flush(); err != nil {
 		return err
@@ -196,7 +201,7 @@ func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 		for _, t := range page {
 			cells := []string{t.ID, t.Type, t.Status, countOrEmpty(t.Attempt), t.Node, localTime(t.CreatedAt), duration(t)}
 			if wide {
-				cells = append(cells, truncate(string(t.Args)), truncate(resultOf(t)))
+				cells = append(cells, truncate(readable(t.Args)), truncate(resultOf(t)))
 			}
 			table.Row(cells...)
 			table.Mark(0, term.LinkTo(c.api.TaskPage(t.ID)))
@@ -220,7 +225,7 @@ func resultOf(t *client.Task) string {
 	case t.Error != nil:
 		return t.Error.String()
 	case t.Status == "SUCCESS":
-		return string(t.Result)
+		return readable(t.Result)
 	}
 	return t.Reason
 }

@@ -296,6 +296,7 @@ func (c *cli) retry(ctx context.Context, api *client.Client, ids []string, o *re
 func (c *cli) awaitRetries(
 	ctx context.Context, api *client.Client, queued []string, failures []error, total int,
 ) error {
+	c.readExact(api)
 	for _, id := range queued {
 		end, err := api.Await(ctx, id)
 		if err != nil {

@@ -142,6 +142,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		b := c.progressBar("waiting for the task")
 		defer b.Close()
 		b.PrintIfSlow("See " + api.TaskPage(id))
+		c.readExact(api)
 		states, log := c.out, io.Writer(nil)
 		switch {
 		case logs && c.json:
@@ -168,7 +169,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		}
 		b.Close()
 		if !c.json && t.Status == "SUCCESS" {
-			fmt.Fprintln(states, "result", string(t.Result))
+			fmt.Fprintln(states, "result", readable(t.Result))
 		}
 		return failureOf(api, t)
 	})

@@ -155,6 +155,7 @@ newest workflow with that name.`,
 		Args: exactly("ID"),
 	})
 	cmd.RunE = c.withID(resolveWorkflow, func(ctx context.Context, api *client.Client, id string) error {
+		c.readExact(api)
 		w, err := api.Workflow(ctx, id, 0, true)
 		if err != nil {
 			return err
@@ -218,7 +219,7 @@ func stepResult(s *client.Step) string {
 	case s.ResultAt != "":
 		return "large: pytasks task get " + s.Task
 	case s.Result != nil:
-		return truncate(string(s.Result))
+		return truncate(readable(s.Result))
 	case s.Status == "SCHEDULED" && len(s.After) > 0:
 		return "waits for " + strings.Join(s.After, ", ")
 	}
@@ -257,6 +258,7 @@ func (c *cli) awaitWorkflow(ctx context.Context, api *client.Client, id string) 
 	states := b.Above(c.err)
 	colours := c.colours(c.err)
 	shown := map[string]string{} // the status of each step
+	c.readExact(api)
 	w, err := api.FollowWorkflow(ctx, id, func(w *client.Workflow) error {
 		b.Update(workflowProgress(w))
 		for _, s := range w.Steps {

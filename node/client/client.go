@@ -33,6 +33,9 @@ type Client struct {
 	// OnStale, if set, is called with the address of a node that cannot reach a majority. Its
 	// response may be out of date.
 	OnStale func(addr string)
+	// Exact makes the arguments and results that the client reads keep their tags; see package rawjson. What it
+	// sends is always plain JSON. Set it only while no request runs.
+	Exact bool
 
 	http        *http.Client
 	preferred   atomic.Int32 // index in Addrs of the node that responded last

@@ -16,6 +16,7 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/rawjson"
 )
 
 const (
@@ -59,6 +60,9 @@ func (r request) repeatable() bool {
 	return r.method == http.MethodGet || r.method == http.MethodDelete || r.key != "" || r.idempotent
 }
 
+// wantsTags reports whether the response to a request should have tags.
+func (c *Client) wantsTags(r request) bool { return c.Exact && r.method == http.MethodGet && !r.lines }
+
 // do sends a request and returns the body of the response.
 func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 	if r.json != nil {
@@ -90,6 +94,9 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		}
 		if r.lines && isLines(resp) {
 			return lastLineError(base, body)
+		}
+		if c.wantsTags(r) && resp.Header.Get(wire.ValuesHeader) == "" { // an older cluster
+			body = rawjson.Escape(body)
 		}
 		if c.OnStale != nil && resp.Header.Get(wire.StaleHeader) != "" {
 			c.OnStale(base)
@@ -183,6 +190,9 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 	}
 	if r.lines {
 		req.Header.Set("Accept", typeLines)
+	}
+	if c.wantsTags(r) {
+		req.Header.Set(wire.ValuesHeader, wire.ValuesExact)
 	}
 	if r.from > 0 {
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", r.from))

@@ -6,7 +6,8 @@ import "bytes"
 const maxReadableDepth = 16
 
 // Readable returns a JSON text with tags for people to read. It is the plain view, except that inf, tuples and
-// other values with a short text appear as Python writes them. So the result may not be JSON.
+// other values with a short text appear as Python writes them, and large values as <preview>.
+// So the result may not be JSON.
 func Readable(text []byte) []byte {
 	if !HasTags(text) {
 		return text
@@ -22,10 +23,11 @@ func appendReadable(dst, value []byte, depth int) []byte {
 	if t, ok := ReadTag(value); ok {
 		switch value = t.Value; {
 		case t.Text != "":
-			quoted := Quote(t.Text) // escapes what could control a terminal
-			return append(dst, bytes.ReplaceAll(quoted[1:len(quoted)-1], []byte(`\"`), []byte(`"`))...)
+			return appendUnquoted(dst, t.Text)
 		case t.As != "" && string(value) == "null":
-			return append(append(append(dst, '<'), bytes.Trim(Quote(t.Kind), `"`)...), '>')
+			return appendUnquoted(dst, "<"+t.Kind+">")
+		case t.As != "" && previewOf(value) != "":
+			return appendUnquoted(dst, "<"+previewOf(value)+">")
 		case t.Kind == "tuple" && value[0] == '[':
 			opening, closing = "(", ")"
 		case !t.IsEscape():
@@ -54,6 +56,22 @@ func appendReadable(dst, value []byte, depth int) []byte {
 		return append(dst, '}')
 	}
 	return append(dst, value...)
+}
+
+// previewOf returns the text with which a stand-in describes a large value, or "".
+func previewOf(standIn []byte) string {
+	for key, member := range Members(standIn) {
+		if text, ok := Text(member); ok && string(key) == "preview" {
+			return string(text)
+		}
+	}
+	return ""
+}
+
+// appendUnquoted appends a text with the escapes of JSON for control characters.
+func appendUnquoted(dst []byte, text string) []byte {
+	quoted := Quote(text)
+	return append(dst, bytes.ReplaceAll(quoted[1:len(quoted)-1], []byte(`\"`), []byte(`"`))...)
 }
 
 // appendComma appends a comma unless the next element is the first one (n is 0).
