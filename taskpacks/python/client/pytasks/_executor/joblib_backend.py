@@ -1,0 +1,277 @@
+"""A backend for joblib 1.2 and later.
+
+Since version 1.3, joblib fetches results in a callback. Before, it called get on what apply_async had returned, and
+since 1.5, that method is called submit. This module imports joblib only when it is used."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import functools
+import importlib
+import mmap
+import multiprocessing
+import pickle
+import sys
+import threading
+import warnings
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any, Callable, Dict, List, Optional
+
+from .display import name_of
+from .joblib_worker import Caught, Outcome, current_settings, find_class, run_batch
+from .session import Session
+
+NAME = "pytasks"  # in joblib's table of backends
+WATCHED_BATCHES = 4  # in so many batches, the worker checks whether a call only works by changing its inputs
+MAX_WARNINGS = 10_000  # that are kept for the end of a loop
+
+workers: Dict[str, str] = {}  # by options: the workers of earlier loops, which have imported what the next one needs
+registries: Dict[str, Any] = {}  # by file: the warnings that have been shown
+
+
+def joblib_backend(n_jobs: Optional[int] = None, **options: Any) -> Any:
+    """Makes joblib, and so scikit-learn, run its loops on the cluster. Use it in a with statement; otherwise, it lasts
+    until you call unregister on its result.
+
+        with pytasks.joblib_backend():
+            search.fit(X, y)
+
+    n_jobs is for loops that do not set their own; by default, they may use the whole cluster. options are those of
+    tasks, such as cpu, memory and gpu. Like joblib.parallel_backend, this only affects the current thread."""
+    backend = backend_class()(**options)
+    if n_jobs is not None:
+        check_n_jobs(n_jobs)
+    elif not hasattr(backend, "retrieve_result"):  # before 1.3, joblib does not ask for default_n_jobs
+        n_jobs = -1
+    return importlib.import_module("joblib").parallel_backend(backend, n_jobs=n_jobs)
+
+
+@functools.lru_cache(maxsize=None)
+def backend_class() -> Any:
+    """Combines Backend with joblib's classes, and registers the result."""
+    try:
+        parallel = importlib.import_module("joblib.parallel")
+    except ModuleNotFoundError as err:
+        raise ModuleNotFoundError("pytasks.joblib_backend needs joblib: pip install joblib", name=err.name) from err
+    bases = Backend, parallel.AutoBatchingMixin, parallel.ParallelBackendBase
+    cls = type(parallel.ParallelBackendBase)("PytasksBackend", bases, {"__module__": __name__})
+    parallel.register_parallel_backend(NAME, cls)
+    return cls
+
+
+def check_n_jobs(n_jobs: int) -> None:
+    if n_jobs == 0:
+        raise ValueError("n_jobs == 0 in Parallel has no meaning")
+
+
+class Backend:
+    """The backend of a with block only hands a copy of itself to each Parallel, because several may be running."""
+
+    default_n_jobs = -1
+    supports_retrieve_callback = supports_timeout = True
+    supports_sharedmem = uses_threads = False
+
+    nesting_level: Optional[int]
+    parallel: Any = None  # the Parallel that owns this copy
+
+    def __init__(self, nesting_level: Optional[int] = None, **options: Any) -> None:
+        base: Any = super()
+        base.__init__(nesting_level=nesting_level)
+        self._idle = Session(options=options)  # checks the options, and knows the size of the cluster
+        self.options = options
+        self._limit: Optional[int] = None
+        self._loop: Optional[Loop] = None
+
+    def __reduce__(self) -> Any:
+        return new_backend, (self.nesting_level, self.options)
+
+    def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
+        """Returns n_jobs if it is positive. -1 and None mean all calls that fit on the cluster, -2 one less."""
+        n_jobs = self.default_n_jobs if n_jobs is None else n_jobs
+        check_n_jobs(n_jobs)
+        if n_jobs > 0:
+            return n_jobs
+        return max(2, self._idle.slots() + 1 + n_jobs)  # with 1, joblib would not use the cluster
+
+    def configure(self, n_jobs: Optional[int] = 1, parallel: Any = None, **ignored: Any) -> int:
+        backends: Any = importlib.import_module("joblib._parallel_backends")
+        count = self.effective_n_jobs(n_jobs)
+        if count == 1:
+            raise backends.FallbackToBackend(backends.SequentialBackend(nesting_level=self.nesting_level))
+        if self.parallel is not parallel:
+            copy = type(self)(self.nesting_level, **self.options)
+            copy.parallel = parallel
+            raise backends.FallbackToBackend(copy)
+        self._limit = None if n_jobs in (None, -1) else count
+        return count
+
+    def start_call(self) -> None:
+        key = repr(sorted(self.options.items()))
+        session = Session(
+            max_workers=self._limit, options=self.options, breaks=False, workers=workers.get(key),
+            inspect=refuse_shared_array, wrap=pickling_error,
+        )
+        session.wait_at_exit = False  # only a generator that nobody reads can have calls then
+        workers[key] = session.workers
+        base: Any = super()
+        self._loop = Loop(session, (self.nesting_level or 0) + 1, base.batch_completed)
+
+    def submit(self, func: Any, callback: Optional[Callable[[Batch], None]] = None) -> Batch:
+        """Starts a joblib.parallel.BatchedCalls."""
+        assert self._loop is not None
+        return self._loop.submit(func.items, callback)
+
+    apply_async = submit
+
+    def retrieve_result_callback(self, out: Batch) -> List[Any]:
+        return out.values()
+
+    def compute_batch_size(self) -> int:
+        base: Any = super()
+        return 1 if self._idle.never_chunks else int(base.compute_batch_size())
+
+    def batch_completed(self, batch_size: int, duration: float) -> None:
+        """Does nothing. This duration includes the time in the queue, so Loop reports that on the worker instead."""
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        if self._loop is not None:
+            self._loop.abort()
+
+    def stop_call(self) -> None:
+        if self._loop is not None:
+            self._loop.end()
+
+    def terminate(self) -> None:
+        base: Any = super()
+        base.reset_batch_stats()
+
+
+def new_backend(nesting_level: Optional[int], options: Dict[str, Any]) -> Any:
+    return backend_class()(nesting_level, **options)
+
+
+class Batch:
+    """What joblib gets for a batch that it has submitted."""
+
+    def __init__(self) -> None:
+        self.ended = threading.Event()
+        self.results: List[Any] = []
+        self.error: Optional[BaseException] = None
+
+    def values(self) -> List[Any]:
+        if self.error is not None:
+            raise self.error
+        return self.results
+
+    def get(self, timeout: Optional[float] = None) -> List[Any]:
+        if not self.ended.wait(timeout):
+            raise multiprocessing.TimeoutError
+        return self.values()
+
+
+class Loop:
+    """One call of a Parallel. It has a session of its own, so that it sees the program's variables as they are now."""
+
+    def __init__(self, session: Session, nesting_level: int, measure: Callable[[int, float], None]) -> None:
+        self.session, self.measure = session, measure
+        self.settings = current_settings(nesting_level)  # now, because later batches come from another thread
+        self.has_ended = False
+        self.batches = 0
+        self.warnings: List[Caught] = []
+        self.changer = ""  # a function whose changes were lost
+
+    def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
+        """Each function and argument is an argument of the task, so that the session finds those that calls share."""
+        batch, name = Batch(), name_of(calls[0][0])
+        shapes = [(len(args), tuple(kwargs)) for _, args, kwargs in calls]
+        values = [value for function, args, kwargs in calls for value in (function, *args, *kwargs.values())]
+        self.batches += 1
+        finish = functools.partial(self.finish, batch, name, callback)
+        try:
+            future = self.session.submit(
+                run_batch, (self.settings, shapes, self.batches <= WATCHED_BATCHES, *values), {}, name=name
+            )
+        except Exception as err:  # joblib calls this in our callback, where nobody would see it
+            future = concurrent.futures.Future()
+            future.set_exception(err)
+        future.add_done_callback(finish)
+        return batch
+
+    def finish(self, batch: Batch, name: str, callback: Optional[Callable[[Batch], None]], future: Any) -> None:
+        try:
+            outcome: Outcome = future.result()
+            batch.results = outcome.values
+            self.warnings += outcome.warnings[:MAX_WARNINGS - len(self.warnings)]
+            if outcome.has_lost_changes:
+                self.changer = name
+            self.measure(len(batch.results), future.seconds)
+        except BaseException as err:
+            batch.error = standard_error(err)
+        try:
+            # joblib 1.2 would submit the next batch after an error, and learns of the error from get.
+            if callback is not None and not self.has_ended and (batch.error is None or hasattr(callback, "status")):
+                callback(batch)
+        except BaseException as err:  # from the program's iterator: joblib 1.2 would return a shorter list
+            batch.error = err
+        batch.ended.set()
+
+    def abort(self) -> None:
+        self.has_ended = True
+        self.session.abort()
+
+    def end(self) -> None:
+        """Issues the warnings of the calls. This runs in the caller's thread."""
+        self.abort()  # joblib 1.2 does not abort if the first items cannot be read
+        caught, self.warnings = self.warnings, []
+        for one in caught:
+            cls = next(filter(None, map(find_class, one.classes)))
+            registry = registries.setdefault(one.filename, {})
+            module = one.module or one.filename
+            warnings.warn_explicit(one.text, cls, one.filename, one.lineno, module, registry)
+        name, self.changer = self.changer, ""
+        if name:
+            warnings.warn(
+                "%s returned None and changed its arguments or global variables, but on the cluster those are copies, "
+                'so the changes are lost. Return the values, or use Parallel(require="sharedmem")' % name,
+                RuntimeWarning, stacklevel=3,
+            )
+
+
+class SharedArrayError(pickle.PicklingError):
+    """An array is mapped to a file, and a call could write to it."""
+
+
+def refuse_shared_array(value: Any) -> None:
+    """joblib's own workers map the same file, so programs use such arrays for their output. Ours would get a copy."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or not isinstance(value, numpy.ndarray) or not value.flags.writeable:
+        return
+    while isinstance(value.base, numpy.ndarray):
+        value = value.base
+    if isinstance(value.base, mmap.mmap) and getattr(value, "mode", "c") in ("r+", "w+"):
+        raise SharedArrayError(
+            "the writable memmap %s cannot go to the cluster, because what the calls write would not reach this file. "
+            'Return the values instead. If the calls only read it, open it with the mode "r" or "c"' % value.filename
+        )
+
+
+def pickling_error(error: BaseException, stage: str, preview: str) -> BaseException:
+    """Returns the exception that joblib's default backend has for an error of pickle."""
+    if stage != "arguments" or isinstance(error, pickle.PicklingError):
+        return error
+    return pickle.PicklingError("Could not pickle the task to send it to the workers: %s" % error)
+
+
+def standard_error(error: BaseException) -> BaseException:
+    """Returns the exception that joblib's default backend has for an error of a call."""
+    standard: BaseException
+    if type(error) is BrokenProcessPool:
+        loky = importlib.import_module("joblib.externals.loky.process_executor")
+        has_crashed = getattr(error.__cause__, "reason", None) == "crash"
+        standard = (loky.TerminatedWorkerError if has_crashed else loky.BrokenProcessPool)(str(error))
+    elif type(error) is KeyboardInterrupt and "joblib.my_exceptions" in sys.modules:  # before joblib 1.3
+        standard = sys.modules["joblib.my_exceptions"].WorkerInterrupt()
+    else:
+        return error
+    standard.__cause__ = error.__cause__
+    return standard

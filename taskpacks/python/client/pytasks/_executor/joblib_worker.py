@@ -1,0 +1,179 @@
+"""Runs a batch of joblib's calls on a worker.
+
+Without our backend, many of these calls would run in the caller's own process. So they get its settings, and the caller
+gets their warnings."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import pickle
+import sys
+import types
+import warnings
+import zlib
+from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
+
+from .._program import module_for
+
+MAX_WARNINGS = 100  # of one batch
+NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
+NEED_HANDLER = ("call", "log")  # the function that numpy would call is in the caller's process
+
+ClassName = Tuple[str, str]  # a module and a qualified name; the other side may lack the class
+Shape = Tuple[int, Tuple[str, ...]]  # of a call: the number of its positional arguments, and the names of the others
+
+
+class Settings(NamedTuple):
+    """The state of the caller's thread that changes what a call does."""
+
+    filters: List[Tuple[str, Any, ClassName, Any, int]]  # as in warnings.filters
+    sklearn: Dict[str, Any]  # its configuration, where that is not the default
+    numpy: Dict[str, str]  # how it handles floating-point errors, where that is not the default
+    nesting_level: int  # of a Parallel inside the call
+
+
+class Caught(NamedTuple):
+    """A warning."""
+
+    text: str
+    classes: List[ClassName]  # its class, then the base classes
+    filename: str
+    lineno: int
+    module: Optional[str]
+
+
+class Outcome(NamedTuple):
+    values: List[Any]
+    warnings: List[Caught]
+    has_lost_changes: bool  # a call has changed its inputs and returned None
+
+
+def current_settings(nesting_level: int) -> Settings:
+    filters = [(action, text, name_of(cls), module, line) for action, text, cls, module, line in warnings.filters]
+    settings = Settings(filters, {}, {}, nesting_level)
+    if "sklearn" in sys.modules:
+        config = sys.modules["sklearn"].get_config()
+        defaults = getattr(sys.modules.get("sklearn._config"), "_global_config", {})
+        settings.sklearn.update(item for item in config.items() if item not in defaults.items())
+    if "numpy" in sys.modules:
+        handling = sys.modules["numpy"].geterr().items()
+        settings.numpy.update(item for item in handling if item not in NUMPY_DEFAULTS and item[1] not in NEED_HANDLER)
+    return settings
+
+
+def installed(name: str) -> Any:
+    """Returns a module, or None if the node lacks it. The calls cannot use it then, either."""
+    try:
+        return importlib.import_module(name)
+    except ImportError:
+        return None
+
+
+def name_of(cls: type) -> ClassName:
+    return cls.__module__, cls.__qualname__
+
+
+def find_class(name: ClassName, load: bool = False) -> Any:
+    """Returns a class of warnings, or None. With load, it imports the module."""
+    found: Any = module_for(name[0]) or (installed(name[0]) if load else sys.modules.get(name[0]))
+    for part in name[1].split("."):
+        found = getattr(found, part, None)
+    return found if isinstance(found, type) and issubclass(found, Warning) else None
+
+
+@contextlib.contextmanager
+def applied(settings: Settings) -> Iterator[List[warnings.WarningMessage]]:
+    """Applies the caller's settings, and records warnings."""
+    with contextlib.ExitStack() as stack:
+        joblib = installed("joblib")
+        if joblib:  # as with joblib's own backends, nested loops use threads, and those inside them are sequential
+            nested = joblib.parallel.BACKENDS["threading" if settings.nesting_level == 1 else "sequential"]
+            stack.enter_context(joblib.parallel_backend(nested(nesting_level=settings.nesting_level), n_jobs=None))
+        if settings.sklearn and installed("sklearn"):
+            stack.enter_context(sys.modules["sklearn"].config_context(**settings.sklearn))
+        if settings.numpy and installed("numpy"):
+            stack.enter_context(sys.modules["numpy"].errstate(**settings.numpy))
+        # The caller applies all filters again, so only those that raise an exception are worth an import.
+        filters = [
+            (action, text, cls, module, line) for action, text, name, module, line in settings.filters
+            for cls in [find_class(name, load=action == "error")] if cls
+        ]
+        caught = stack.enter_context(warnings.catch_warnings(record=True))
+        warnings.resetwarnings()
+        active: Any = getattr(warnings, "_get_filters", lambda: warnings.filters)()  # the function is new in 3.14
+        active += filters
+        yield caught
+
+
+def run_batch(settings: Settings, shapes: Sequence[Shape], watch: bool, *values: Any) -> Outcome:
+    """values has, for each call, the function and then all arguments. With watch, this checks whether the first call
+    only works by changing its inputs."""
+    results: List[Any] = []
+    at, has_lost_changes = 0, False
+    caught: List[warnings.WarningMessage] = []
+    try:
+        with applied(settings) as caught:
+            for count, names in shapes:
+                call = values[at:at + 1 + count + len(names)]
+                at += len(call)
+                before = fingerprint(call) if watch and not results else None
+                results.append(call[0](*call[1:1 + count], **dict(zip(names, call[1 + count:]))))
+                if before is not None and results[0] is None:
+                    has_lost_changes = fingerprint(call) != before
+    except BaseException:
+        for warning in caught[:MAX_WARNINGS]:  # they may explain the error
+            warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)
+        raise
+    return Outcome(results, describe(caught), has_lost_changes)
+
+
+def describe(caught: List[warnings.WarningMessage]) -> List[Caught]:
+    """Returns the first MAX_WARNINGS warnings. If there are more, it leaves out repetitions first."""
+    if not caught:
+        return []
+    if len(caught) > MAX_WARNINGS:
+        caught = list({(str(one.message), one.category, one.filename, one.lineno): one for one in caught}.values())
+    modules = {
+        vars(module).get("__file__"): name for name, module in list(sys.modules.items())
+        if type(module) is types.ModuleType
+    }
+    return [
+        Caught(str(one.message), list(map(name_of, one.category.__mro__)), one.filename, one.lineno,
+               modules.get(one.filename))
+        for one in caught[:MAX_WARNINGS]
+    ]
+
+
+class Checksum(pickle.Pickler):
+    """Computes a checksum of values, including the variables in closures."""
+
+    def __init__(self) -> None:
+        self.value = 0
+        self.seen: set[int] = set()
+        super().__init__(self, 5, buffer_callback=lambda buffer: self.write(buffer.raw()))
+
+    def write(self, data: Any) -> None:
+        self.value = zlib.crc32(data, self.value)
+
+    def reducer_override(self, obj: Any) -> Any:
+        if obj is tuple or not isinstance(obj, (type, types.FunctionType, types.ModuleType)):
+            return NotImplemented
+        cells = () if id(obj) in self.seen or not isinstance(obj, types.FunctionType) else obj.__closure__ or ()
+        self.seen.add(id(obj))
+        return tuple, ([cell.cell_contents for cell in cells],)
+
+
+def fingerprint(call: Sequence[Any]) -> Optional[int]:
+    """Returns a checksum of a function's arguments and of the global containers that it names, or None."""
+    function = getattr(call[0], "__wrapped__", call[0])
+    variables = []
+    if isinstance(function, types.FunctionType):
+        named = (function.__globals__.get(name) for name in function.__code__.co_names)
+        variables = [value for value in named if hasattr(type(value), "__setitem__") or isinstance(value, set)]
+    checksum = Checksum()
+    try:
+        checksum.dump((call, variables))
+    except Exception:
+        return None
+    return checksum.value
