@@ -21,7 +21,7 @@ def encode(value: object, name: str = "result", inline: int | None = INLINE) -> 
     """Returns a value as a tree of lists, dicts, scalars and Files. If a part would not come back the same, it raises
     a JSONError with the path of that part, which begins with name.
 
-    JSON of more than about inline bytes goes into a File, and so does binary data of a 32nd of that. With None, all
+    JSON of more than about inline bytes goes into a File, and so does binary data of a 64th of that. With None, all
     stays in the tree. The tree and its Files use the memory of value, so send them before value changes."""
     return write(value, name, inline, kinds.writer_for)
 

@@ -25,9 +25,9 @@ def list_of(array: Any) -> Any:
     """Returns the Python values of an array or scalar."""
     if array.dtype.kind in "Mm" and numpy.datetime_data(array.dtype)[0] in ("ns", "ps", "fs", "as"):
         array = array.astype(array.dtype.kind + "8[us]")  # otherwise, they would be integers
-    elif array.dtype.char == "g":
+    elif array.dtype.char in dtypes.LONG:
         with numpy.errstate(all="ignore"):
-            array = array.astype(float)
+            array = array.astype(float if array.dtype.kind == "f" else complex)
     return array.tolist()
 
 
@@ -63,7 +63,7 @@ def write_data(writer: Writer, array: Any) -> Tag:
     if array.nbytes:
         flat = numpy.ascontiguousarray(array.T if is_fortran else array).reshape(-1)
         parts.append(memoryview(flat.view(numpy.uint8)))
-    return writer.store(made, parts, "array.npy", npy.MEDIA_TYPE, preview_of(array))
+    return writer.store(made, parts, "array.npy", preview_of(array))
 
 
 def read_data(reader: Reader, made: Tag) -> Any:
@@ -102,7 +102,7 @@ def read_objects(reader: Reader, made: Tag) -> Any:
         array = cells.read(reader, layout["cells"]).reshape(dtypes.shape_of(layout["shape"]), order=layout["order"])
         if "strings" not in layout:
             return array
-        if not all(item is None or type(item) in (str, float) or type(item).__name__ == "NAType" for item in array.flat):
+        if not {cls.__name__ for cls in set(map(type, array.flat))} <= {"str", "float", "NoneType", "NAType"}:
             raise ValueError("its items are not texts")
         return array.astype(numpy.dtypes.StringDType(**reader.fields(layout["strings"])))
 

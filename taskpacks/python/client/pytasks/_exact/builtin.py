@@ -7,7 +7,7 @@ import math
 import sys
 
 from . import npy
-from .tags import BINARY, expect, refuse, stand_in, tag
+from .tags import expect, refuse, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def read_complex(reader: Reader, made: Tag) -> complex:
 def write_int(writer: Writer, value: int) -> Tag:
     data = value.to_bytes(value.bit_length() // 8 + 1, "little", signed=True)
     made = stand_in("int", "int", None, truth=True)
-    return writer.store(made, [data], "value.bin", BINARY, "integer of %d bits" % value.bit_length())
+    return writer.store(made, [data], "value.bin", "integer of %d bits" % value.bit_length())
 
 
 def write_str(writer: Writer, value: str) -> Tag:
@@ -49,7 +49,7 @@ def write_str(writer: Writer, value: str) -> Tag:
     parts = [value[start:start + CHUNK].encode("utf-8", "surrogatepass") for start in range(0, len(value), CHUNK)]
     preview = value[:200].encode("utf-8", "backslashreplace").decode()
     made = stand_in("str", "str", None, truth=bool(value))
-    return writer.store(made, parts, "value.txt", "text/plain; charset=utf-8", preview)
+    return writer.store(made, parts, "value.txt", preview)
 
 
 def write_bytes(writer: Writer, value: bytes | bytearray) -> Tag:
@@ -57,7 +57,7 @@ def write_bytes(writer: Writer, value: bytes | bytearray) -> Tag:
     if writer.fits(len(value)):
         return tag(kind, writer.base64(value))
     made = stand_in(kind, "str", None, truth=bool(value))
-    return writer.store(made, [value], "value.bin", BINARY, "%d bytes" % len(value))
+    return writer.store(made, [value], "value.bin", "%d bytes" % len(value))
 
 
 def bytes_of(reader: Reader, made: Tag) -> bytes | memoryview:
@@ -80,7 +80,7 @@ def write_numbers(writer: Writer, items: list[Any]) -> Tag | None:
         numbers.byteswap()
     parts = [npy.header(dtype, (len(items),)), memoryview(numbers).cast("B")]
     made = stand_in("numbers", "list", None, dtype=dtype, length=len(items), truth=True)
-    return writer.store(made, parts, "value.npy", npy.MEDIA_TYPE, "list of %d numbers" % len(items))
+    return writer.store(made, parts, "value.npy", "list of %d numbers" % len(items))
 
 
 def read_numbers(reader: Reader, made: Tag) -> list[Any]:

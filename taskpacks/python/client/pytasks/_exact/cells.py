@@ -1,9 +1,10 @@
 """The items of a flat array of objects, such as a column of texts with some None or nan.
 
-Texts and floats go into the current pack in bulk, without Python code for each. Only other items are tags."""
+Texts, floats and dates go into the current pack in bulk, without Python code for each. Only other items are tags."""
 
 from __future__ import annotations
 
+import datetime
 import itertools
 
 from .dtypes import numpy
@@ -16,8 +17,8 @@ if TYPE_CHECKING:
     from .reader import Reader
     from .writer import Writer
 
-OTHER, TEXT, FLOAT, NONE = range(4)
-SORTS = {str: TEXT, float: FLOAT, type(None): NONE}
+OTHER, TEXT, FLOAT, NONE, DATE = range(5)
+SORTS = {str: TEXT, float: FLOAT, type(None): NONE, datetime.date: DATE}
 FEW = 32  # so many items are not worth sorting
 CHUNK = 4096  # texts that are joined at a time, which limits the memory for copies
 SAMPLE = 1000  # texts that tell whether a column repeats a few of them
@@ -52,6 +53,7 @@ def write(writer: Writer, array: Any) -> Any:
         "items": others,
         "texts": write_texts(writer, array[sort == TEXT].tolist()),
         "floats": add(writer, memoryview(array[sort == FLOAT].astype("<f8").view("u1"))),
+        "dates": add(writer, numpy.fromiter(map(datetime.date.toordinal, array[sort == DATE]), "<i4").tobytes()),
     }
 
 
@@ -64,11 +66,12 @@ def read(reader: Reader, layout: Any) -> Any:
         (OTHER, array_of(reader.items(layout["items"]))),
         (TEXT, read_texts(reader, layout["texts"])),
         (FLOAT, numbers(reader, layout["floats"], "<f8")),
+        (DATE, numbers(reader, layout["dates"], "<i4").astype("m8[D]") + numpy.datetime64("0000-12-31")),
     ):
         places = numpy.flatnonzero(sort == wanted)
         if len(places) != len(items):
             raise ValueError("it has %d items for %d places" % (len(items), len(places)))
-        array[places] = items
+        array[places] = items.astype(object, copy=False)
     return array
 
 

@@ -21,9 +21,12 @@ if TYPE_CHECKING:
 
 HEAP_TYPE = 1 << 9  # in __flags__
 CACHED_HASH = "_attrs_cached_hash"  # the hash of a text differs between processes
+URL_MODULES = ("pydantic.networks", "pydantic.v1.networks", "pydantic_core._pydantic_core")
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
+    "SecretBytes": "tasks store their arguments, so use the option secrets",
+    "SecretStr": "tasks store their arguments, so use the option secrets",
     "StringIO": "use its getvalue()",
     "TaskFuture": 'pass its result(). To let the cluster pass it on, make both calls inside `with workflow("name"):`',
     "Tensor": "use its numpy()",
@@ -51,6 +54,8 @@ def sort_of(cls: type) -> str | None:
     """Returns the kind of tag for the instances of a class."""
     if issubclass(cls, enum.Enum):
         return "enum"
+    if cls.__module__ in URL_MODULES and cls.__name__.endswith(("Url", "Dsn")):
+        return "url"
     if issubclass(cls, tuple):
         return "namedtuple" if hasattr(cls, "_fields") and hasattr(cls, "_make") else None
     if not all(base.__flags__ & HEAP_TYPE for base in cls.__mro__[:-1] if base.__name__ != "Generic"):
@@ -78,7 +83,7 @@ def slots_of(cls: type) -> dict[str, Any]:
     """Returns the descriptors of the slots of a class, by name."""
     return {
         name: slot for base in reversed(cls.__mro__) for name, slot in vars(base).items()
-        if type(slot) is types.MemberDescriptorType and name not in ("__dict__", "__weakref__")
+        if isinstance(slot, types.MemberDescriptorType) and name not in ("__dict__", "__weakref__")
     }
 
 
@@ -109,7 +114,7 @@ def class_for(reader: Reader, made: Tag, sort: str) -> Any:
     shown = name.replace(":", ".")[:200]
     if cls is None:
         if reader.missing is None:
-            raise DecodeError("cannot read a value of the class %s: import its module at the top of the program" % shown)
+            raise DecodeError("cannot read a value of the class %s: import its module first" % shown)
         reader.missing(shown)
     elif sort_of(cls) != sort:
         raise DecodeError("cannot read a value of the class %s: here, it is not of the sort %s" % (shown, sort))
@@ -232,7 +237,30 @@ def read_instance(reader: Reader, made: Tag, sort: str) -> Any:
 
 
 def is_method(cls: type, name: str) -> bool:
-    return any(isinstance(vars(base).get(name), (types.FunctionType, classmethod, staticmethod)) for base in cls.__mro__)
+    methods = types.FunctionType, classmethod, staticmethod
+    return any(isinstance(vars(base).get(name), methods) for base in cls.__mro__)
+
+
+def write_url(writer: Writer, value: Any) -> Tag:
+    """Writes a URL of pydantic. In version 1, it is a text that has its parts as attributes."""
+    made = tag("url", str(value), **{"class": class_name(value)})
+    if isinstance(value, str):
+        made["state"] = attributes(writer, {name: getattr(value, name) for name in slots_of(type(value))})
+    elif type(value)(str(value)) != value:
+        raise refuse(value, " that its text does not describe: use str() of it")
+    return made
+
+
+def read_url(reader: Reader, made: Tag) -> Any:
+    cls, text = class_for(reader, made, "url"), expect(made["value"], str)
+    if cls is None:
+        return text
+    if not issubclass(cls, str):
+        return cls(text)
+    value, state = str.__new__(cls, text), reader.fields(made["state"])
+    for name, slot in slots_of(cls).items():
+        slot.__set__(value, state[name])
+    return value
 
 
 def write_placeholder(writer: Writer, value: Any) -> Any:
@@ -250,7 +278,8 @@ def refuse_other(writer: Writer, value: Any) -> Tag:
         advice = "close it, and use pytasks.File(%r)" % value.name
     elif hasattr(cls, "__next__"):
         advice = advice or "use list() of it"
-    raise refuse(value, ": " + (advice or "use a dataclass or a dict, or pytasks.Executor, which takes what pickle takes"))
+    advice = advice or "use a dataclass or a dict, or pytasks.Executor, which takes what pickle takes"
+    raise refuse(value, ": " + advice)
 
 
 def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
@@ -259,6 +288,8 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         return write_enum
     if sort == "namedtuple":
         return write_namedtuple
+    if sort == "url":
+        return write_url
     if sort is not None:
         return lambda writer, value: writer.mutable(value, write_instance)
     return write_placeholder if "pytasks.Placeholder" in lineage(cls) else refuse_other
@@ -270,4 +301,5 @@ READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "enum": read_enum,
     "namedtuple": read_namedtuple,
     "pydantic": lambda reader, made: read_instance(reader, made, "pydantic"),
+    "url": read_url,
 }

@@ -28,6 +28,13 @@ def values_of(holder: Any) -> Any:
     return holder.to_numpy() if isinstance(holder.dtype, numpy.dtype) else holder.array
 
 
+def unchanged(holder: Any, column: Any) -> Any:
+    """Returns a series or index that was made from a column. Older versions of pandas convert some dtypes silently."""
+    if holder.dtype != column.dtype:
+        raise ValueError("this pandas lacks the dtype %s; use the same version on both sides" % column.dtype)
+    return holder
+
+
 def write_column(writer: Writer, column: Any) -> Any:
     writer.size += 200
     writer.descend(5)
@@ -52,7 +59,8 @@ def describe_column(writer: Writer, column: Any) -> Any:
         values = arrays.write_data(writer, column.tz_convert(None).to_numpy())
         return {"sort": "zoned", "values": values, "zone": times.describe_zone(column.tz)}
     if name == "PeriodArray":
-        return {"sort": "period", "values": arrays.write_data(writer, column.asi8), "freq": write_freq(writer, dtype.freq)}
+        values = arrays.write_data(writer, column.asi8)
+        return {"sort": "period", "values": values, "freq": write_freq(writer, dtype.freq)}
     if name == "IntervalArray":
         left, right = write_index(writer, column.left), write_index(writer, column.right)
         return {"sort": "interval", "left": left, "right": right, "closed": column.closed}
@@ -81,7 +89,8 @@ def read_column(reader: Reader, layout: Any) -> Any:
         values, mask = read_array(reader, layout["values"], "biuf"), read_array(reader, layout["mask"], "b")
         return getattr(pandas.arrays, sort)(values, mask)
     if sort == "zoned":
-        index = pandas.DatetimeIndex(read_array(reader, layout["values"], "M"))
+        values = read_array(reader, layout["values"], "M")
+        index = unchanged(pandas.DatetimeIndex(values), values)
         return index.tz_localize("UTC").tz_convert(times.zone_of(layout["zone"])).array
     if sort == "period":
         dtype = pandas.PeriodDtype(read_freq(reader, layout["freq"]))
@@ -115,7 +124,8 @@ def write_freq(writer: Writer, offset: Any) -> Any:
         type(offset)(offset.n, offset.normalize, **options) != offset
     ):
         raise Refused("has the frequency %s, which cannot be described: use one of pandas.offsets" % short(offset))
-    return {"type": name, "n": int(offset.n), "normalize": bool(offset.normalize), "options": writer.write_dict(options)}
+    trees = writer.write_dict(options)
+    return {"type": name, "n": int(offset.n), "normalize": bool(offset.normalize), "options": trees}
 
 
 def read_freq(reader: Reader, layout: Any) -> Any:
@@ -164,9 +174,7 @@ def read_index(reader: Reader, layout: Any, is_level: bool = False) -> Any:
             raise ValueError("a level of its index is too long")
         return index
     column = read_column(reader, layout["column"])
-    index = pandas.Index(column, dtype=column.dtype, name=name, copy=False, tupleize_cols=False)
-    if index.dtype != column.dtype:
-        raise ValueError("this version of pandas has no index of %s; use the same on both sides" % column.dtype)
+    index = unchanged(pandas.Index(column, dtype=column.dtype, name=name, copy=False, tupleize_cols=False), column)
     if layout.get("freq") is not None:
         # The public setter would compute all dates again, which is slow for business days.
         index._data._freq = read_freq(reader, layout["freq"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from . import arrays, times
 from .columns import (
-    pandas, read_array, read_column, read_freq, read_index, values_of, write_column, write_freq, write_index,
+    pandas, read_array, read_column, read_freq, read_index, unchanged, values_of, write_column, write_freq, write_index,
 )
 from .dtypes import numpy
 from .tags import Refused, expect, short, stand_in, tag
@@ -49,7 +49,7 @@ def finish(reader: Reader, table: Any, layout: Any) -> Any:
 def series_of(column: Any, index: Any) -> Any:
     if len(column) != len(index):
         raise ValueError("it has a column of %d items for %d rows" % (len(column), len(index)))
-    return pandas.Series(column, index, column.dtype, copy=False)
+    return unchanged(pandas.Series(column, index, column.dtype, copy=False), column)
 
 
 def is_matrix(frame: Any) -> bool:
@@ -88,7 +88,7 @@ def read_frame(reader: Reader, layout: Any) -> Any:
         return finish(reader, frame, layout)
     rows = pandas.RangeIndex(len(index))
     columns = [series_of(read_column(reader, column), rows) for column in expect(layout["data"], list)]
-    frame = pandas.DataFrame(dict(enumerate(columns)), copy=len(columns) > WIDE) if columns else pandas.DataFrame(index=rows)
+    frame = pandas.DataFrame(dict(enumerate(columns)), rows, copy=len(columns) > WIDE)
     frame.index, frame.columns = index, names
     return finish(reader, frame, layout)
 
@@ -114,9 +114,11 @@ def list_view(value: Any) -> Callable[[], Any] | None:
 
 def write_alone(kind: str, write: Callable[[Writer, Any], Any]) -> Callable[[Writer, Any], Any]:
     """Returns the writer for an index or a column that is not part of a table."""
-    return lambda writer, value: writer.bundle(
-        kind, lambda: write(writer, value), list_view(value), "%s of %d items" % (type(value).__name__, len(value))
-    )
+    def write_once(writer: Writer, value: Any) -> Tag:
+        preview = "%s of %d items" % (type(value).__name__, len(value))
+        return writer.bundle(kind, lambda: write(writer, value), list_view(value), preview)
+
+    return lambda writer, value: writer.mutable(value, write_once)
 
 
 def write_timestamp(writer: Writer, value: Any) -> Tag:
@@ -175,8 +177,7 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any] | None:
     if issubclass(cls, pandas.Index):
         return write_alone("index", write_index)
     if issubclass(cls, pandas.api.extensions.ExtensionArray):
-        write = write_alone("column", write_column)
-        return lambda writer, column: writer.mutable(column, write)
+        return write_alone("column", write_column)
     if issubclass(cls, pandas.offsets.BaseOffset):
         return write_offset
     return WRITERS.get(cls.__name__)

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 # The module for the classes of each package. Its function writer_for returns None for a class that it does not know.
 PACKAGES = {
-    **dict.fromkeys(("array", "collections", "decimal", "fractions", "ipaddress", "pathlib", "types", "uuid"), "stdlib"),
-    **dict.fromkeys(("datetime", "dateutil", "pytz", "zoneinfo"), "times"),
+    **dict.fromkeys("array collections decimal fractions ipaddress pathlib types uuid".split(), "stdlib"),
+    **dict.fromkeys("datetime dateutil pytz zoneinfo".split(), "times"),
     "numpy": "arrays",
     "pandas": "frames",
 }
@@ -23,7 +23,7 @@ PACKAGES = {
 KINDS = {
     "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
     "times": "date datetime time timedelta zone",
-    "classes": "attrs dataclass enum namedtuple pydantic",
+    "classes": "attrs dataclass enum namedtuple pydantic url",
     "arrays": "dtype masked ndarray objects scalar",
     "frames": "column frame index pandas series",
 }
@@ -43,9 +43,8 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         found = load(module).writer_for(cls) if module else None
         if found is not None:
             writers[cls] = found
-        else:  # not remembered, because programs create and replace their classes
-            found = load("classes").writer_for(cls)
-    return found
+    # Other classes are not remembered, because programs create and replace them.
+    return found or load("classes").writer_for(cls)
 
 
 def reader_for(kind: str) -> Callable[[Reader, Tag], Any]:

@@ -6,7 +6,6 @@ file begins with the header that follows from them."""
 from __future__ import annotations
 
 ALIGNMENT = 64  # of the data, in bytes
-MEDIA_TYPE = "application/x-npy"
 
 
 def header(descr: object, shape: tuple[int, ...], is_fortran: bool = False) -> bytes:

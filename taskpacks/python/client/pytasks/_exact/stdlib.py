@@ -6,7 +6,7 @@ import collections
 import sys
 import types
 
-from .tags import BINARY, expect, refuse, short, stand_in, tag
+from .tags import expect, refuse, short, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def write_array(writer: Writer, value: Any) -> Tag:
     if writer.fits(len(data)):
         made = writer.readable("array", "list", value.tolist())
     made.update(code=value.typecode, itemsize=value.itemsize, order=sys.byteorder)
-    return writer.store(made, [data], "value.bin", BINARY, "array of %d items" % len(value))
+    return writer.store(made, [data], "value.bin", "array of %d items" % len(value))
 
 
 def read_array(reader: Reader, made: Tag) -> Any:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 TAG = "$pytasks"
 INLINE = 1 << 20  # the most JSON that stays in a tree by default, in bytes
-BINARY = "application/octet-stream"
+RESERVED_KEYS = frozenset((TAG, "$file"))
 SCALARS = frozenset((type(None), bool, int, float, str))
 
 
@@ -66,6 +66,15 @@ def plain(tree: Any) -> Any:
     if type(tree) is list:
         return [inner if type(inner) in SCALARS else plain(inner) for inner in tree]
     return tree
+
+
+def is_unicode(text: str) -> bool:
+    """Reports whether a text has no surrogates, which JSON would join or replace."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def expect(value: Any, cls: type[T]) -> T:

@@ -13,8 +13,9 @@ import sys
 
 from .._files import File
 from .._json import JSONError
+from . import bulk
 from .npy import ALIGNMENT
-from .tags import BINARY, SCALARS, TAG, Refused, is_tag, plain, short, stand_in, tag
+from .tags import RESERVED_KEYS, SCALARS, TAG, Refused, is_tag, is_unicode, plain, short, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,8 +30,8 @@ OWN_FILES = 32  # how many parts of a value get a file of their own; a call may 
 MAX_DEPTH = 80  # of JSON; the cluster takes 100 levels, and requests and tags add a few
 MAX_INT = 1 << 14000  # Python converts at most 4300 digits, and takes quadratic time
 MAX_REPEATED = 1 << 30  # of the JSON of a tree with shared objects, which can grow exponentially, in bytes
+FEW = 24  # items; checking more of them in bulk is faster
 TAG_SIZE = 60  # about the bytes that a tag adds to its value
-RESERVED_KEYS = frozenset((TAG, "$file"))
 
 
 class Pack:
@@ -56,7 +57,7 @@ class Writer:
     def __init__(self, writer_for: WriterFor, inline: int, shared: dict[int, object]) -> None:
         """shared has the mutable objects that an earlier walk has met twice, by id."""
         self.writer_for, self.inline, self.shared = writer_for, inline, shared
-        self.small = inline // 32  # the most binary data that stays in its tag
+        self.small = inline // 64  # the most binary data that stays in its tag
         self.size = 0  # about the bytes of JSON so far
         self.files = 0  # how often the tree names a File
         self.depth = self.deepest = 0  # at least the levels of JSON
@@ -158,7 +159,7 @@ class Writer:
         """Returns the trees for the items of a container."""
         if type(items) is not list:
             items = list(items)
-        if len(items) > 8 and self.are_plain(items):
+        if len(items) > FEW and self.are_plain(items):
             return items
         trees: list[Any] = []
         try:
@@ -169,22 +170,16 @@ class Writer:
         return trees
 
     def are_plain(self, items: list[Any]) -> bool:
-        """Reports whether all items are numbers or all are texts that JSON has, without a loop in Python."""
-        if type(items[0]) not in SCALARS:
+        """Reports whether items need no tags, and counts them if so."""
+        measured = bulk.measure(items)
+        if measured is None:
             return False
-        types = set(map(type, items))
-        if types == {str}:
-            size = sum(map(len, items))
-            if size > 100 * len(items) or not (all(map(str.isascii, items)) or is_unicode("".join(items))):
-                return False
-            self.size += size + 3 * len(items)
-            return True
-        try:
-            if not types <= {int, float, bool} or not math.isfinite(sum(items, 0.0)):
-                return False
-        except OverflowError:
+        size, depth, containers = measured
+        if not (self.seen.keys().isdisjoint(containers) and self.shared.keys().isdisjoint(containers)):
             return False
-        self.size += 10 * len(items)
+        self.seen.update(containers)
+        self.size += size
+        self.deepest = max(self.deepest, self.depth + depth)
         return True
 
     def write_dict(self, mapping: dict[Any, Any]) -> Any:
@@ -202,6 +197,8 @@ class Writer:
 
     def values(self, mapping: dict[Any, Any]) -> dict[Any, Any]:
         """Returns the trees for the values of a dict, under the same keys."""
+        if len(mapping) > FEW and self.are_plain(list(mapping.values())):
+            return mapping
         trees = {}
         try:
             for key, value in mapping.items():
@@ -233,17 +230,17 @@ class Writer:
         """Reports whether binary data of this size stays in its tag. Only then a readable value is worth making."""
         return self.pack is None and size <= self.small and self.size <= self.inline
 
-    def store(self, made: Tag, parts: Sequence[Any], name: str, media_type: str, preview: str) -> Tag:
+    def store(self, made: Tag, parts: Sequence[Any], name: str, preview: str) -> Tag:
         """Adds binary data to a tag, and returns the tag. parts are buffers of bytes. The value of a stand-in becomes
         the preview, with the file if the data gets one."""
         size = sum(map(len, parts))
         if "as" in made:
             made["value"] = {"preview": preview}
-        if "as" not in made or self.fits(size):
+        if "as" not in made or size == 0 or self.fits(size):
             made["data"] = self.base64(b"".join(parts))
         elif self.pack is None and size > self.small and self.files < OWN_FILES:
             self.files += 1
-            made["value"] = {"preview": preview, "file": File._of_buffers(parts, name, media_type)}
+            made["value"] = {"preview": preview, "file": File._of_buffers(parts, name)}
         else:
             made["part"] = (self.pack or self.overflow).add(parts, size)
         return made
@@ -281,20 +278,11 @@ class Writer:
         else:
             made = stand_in(kind, "list", None)
         made["layout"] = layout
-        return self.store(made, pack.parts, kind + ".bin", BINARY, preview)
+        return self.store(made, pack.parts, kind + ".bin", preview)
 
     def needs_document(self) -> bool:
         too_many = self.files > OWN_FILES and bool(self.shared_tags)
         return self.size > self.inline or bool(self.overflow.parts) or self.deepest > MAX_DEPTH or too_many
-
-
-def is_unicode(text: str) -> bool:
-    """Reports whether a text has no surrogates, which JSON would join or replace."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def name_of_key(tree: Any) -> tuple[str, bool]:
@@ -366,14 +354,14 @@ def document(writer: Writer, tree: Any) -> Tag:
         return tag("file", len(files) - 1)
 
     text = json.dumps(tree, separators=(",", ":"), ensure_ascii=False, check_circular=False, default=refer)
-    file = File._of_buffers([text.encode()], "value.json", "application/json")
+    file = File._of_buffers([text.encode()], "value.json")
     made = stand_in("document", json_kind, {"preview": preview, "file": file})
     if has_items and type(tree) in (list, dict) and not is_tag(tree):
         made["truth"] = bool(tree)
     if files:
         made["files"] = files
     if writer.overflow.parts:
-        made["pack"] = File._of_buffers(writer.overflow.parts, "value.bin", "application/octet-stream")
+        made["pack"] = File._of_buffers(writer.overflow.parts, "value.bin")
     if '{"%s":' % TAG not in text:
         made["plain"] = True
     check_files(len(files) + 1 + ("pack" in made))
