@@ -56,7 +56,8 @@ def describe_error(pack, err, whose):
     try:
         from pytasks._exceptions import describe
 
-        described["exception"] = describe(err, described["message"])
+        if not isinstance(err, (PackError, ArgumentError, ResultError)):  # the caller's __main__ is another one
+            described["exception"] = describe(err, described["message"])
     except Exception:
         pass  # for example, the task has used up its memory; the caller still gets the rest
     if isinstance(err, Retry):

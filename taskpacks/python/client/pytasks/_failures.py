@@ -4,8 +4,8 @@ import os
 import re
 import reprlib
 
-from . import _runtime
-from ._exceptions import find_class
+from . import _own_errors, _runtime
+from ._exceptions import find_class, is_sent
 from ._json import loads
 from ._values import decode_typed
 
@@ -44,12 +44,13 @@ def explain_type(err, request):
 
 
 class TaskFailed(Exception):
-    """A task has failed. The error is also an instance of the built-in classes of the exception that its code
-    raised, with the same args and attributes, so that you can write "except ValueError".
+    """A task has failed. The error is also an instance of the classes of the exception that its code raised, as far
+    as this program has loaded them, with the same args and attributes. So you can write "except ValueError".
 
     id is the task's id, and reason says in one word what happened, such as "error" or "timeout". type
     is the name of the exception's class on the cluster, and traceback is the text of its traceback. url is
-    the address of the task's page on the dashboard.
+    the address of the task's page on the dashboard. If an exception of the program's own class has attributes with
+    these names, they are in the dict shadowed.
     """
 
     def __init__(self, task):
@@ -64,7 +65,7 @@ class TaskFailed(Exception):
         return self._message if self.args is self._args else Exception.__str__(self)  # programs may change args
 
     def __reduce__(self):
-        return failure_of, (self._task, self.url)
+        return failure_of, (self._task, vars(self)["url"])
 
 
 class RemoteTraceback(Exception):
@@ -80,48 +81,73 @@ OLD_NAMES = {"TimeoutError": "socket.timeout", "re.PatternError": "re.error"}
 classes = {}  # those that class_of has made, by name and bases
 
 
-def class_of(name, bases):
-    """Returns a subclass of TaskFailed and of the classes with the names in bases, as far as this program has them."""
+def class_of(name, bases, own=(), left_out=()):
+    """Returns a subclass of TaskFailed and of the classes with the names in bases, as far as this program has them. own
+    are further classes, and left_out the names of their attributes that have no value."""
     bases = [*bases, *(OLD_NAMES[base] for base in bases if base in OLD_NAMES)]
-    found = tuple(cls for cls in dict.fromkeys(map(find_class, bases)) if cls not in (None, Exception))
-    if (name, found) not in classes:
+    found = (*own, *(cls for cls in dict.fromkeys(map(find_class, bases)) if cls not in (None, Exception)))
+    if (name, found, left_out) not in classes:
+        body = {"__module__": "pytasks", **(_own_errors.namespace(left_out) if own else {})}
         made, usable = TaskFailed, []
         for base in found:
             try:
                 if not any(issubclass(other, base) for other in usable):
-                    made = type(name, (TaskFailed, *usable, base), {"__module__": "pytasks"})
+                    made = type(name, (TaskFailed, *usable, base), dict(body))
                     usable.append(base)
-            except TypeError:
-                pass  # this version of Python cannot combine the two
-        classes[name, found] = made
-    return classes[name, found]
+            except Exception:
+                pass  # this version of Python cannot combine the two, or the class refuses subclasses
+        classes[name, found, left_out] = made
+    return classes[name, found, left_out]
 
 
-def rebuild(task, name, described):
-    """Returns the exception of a task with its args and attributes. described is the description from _exceptions.py."""
-    bases, args = described["classes"], decode_typed(described["args"])
+def state_of(described):
+    """Returns the args and attributes in the description of an exception, and the names of the missing attributes."""
+    args, left_out = decode_typed(described["args"]), list(described.get("left_out", ()))
+    attributes = {key: decode_typed(value) for key, value in described.get("attributes", {}).items()}
+    for key, tree in described.get("exact", {}).items():
+        from ._exact import DecodeError, decode
+
+        try:
+            if key.isdigit():
+                args[int(key)] = decode(tree)
+            else:
+                attributes[key] = decode(tree)
+        except DecodeError:  # for example, this program lacks its class
+            left_out.append(key)
+    return args, attributes, tuple(key for key in left_out if is_sent(key, True) and not hasattr(Exception, key))
+
+
+def rebuild(task, name, described, with_own):
+    """Returns the exception of a task with its args and attributes. described is the description from _exceptions.py.
+    with_own says whether it may inherit from classes outside of the standard library."""
+    args, attributes, left_out = state_of(described)
     members = [
-        rebuild({**task, "error": member}, member["type"], member) for member in described.get("exceptions", ())
+        rebuild({**task, "error": member}, member["type"], member, with_own)
+        for member in described.get("exceptions", ())
     ]
-    cls = class_of(name, [base for base in bases if members or base != "ExceptionGroup"])
-    if members and hasattr(cls, "exceptions"):
+    own = tuple(filter(None, map(_own_errors.find_own, described.get("own", ())))) if with_own else ()
+    bases = [base for base in described["classes"] if members or base != "ExceptionGroup"]
+    cls = class_of(name, bases, own, left_out if own else ())
+    is_group = members and any(base.__name__ == "BaseExceptionGroup" for base in cls.__mro__)
+    if is_group:
         args = [args[0], members]
-        error = cls.__new__(cls, *args)
-        error.__init__(task)
-    else:
-        error = cls(task)
-        if members:  # before Python 3.11
-            error.exceptions = tuple(members)
+    error = _own_errors.allocate(cls, *(args if is_group else ()))
+    TaskFailed.__init__(error, task)
+    if members and not is_group:  # before Python 3.11
+        error.exceptions = tuple(members)
     error.args = args
     error._args = error.args
-    for key, value in described.get("attributes", {}).items():
+    for key, value in attributes.items():
         # The attributes of TaskFailed come first. Only the reason of a UnicodeError is built into Python.
-        is_taken = key in vars(error) or key.startswith("_") and key != "__notes__"
-        if not is_taken or key == "reason" and isinstance(error, UnicodeError):
+        if key == "reason" and isinstance(error, UnicodeError) and not own:
+            error.reason = value
+        elif is_sent(key, bool(own)) and key not in vars(error):
             try:
-                setattr(error, key, decode_typed(value))
+                setattr(error, key, value)
             except (AttributeError, TypeError):
                 pass  # the class computes it
+    if own:
+        _own_errors.keep_shadowed(error, own, attributes)
     return error
 
 
@@ -130,21 +156,23 @@ def failure_of(task, url):
     failure = task.get("error") or {}
     name = REASONS.get(task.get("reason")) or failure.get("type", "")
     error = None
-    if failure.get("exception") and task.get("reason") not in REASONS:
+    for with_own in (True, False) if failure.get("exception") and task.get("reason") not in REASONS else ():
         try:
-            error = rebuild(task, name, failure["exception"])
-        except (AttributeError, LookupError, TypeError, ValueError):
-            pass  # the code of a task can send anything
+            error = rebuild(task, name, failure["exception"], with_own)
+            break
+        except Exception:
+            pass  # the code of a task can send anything, and an own class may not work without its constructor
     if error is None:
         error = class_of(name, [] if name == "ExceptionGroup" or "." in name else [name])(task)
     error.url = url
-    if error.traceback:
-        error.__cause__ = RemoteTraceback(error.traceback)
+    if failure.get("traceback"):
+        error.__cause__ = RemoteTraceback(failure["traceback"])
     # Inside a task, leave out the address: it may only work on this machine, and people read the error
     # elsewhere. The node of `pytasks dev FILE` is gone by then.
     temporary = url.startswith(os.environ.get("_PYTASKS_TEMPORARY", "-") + "/")
-    if hasattr(error, "add_note") and not _runtime.current().id and not temporary:
-        error.add_note("See " + url)
+    if hasattr(Exception, "add_note") and not _runtime.current().id and not temporary:
+        notes = vars(error).get("__notes__")  # add_note would call the __getattr__ of an own class
+        error.__notes__ = [*(notes if isinstance(notes, list) else ()), "See " + url]
     return error
 
 

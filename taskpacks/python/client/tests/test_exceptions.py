@@ -1,6 +1,7 @@
 """Tests that the exception of a task arrives with its classes and attributes. They need no node."""
 
 import decimal
+import http
 import json
 import pathlib
 import pickle
@@ -32,7 +33,7 @@ def raised(code):
 class Declined(KeyError, ValueError):
     def __init__(self, card, *, code):
         super().__init__(card)
-        self.code, self.connection, self.id = code, object(), "mine"
+        self.code, self.connection = code, object()
 
 
 class Busy(OSError, ValueError):
@@ -55,20 +56,21 @@ class ExceptionsTest(unittest.TestCase):
             (ValueError("plain"), ""),
             (RuntimeError({1: {2}}, float("inf"), None, [frozenset()]), ""),
             (Declined("visa", code=51), "code"),
+            (Declined(decimal.Decimal("1.50"), code=http.HTTPStatus.GONE), "code"),
             (Busy(16, "busy"), "errno"),
         ]:
             once = sent(err)
             for got in once, sent(once), pickle.loads(pickle.dumps(once)):  # the second is through a nested task
                 with self.subTest(err=err):
-                    for cls in [TaskFailed] + [cls for cls in type(err).__mro__ if cls.__module__ != __name__]:
+                    for cls in [TaskFailed] + list(type(err).__mro__):
                         self.assertIsInstance(got, cls)
                     self.assertEqual((str(got), got.id, got.type), (str(err), "1", type(err).__name__))
                     for name in ["args"] + attributes.split():
                         self.assertEqual(getattr(got, name), getattr(err, name), name)
 
     def test_only_data(self):
-        got = sent(Declined(decimal.Decimal(1), code=51))
-        self.assertEqual(got.args, ("Decimal('1')",))
+        got = sent(Declined(len, code=51))
+        self.assertEqual(got.args, ("<built-in function len>",))
         self.assertFalse(hasattr(got, "connection"))
 
     def test_classes_with_another_meaning(self):
