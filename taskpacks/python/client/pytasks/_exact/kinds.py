@@ -44,7 +44,8 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         if found is not None:
             writers[cls] = found
     # Other classes are not remembered, because programs create and replace them.
-    return found or load("classes").writer_for(cls)
+    write: Callable[[Writer, Any], Any] = found or load("classes").writer_for(cls)
+    return write
 
 
 def reader_for(kind: str) -> Callable[[Reader, Tag], Any]:
