@@ -23,9 +23,14 @@ func program(t *testing.T, python string, nodes harness.Cluster, file string, ar
 	for _, p := range nodes {
 		addrs = append(addrs, p.URL)
 	}
+	bin := t.TempDir() // for pytasks.local
+	if err := os.Symlink(harness.Program(t), filepath.Join(bin, "pytasks")); err != nil {
+		t.Fatal(err)
+	}
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", file}, args...)...)
 	cmd.Dir = "testdata"
-	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "PYTASKS_BIN="+harness.Program(t),
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","),
+		"PATH="+bin+":"+os.Getenv("PATH"),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
 	return cmd
 }

@@ -27,7 +27,6 @@ from _pytasks_runner.pack import Pack, Script
 from _pytasks_runner.process import exit_process, keep_truncate_working
 from _pytasks_runner.worker import Worker
 from pytasks import _logs
-from pytasks._values import encode, to_json
 
 del sys.path[0]
 gc.freeze()
@@ -36,30 +35,6 @@ if "_PYTASKS_PYTHONPATH" in os.environ or "_PYTASKS_PYTHONUSERBASE" in os.enviro
     from pytasks._local_paths import add_paths
 
     add_paths()
-
-
-class WorkerWithCalls(Worker):
-    def run_request(self, request):
-        if request.get("runs_code"):
-            from _pytasks_runner.calls import CallTask
-
-            self.pack.tasks[request["task"]] = CallTask(self)
-        return super().run_request(request)
-
-    def error_frame(self, err, permanent=True):
-        if hasattr(err, "_pytasks_frame"):
-            return to_json({"error": err._pytasks_frame})
-        return super().error_frame(err, permanent)
-
-    def encode_result(self, result, continues=False):
-        if not hasattr(self, "calls"):
-            return super().encode_result(result, continues)
-        from _pytasks_runner.files import ResultFiles
-
-        files = ResultFiles(self.folder, continues)
-        text = encode(result, "result", files.send)
-        self.send(to_json({"files": files.paths})) if files.paths else None
-        return text
 
 
 def run_tests(pack, options):
@@ -102,7 +77,7 @@ def main(pack, worker):
 
 
 pack = Script(*sys.argv[2:5]) if sys.argv[4] else Pack(*sys.argv[2:4])
-worker = Worker(pack) if hasattr(Worker, "find_task") else WorkerWithCalls(pack)
+worker = Worker(pack)
 if __name__ == "__main__":
     try:
         status = main(pack, worker)

@@ -73,8 +73,9 @@ class Process:
         self.worker, self.observer = worker, Observer()
         self.tasks = 0
         self.is_initialized = False
-        self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have been applied
-        self.own: set[Tuple[int, str]] = set()  # what the initializer has assigned: the id of the module, and the name
+        self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
+        self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
+        self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
 
     def prepare(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
@@ -82,46 +83,58 @@ class Process:
         if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
             self.worker.process.retire("it has run max_tasks_per_child tasks")
         if not self.is_initialized:
+            notes["started"] = [str(os.getpid())]
             inherit(setup.settings)
         changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
         if changed and setup.variables is not None:
-            state = unpack(setup.variables, notes)[-1]
-            for name, value in state.pop("", {}).items():  # the environment
-                if ("", name) in changed and not self.is_own("", name):
-                    os.environ.pop(name, None)
-                    os.environ.update({} if value is None else {name: value})
-            _program.apply({
-                module: {
-                    name: value for name, value in values.items()
-                    if (module, name) in changed and not self.is_own(module, name)
-                }
-                for module, values in state.items()
-            })
+            self.apply(unpack(setup.variables, notes)[-1], changed)
             self.digests.update(setup.digests)
-        if not self.is_initialized and setup.initializer is not None:
-            function, *args = unpack(setup.initializer, notes)
-            self.initialize(function, args)
-        self.is_initialized = True
+        if not self.is_initialized:
+            initializer = unpack(setup.initializer, notes) if setup.initializer is not None else None
+            self.before = {id(scope): dict(scope) for scope in self.scopes()}
+            if initializer is not None:
+                initialize(*initializer)
+                self.own = self.assigned()
+            self.is_initialized = True
 
-    def is_own(self, module: str, name: str) -> bool:
-        return bool(self.own) and (id(_program.module_for(module) if module else os.environ), name) in self.own
+    def scopes(self) -> List[Any]:
+        """Returns the environment, and the variables of each module of the program."""
+        scopes = [getattr(module, "__dict__", {}) for module in list(sys.modules.values())]
+        return [os.environ, *(scope for scope in scopes if self.worker.pack.modules.contains(scope.get("__file__")))]
 
-    def initialize(self, function: Any, args: List[Any]) -> None:
-        """Runs the initializer, and notes which variables it assigns. The caller's values must not replace those."""
-        import tempfile
+    def assigned(self) -> set[Tuple[int, str]]:
+        """Returns the variables that the initializer or calls have assigned: the id of the scope, and the name."""
+        return {
+            (id(scope), name) for scope in self.scopes() for old in [self.before.get(id(scope), scope)]
+            for name, value in list(scope.items())
+            if (old.get(name) != value if scope is os.environ else old.get(name, old) is not value)
+        }
 
-        contains = self.worker.pack.modules.contains
-        modules = [module for module in list(sys.modules.values()) if contains(getattr(module, "__file__", None))]
-        before, environment = [dict(vars(module)) for module in modules], dict(os.environ)
-        # The temporary folder of a call is emptied after it, but the files of an initializer must last.
-        usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(dir=os.environ.get("HOME"))
-        try:
-            function(*args)
-        finally:
-            tempfile.tempdir = usual
-        for module, old in zip(modules, before):
-            self.own.update((id(module), name) for name, new in vars(module).items() if old.get(name, old) is not new)
-        self.own.update((id(os.environ), name) for name, new in os.environ.items() if environment.get(name) != new)
+    def apply(self, state: Dict[str, Dict[str, Any]], changed: set[Tuple[str, str]]) -> None:
+        """Sets the variables that the caller has changed, except those of the initializer. A variable that comes only
+        now, with another function, does not replace what calls have assigned. The module "" is the environment."""
+        assigned = self.assigned() if self.before else set()
+        for module, values in state.items():
+            scope = id(getattr(_program.module_for(module), "__dict__", None) if module else os.environ)
+            for name in list(values):
+                kept = self.own if (module, name) in self.digests else assigned
+                if (module, name) not in changed or (scope, name) in kept:
+                    del values[name]
+        for name, value in state.pop("", {}).items():
+            os.environ.pop(name, None)
+            os.environ.update({} if value is None else {name: value})
+        _program.apply(state)
+
+
+def initialize(function: Any, *args: Any) -> None:
+    """Runs an initializer. The temporary folder of a call is emptied after it, but these files must last."""
+    import tempfile
+
+    usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(dir=os.environ.get("HOME"))
+    try:
+        function(*args)
+    finally:
+        tempfile.tempdir = usual
 
 
 def inherit(settings: Dict[str, Any]) -> None:
@@ -183,7 +196,7 @@ class Batch:
                 self.worker.process.retire("its initializer has failed")
             values += [self.failure(err, is_fatal=not isinstance(err, Incompatible))] * len(request.calls)
             return 0.0
-        generators = Generators(request.setup.digests) if self.process.tasks == 1 else None
+        generators = Generators() if self.process.tasks == 1 else None
         began = time.monotonic()
         end = began + (request.seconds or float("inf"))
         for arguments in request.calls:

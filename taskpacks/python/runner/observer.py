@@ -9,9 +9,7 @@ import os
 import pickle
 import sys
 import types
-from typing import Any, Callable, Dict, Iterable, List, Tuple
-
-from pytasks._program import module_for
+from typing import Any, Callable, Dict, List, Tuple
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
 MAX_MISSING = 50
@@ -94,14 +92,12 @@ class Generators:
     """The global generators of random numbers, before the first calls of a worker. If the program has seeded one, every
     worker has the same stream."""
 
-    def __init__(self, variables: Iterable[Tuple[str, str]]) -> None:
-        """variables are the modules and names of the globals that the calls use."""
+    def __init__(self) -> None:
         found = {
             "random": getattr(sys.modules.get("random"), "_inst", None),
             "numpy.random": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
-            **{name: getattr(module_for(module), name, None) for module, name in variables if module},
         }
-        self.generators = {name: value for name, value in found.items() if is_generator(value)}
+        self.generators = {name: value for name, value in found.items() if value is not None}
         self.before = {name: state_of(value) for name, value in self.generators.items()}
 
     def used(self, pack: Any) -> List[str]:
@@ -115,12 +111,6 @@ class Generators:
                     if isinstance(function, types.FunctionType) and "seed" in function.__code__.co_names:
                         return []
         return ["%s %s" % (name, self.before[name]) for name in used]
-
-
-def is_generator(value: object) -> bool:
-    return (type(value).__module__.partition(".")[0], type(value).__name__) in (
-        ("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator")
-    )
 
 
 def state_of(generator: object) -> str:

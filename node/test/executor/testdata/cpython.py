@@ -27,11 +27,11 @@ EXCLUDED = {
     "test_shutdown_deadlock_pickle": "it reads the private attribute _executor_manager_thread",
     "test_shutdown_no_wait": PROCESSES,
 }
-AT_LEAST = 44  # so many tests must run; otherwise their names have changed
+AT_LEAST = 45  # so many tests must run; otherwise their names have changed
 
 # Some tests start a program that imports the executor from concurrent.futures by its name.
 PRELUDE = """import sys; sys.path.insert(0, %r)
-import atexit, concurrent.futures, multiprocessing, pytasks
+import concurrent.futures, multiprocessing, pytasks
 class OnCluster:
     def __new__(cls, *args, **kwargs):
         return pytasks.Executor(*args, **kwargs)
@@ -44,6 +44,7 @@ class OnCluster(pytasks.Executor):
 
 
 def main():
+    theirs.support.verbose = 0
     run_program = theirs.assert_python_ok
     theirs.assert_python_ok = lambda flag, code: run_program("-B", flag, PRELUDE + code)
     # mp_context has no effect, so one of the three start methods is enough.
@@ -59,10 +60,10 @@ def main():
                     left_out.append("%s: %s" % (test, why))
                 else:
                     tests.append(cls(test))
-    assert issubclass(OnCluster, concurrent.futures.Executor)
     result = unittest.TestResult()
-    for test in tests:
-        test.run(result)
+    groups = [[test for test in tests if ("Wait" in test.id()) == waits] for waits in (True, False)]
+    with concurrent.futures.ThreadPoolExecutor() as threads:  # the tests of wait mostly sleep
+        list(threads.map(lambda group: [test.run(result) for test in group], groups))
     for test, text in result.errors + result.failures + result.skipped:
         print("FAIL", test.id(), text)
     passed = len(tests) - len(result.errors + result.failures + result.skipped)

@@ -145,13 +145,23 @@ class ExecutorTest(unittest.TestCase):
         self.assertEqual([future.result() for future in futures], [10, 2, 15, 3, 5, 1])
 
     def test_globals_are_not_copied_for_each_call(self):
-        pool, local = self.pool(1), random.Random(1)
-        got = [*pool.map(draw, range(10)), *pool.map(lambda _: generator.random(), range(10))]
-        self.assertEqual(got, [local.random() for _ in got])
+        for function in draw, lambda _: generator.random():
+            pool, local = self.pool(1), random.Random(1)
+            got = [*pool.map(function, range(10)), pool.submit(function, 0).result()]
+            self.assertEqual(got, [local.random() for _ in got])
+
+    def test_state_of_the_only_worker_is_lost(self):
+        pool = self.pool(1)
+        pool.submit(start, "a").result()
+        self.assertEqual(pool.submit(started).result()[0], "a")
+        pool.submit(exec, "import pytasks; pytasks._runtime.runtime.process.retire('as if it were idle')").result()
+        with self.assertWarnsRegex(RuntimeWarning, "another process"):
+            self.assertIsNone(pool.submit(started).result()[0])
 
     def test_same_random_numbers_in_two_workers(self):
-        with self.assertWarnsRegex(RuntimeWarning, "same random numbers from generator"):
-            list(self.pool(1, max_tasks_per_child=1).map(draw, range(2)))
+        pool = self.pool(1, initializer=exec, initargs=["import random; random.seed(1)"], max_tasks_per_child=1)
+        with self.assertWarnsRegex(RuntimeWarning, "same random numbers from random,"):
+            list(pool.map(lambda _: random.random(), range(2)))
 
     def test_closures_and_local_classes(self):
         class Local:

@@ -26,7 +26,8 @@ class ProgramTest(unittest.TestCase):
         )
 
     def check(self, code, want):
-        self.assertEqual(self.start(code).communicate(), (want, ""))
+        out, err = self.start(code).communicate()
+        self.assertEqual((out, err), (want, ""), err)
 
     def test_the_end_waits_for_calls_that_were_not_sent_yet(self):
         self.check("pytasks.Executor(1).map(print, range(5))", "0\n1\n2\n3\n4\n")

@@ -12,7 +12,7 @@ from pytasks._schedules import Schedules
 SECTIONS = {
     "Tasks": ["task"],
     "Calls": ["TaskFuture", "TaskMap", "TaskItems", "File"],
-    "Pools": ["Executor"],
+    "Pools": ["Executor", "Pool", "joblib_backend"],
     "Clusters": ["connect", "cluster", "Cluster", "local", "LocalCluster"],
     "Workflows": ["workflow", "Workflow", "Step", "item"],
     "In a running task": ["current", "Call", "progress"],
@@ -20,7 +20,7 @@ SECTIONS = {
 }
 OTHER_NAMES = {"TaskTimeout", "TaskCancelled"}  # TaskStopped describes them
 HELPERS = {"TYPE_CHECKING", "protect_package"}  # of __init__.py
-CONSTRUCTED = {"Cluster", "Executor", "File", "Retry"}  # programs get the objects of other classes from the package
+CONSTRUCTED = {"Cluster", "Executor", "File", "Pool", "Retry"}  # programs get the objects of other classes from the package
 
 # Members that only the package itself uses.
 INTERNAL = {

@@ -26,6 +26,8 @@ TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
     from ._cluster import Cluster as Cluster, cluster as cluster, connect as connect
     from ._executor.executor import Executor as Executor
+    from ._executor.joblib_backend import joblib_backend as joblib_backend
+    from ._executor.pool import Pool as Pool
     from ._failures import ClusterError as ClusterError, TaskFailed as TaskFailed
     from ._files import File as File
     from ._future import TaskFuture as TaskFuture
@@ -49,7 +51,9 @@ _LATER = {  # what __getattr__ loads, and from which module
     "Cluster": "_cluster",
     "cluster": "_cluster",
     "connect": "_cluster",
-    "Executor": "_executor.executor",  # not in __all__, where it would hide that of concurrent.futures
+    "Executor": "_executor.executor",  # these two are not in __all__, where they would hide the standard ones
+    "Pool": "_executor.pool",
+    "joblib_backend": "_executor.joblib_backend",
     "ClusterError": "_failures",
     "TaskFailed": "_failures",
     "File": "_files",

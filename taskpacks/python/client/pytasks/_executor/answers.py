@@ -44,8 +44,10 @@ def crash_in(error: BaseException, name: str) -> Optional[BrokenProcessPool]:
 class Reader:
     """Reads the answers for one session."""
 
-    def __init__(self, wrap: Wrap) -> None:
-        self.wrap = wrap
+    def __init__(self, wrap: Wrap, needs_one_worker: Callable[[], bool]) -> None:
+        """needs_one_worker reports whether the program may rely on all calls running in the same process."""
+        self.wrap, self.needs_one_worker = wrap, needs_one_worker
+        self.workers = 0  # how many have started
         self.warned: Set[Any] = set()
         self.streams: Set[str] = set()  # the generators that workers have used, with their first states
 
@@ -83,10 +85,17 @@ class Reader:
     def warn(self, notes: Dict[str, List[str]], name: str) -> None:
         """Tells the program, once, about each reason why results may differ from local ones."""
         for difference in notes.get("versions", ()):
-            if self.is_new(difference):
+            if self.is_new(difference) and not difference.startswith("cloudpickle "):  # it either loads or fails
                 warnings.warn(difference + ": its objects may be read wrongly, and results may differ", RuntimeWarning)
         if notes.get("written") and self.is_new(("written", name)):
             _written.warn(notes["written"], name)
+        self.workers += "started" in notes
+        if "started" in notes and self.workers > 1 and self.needs_one_worker() and self.is_new("worker"):
+            warnings.warn(
+                "%s ran in another process than the calls before it, although there is one worker at a time, so it did"
+                " not see their changes to global variables: pass state as arguments, or set it in an initializer"
+                % name, RuntimeWarning
+            )
         for stream in notes.get("streams", ()):
             generator = stream.rpartition(" ")[0]
             if stream in self.streams and self.is_new(generator):

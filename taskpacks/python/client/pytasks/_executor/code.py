@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dis
 import hashlib
 import logging
 import sys
 import threading
+import types
 import warnings
 from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 
@@ -59,6 +61,7 @@ class CodeTracker:
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
         self.variables: Dict[Name, Variable] = {}
         self.unsent = initializer
+        self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
 
@@ -68,6 +71,15 @@ class CodeTracker:
     def has(self, obj: Any) -> bool:
         key = key_of(obj)
         return key in self.objects and (self.objects[key] is obj or "<" in key[1])
+
+    def has_state(self) -> bool:
+        """Reports whether a call may leave something in the global variables for the next one."""
+        variables = [variable.value for variable in self.variables.values()]
+        codes = [obj.__code__ for obj in list(self.objects.values()) if isinstance(obj, types.FunctionType)]
+        return any(type(value) in (list, dict, set) or hasattr(value, "__dict__") for value in variables) or any(
+            step.opname == "STORE_GLOBAL" for code in codes if code is not self.initializer_code
+            for step in dis.get_instructions(code)
+        )
 
     def add(self, named: Iterable[Any]) -> None:
         self.objects.update({key_of(obj): obj for obj in named if not self.has(obj)})

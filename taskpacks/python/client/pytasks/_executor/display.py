@@ -20,12 +20,12 @@ def name_of(function: Any) -> str:
     while isinstance(function, functools.partial):
         function = function.func
     name = getattr(function, "__qualname__", None) or getattr(function, "__name__", None)
-    return name if isinstance(name, str) else type(function).__qualname__
+    return (name if isinstance(name, str) else type(function).__qualname__).rpartition("<locals>.")[2]
 
 
 def type_name(name: str) -> str:
     """Returns what a name becomes in the type of a task."""
-    return re.sub(r"[^\w.<>]", "_", name.rpartition("<locals>.")[2]).encode()[-MAX_NAME:].decode(errors="ignore") or "_"
+    return re.sub(r"[^\w.<>]", "_", name).encode()[-MAX_NAME:].decode(errors="ignore") or "_"
 
 
 def preview_arguments(values: Sequence[Any], keywords: Sequence[str] = ()) -> str:

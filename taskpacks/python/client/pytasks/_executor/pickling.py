@@ -21,6 +21,7 @@ MAX_APART = 16  # how many values of a parcel, and how many buffers, can have a 
 MAX_BUNDLE = 256 << 20  # of a file that has several buffers, in bytes
 ALIGNMENT = 64  # of the buffers in such a file, in bytes
 SHORT = 256  # the longest text that is_atom accepts
+SHORT_TUPLE = 8
 ATOMS = frozenset([type(None), bool, int, float, complex])
 SINGLETON_TYPES = (type(None), type(...), type(NotImplemented))  # pickle knows them, although they have no name
 PYTHON = "%s %d.%d" % (sys.implementation.name, *sys.version_info[:2])
@@ -54,6 +55,8 @@ class NeedsCode(Exception):
 
 def is_atom(value: object) -> bool:
     """Reports whether a value is small, cannot change, and needs no code."""
+    if type(value) is tuple:
+        return len(value) <= SHORT_TUPLE and all(type(item) is not tuple and is_atom(item) for item in value)
     return type(value) in ATOMS or (type(value) is str or type(value) is bytes) and len(value) <= SHORT
 
 

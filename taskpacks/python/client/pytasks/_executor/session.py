@@ -65,8 +65,10 @@ class Session:
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child
         )
+        is_single = max_workers == 1 and max_tasks_per_child is None
+        reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False)
         self.dispatcher = dispatch.Dispatcher(
-            chosen, self.store, Reader(wrap), self.workers, max_workers and int(max_workers),
+            chosen, self.store, reader, self.workers, max_workers and int(max_workers),
             {"timeout": NO_TIMEOUT, **given}, breaks,
         )
         dispatch.wait_at_exit()
