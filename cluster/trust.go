@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/rpc"
 	"pytasks/cluster/secret"
 )
 
@@ -34,7 +35,7 @@ func (c *Cluster) secureAccepted(conn net.Conn) (net.Conn, string, error) {
 	if c.cfg.Identity == nil {
 		return conn, "", nil
 	}
-	secure := tls.Server(conn, c.cfg.Identity.Server())
+	secure := tls.Server(rpc.BelowTLS(conn), c.cfg.Identity.Server())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
 		return nil, "", err
 	}
@@ -48,7 +49,7 @@ func (c *Cluster) secureDialled(conn net.Conn, expect string) (net.Conn, error) 
 	if c.cfg.Identity == nil {
 		return conn, nil
 	}
-	secure := tls.Client(conn, c.cfg.Identity.Client())
+	secure := tls.Client(rpc.BelowTLS(conn), c.cfg.Identity.Client())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
 		if otherCluster(err) {
 			c.warnings.authFailed("dials", conn.RemoteAddr().String()+": "+err.Error())

@@ -10,6 +10,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"pytasks/cluster/rpc"
 )
 
 const (
@@ -17,7 +19,7 @@ const (
 	methodKeep = "blob.keep" // digest, size -> nothing; the called node fetches the blob from the caller
 
 	// chunk is how many bytes one call transfers.
-	chunk = 1 << 20
+	chunk = rpc.ChunkSize
 	// replicateTimeout limits the transfers that continue after Replicate has returned, together with
 	// a second for every replicateRate bytes.
 	replicateTimeout, replicateRate = time.Minute, 4 << 20
@@ -156,6 +158,7 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 		if _, err := w.Write(got); err != nil {
 			return err
 		}
+		rpc.Recycle(got)
 	}
 	return w.commit(d)
 }
@@ -209,7 +212,7 @@ func (r *Replicator) Replicate(
 	return errors.Join(errs...)
 }
 
-func (r *Replicator) handleRead(_ context.Context, _ string, body []byte) ([]byte, error) {
+func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	d, offset, err := decodeRequest(body)
 	if err != nil {
 		return nil, err
@@ -222,10 +225,10 @@ func (r *Replicator) handleRead(_ context.Context, _ string, body []byte) ([]byt
 		return nil, err
 	}
 	defer f.Close()
-	buf := make([]byte, chunk)
+	buf := rpc.Borrow(ctx)[:chunk]
 	n, err := f.ReadAt(buf, offset)
 	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("read blob: %w", err)
+		return buf[:0], fmt.Errorf("read blob: %w", err)
 	}
 	return buf[:n], nil
 }

@@ -95,7 +95,11 @@ func (r *frameReader) next() (kind byte, id uint32, payload []byte, err error) {
 	if size == 0 {
 		return kind, id, nil, nil
 	}
-	payload = make([]byte, min(size, initialBuffer))
+	if kind == kindResponse && size == ChunkSize {
+		payload = newChunk()
+	} else {
+		payload = make([]byte, min(size, initialBuffer))
+	}
 	for read := 0; ; {
 		end := min(len(payload), read+readStep)
 		if _, err = io.ReadFull(r.buf, payload[read:end]); err != nil {
@@ -138,6 +142,7 @@ const (
 // no goroutine switch, and a busy connection needs few system calls.
 type frameWriter struct {
 	conn    net.Conn
+	below   *gatherer // nil without TLS
 	timeout time.Duration
 	wrote   atomic.Int64 // unix nanoseconds of the last write
 
@@ -150,7 +155,7 @@ type frameWriter struct {
 }
 
 func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
-	w := &frameWriter{conn: conn, timeout: timeout}
+	w := &frameWriter{conn: conn, below: gathererOf(conn), timeout: timeout}
 	w.room.L = &w.mu
 	return w
 }
@@ -158,7 +163,12 @@ func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
 // send queues a frame and makes sure that it gets written. An error means that no byte of it was
 // sent.
 func (w *frameWriter) send(kind byte, id uint32, body []byte) error {
-	return w.add(func(b []byte) []byte { return appendFrame(b, kind, id, body) })
+	return w.add(func(b []byte) []byte {
+		if need := len(b) + headerSize + len(body); len(body) == ChunkSize && need > cap(b) && need <= len(chunkBuffer{}) {
+			b = append(newChunk()[:0], b...)
+		}
+		return appendFrame(b, kind, id, body)
+	})
 }
 
 // sendPair sends a frame with a payload of two parts.
@@ -203,6 +213,8 @@ func (w *frameWriter) drain(rounds int) {
 		w.mu.Lock()
 		if cap(out) <= maxKeptBuffer {
 			w.spare = out
+		} else {
+			Recycle(out)
 		}
 		if err != nil && w.err == nil {
 			w.err = err
@@ -221,13 +233,20 @@ func (w *frameWriter) write(out []byte) error {
 		if err := w.conn.SetWriteDeadline(now.Add(w.timeout)); err != nil {
 			return err
 		}
-		n, err := w.conn.Write(out[:min(len(out), writeStep)])
+		n, err := w.writeStep(out[:min(len(out), writeStep)])
 		if err != nil {
 			return err
 		}
 		out = out[n:]
 	}
 	return nil
+}
+
+func (w *frameWriter) writeStep(part []byte) (int, error) {
+	if w.below == nil || len(part) < minGathered {
+		return w.conn.Write(part)
+	}
+	return w.below.gather(w.conn, part)
 }
 
 // fail closes the connection. Later sends return err.

@@ -18,6 +18,7 @@ type server struct {
 	handle Handler
 	out    *frameWriter
 	used   bool // a frame has arrived
+	loans  loans
 
 	mu      sync.Mutex
 	running map[uint32]context.CancelFunc // guarded by mu; by request id
@@ -31,7 +32,7 @@ func Serve(ctx context.Context, conn net.Conn, r *bufio.Reader, keepalive time.D
 ) {
 	silence := silentPeriods * keepalive
 	s := &server{handle: handle, out: newFrameWriter(conn, silence), running: make(map[uint32]context.CancelFunc)}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, loansKey{}, &s.loans))
 	var handlers sync.WaitGroup
 	handlers.Go(func() { s.out.keepAlive(keepalive, ctx.Done()) })
 	err = s.read(ctx, newFrameReader(conn, r, silence), &handlers)
@@ -87,6 +88,7 @@ func (s *server) startRequest(ctx context.Context, id uint32) (context.Context, 
 // answer handles one request. conn is the context of the connection.
 func (s *server) answer(conn, request context.Context, id uint32, method, body []byte) {
 	result, err := s.handle(request, method, body)
+	defer s.loans.settle(result)
 	s.mu.Lock()
 	cancel := s.running[id]
 	delete(s.running, id)
