@@ -1,1 +1,0 @@
-"""Subpackages are part of the client."""
