@@ -198,7 +198,11 @@ var commands = [...]command{
 	24: { // lets a user refer to a file that they have uploaded
 		level: Level2, sender: user, visible: true, apply: handle((*Command).GetFilePut, (*applier).filePut),
 		action: "file.upload", class: auditTasks, describe: func(_ *applier, c *Command, _ *Outcome) auditSubject {
-			return auditSubject{target: hex.EncodeToString(c.GetFilePut().Blob.GetDigest())}
+			subject := auditSubject{target: hex.EncodeToString(c.GetFilePut().Blob.GetDigest())}
+			if c.GetFilePut().End {
+				subject.detail = "ended early"
+			}
+			return subject
 		},
 	},
 	25: { // starts a workflow

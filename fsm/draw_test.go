@@ -134,8 +134,10 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		if m.level < Level2 {
 			return drawRaise(rt)
 		}
-		return filePut(rapid.SampledFrom([]*Blob{blobOf("a", 700), blobOf("d", 0), {Digest: []byte("short")}, nil}).Draw(rt, "upload"),
+		c := filePut(rapid.SampledFrom([]*Blob{blobOf("a", 700), blobOf("d", 0), {Digest: []byte("short")}, nil}).Draw(rt, "upload"),
 			rapid.Int64Range(0, 600).Draw(rt, "keep"))
+		c.GetFilePut().End = m.level >= Level3 && rapid.IntRange(0, 3).Draw(rt, "end") == 0
+		return c
 	case 30, 31, 32:
 		if m.level < Level2 {
 			return drawRaise(rt)
@@ -328,6 +330,7 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 	}
 	n.Priority = rapid.Uint32Range(0, MaxPriority+1).Draw(rt, "priority")
 	n.Where = rapid.SampledFrom([]string{"", "", "", "", "zone=eu", "", "gpu=yes,zone=eu", "zone=us", "", "", "", "zone=,x", "", "b=1,a=1"}).Draw(rt, "where")
+	n.Tagged = m.level >= Level3 && rapid.Bool().Draw(rt, "tagged")
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")
 	n.EtaMs = rapid.SampledFrom([]int64{0, 0, 0, m.clock() + 700, m.clock() - 100}).Draw(rt, "eta")

@@ -31,7 +31,7 @@ func goldenCommands() []*Command {
 		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1}, Files: []*File{plot},
 		Limit:   &Limit{Key: "customer-42", Running: 3, Rate: &Rate{Tasks: 10, PerMs: 60000}},
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
-		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true},
+		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
 	}
 	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
@@ -66,7 +66,7 @@ func goldenCommands() []*Command {
 		{Kind: &Command_NodeDrain{&NodeDrain{NodeBoot: at, Draining: true, UntilResumed: true, TimeoutMs: 30000, Force: true}}},
 		{Kind: &Command_PackPut{&PackPut{
 			Name: "test", Release: "1.0+3fa9c1e2b4d5", Version: "1.0", Digest: bytes.Repeat([]byte{0x3f}, 32), Size: 4096,
-			Kind: "python", Info: []byte(`{}`), Script: true,
+			Kind: "python", Info: []byte(`{}`), Script: true, Unlisted: true,
 		}}},
 		{Kind: &Command_PackUse{&PackUse{Name: "test", Release: "1.0+3fa9c1e2b4d5"}}},
 		{Kind: &Command_PackRemove{&PackRemove{Name: "test", Release: "1.0+3fa9c1e2b4d5", Force: true, Limit: 1000, Resume: true}}},
@@ -123,11 +123,11 @@ func goldenCommands() []*Command {
 				Count: 9, AfterIndex: 805, AfterPosition: 1,
 			}},
 		}}}},
-		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000}}},
+		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000, End: true}}},
 		{Actor: root, Kind: &Command_SchedulePut{&SchedulePut{
 			Name: "nightly", Owner: "ann", Paused: true, Version: 44, NextMs: 1700000600000, Plan: &SchedulePlan{
 				Workflow: []byte(`{}`), Cron: "0 3 * * *", Timezone: "Europe/Berlin", AtMs: 1700000500000, Missed: MissedAll, Overlap: OverlapForbid,
-				Task: []byte(`{"type":"test.add"}`), Pack: "test",
+				Task: []byte(`{"type":"test.add"}`), Pack: "test", Tagged: true,
 			},
 		}}},
 		{Actor: root, Kind: &Command_ScheduleRemove{&ScheduleRemove{Name: "nightly", Version: 44}}},
@@ -194,7 +194,7 @@ func TestGoldenBefore(t *testing.T) {
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
 			n.Release, n.ArgsBlob, n.Where, n.Resources, n.Files = "", nil, "", nil, nil
-			n.Expires, n.Deadline, n.Limit, n.Cache, n.Retry.On = nil, nil, nil, nil, nil
+			n.Expires, n.Deadline, n.Limit, n.Cache, n.Retry.On, n.Tagged = nil, nil, nil, nil, nil, false
 		},
 		"finish": func(c *Command) {
 			f := c.GetFinish()
@@ -205,7 +205,7 @@ func TestGoldenBefore(t *testing.T) {
 			s := c.GetWorkflowStart().Steps[0]
 			s.Step.Cache, s.Step.Reuse = nil, nil
 			s.Task = proto.CloneOf(goldenCommands()[0].GetSubmit().Tasks[0]) // "submit" has changed the shared one
-			s.Task.Cache.SameOptions = false
+			s.Task.Cache.SameOptions, s.Task.Tagged = false, false
 		},
 		"step_run": func(c *Command) {
 			r := c.GetStepRun()
@@ -217,10 +217,12 @@ func TestGoldenBefore(t *testing.T) {
 			r := c.GetWebhookAck().Progress.Retries[0]
 			r.Count, r.AfterIndex, r.AfterPosition = 0, 0, 0
 		},
-		"node_up":    func(c *Command) { n := c.GetNodeUp(); n.Labels, n.Isolation, n.Resources = nil, nil, nil },
-		"node_drain": func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
-		"pack_put":   func(c *Command) { c.GetPackPut().Script = false },
-		"user_put":   func(c *Command) { c.GetUserPut().Restore = false },
+		"node_up":      func(c *Command) { n := c.GetNodeUp(); n.Labels, n.Isolation, n.Resources = nil, nil, nil },
+		"node_drain":   func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
+		"pack_put":     func(c *Command) { p := c.GetPackPut(); p.Script, p.Unlisted = false, false },
+		"schedule_put": func(c *Command) { c.GetSchedulePut().Plan.Tagged = false },
+		"file_put":     func(c *Command) { c.GetFilePut().End = false },
+		"user_put":     func(c *Command) { c.GetUserPut().Restore = false },
 		"purge": func(c *Command) {
 			p := c.GetPurge()
 			p.AuditBeforeMs, p.MaxAuditBytes, p.MaxKeys, p.MaxKeyBytes, p.MaxFileBytes = 0, 0, 0, 0, 0

@@ -19,6 +19,10 @@ func (m *model) filePut(c *FilePut) *Outcome {
 		return &Outcome{Code: Code_INVALID}
 	}
 	key := [2]string{string(c.Blob.Digest), m.sub}
+	if c.End {
+		delete(m.uploads, key)
+		return &Outcome{}
+	}
 	m.uploads[key] = [2]int64{c.Blob.Size, max(m.uploads[key][1], m.now+c.KeepMs)}
 	return &Outcome{}
 }

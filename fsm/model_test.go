@@ -327,7 +327,7 @@ func (m *model) newTask(n *NewTask) *Task {
 	t := &Task{
 		Key: n.Key, CustomId: n.CustomId, Type: n.Type, Args: n.Args, Priority: min(n.Priority, 9), Retry: n.Retry, Tags: n.Tags,
 		TimeoutMs: n.TimeoutMs, CreatedMs: m.clock(), DueMs: n.EtaMs, Order: m.order, Release: n.Release, ArgsBlob: n.ArgsBlob,
-		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit,
+		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit, Tagged: n.Tagged,
 	}
 	if m.level >= Level2 {
 		t.OwnerEpoch = m.users[m.sub].GetEpoch()
@@ -427,6 +427,11 @@ func (m *model) finish(c *Finish) *Outcome {
 		if c.WantsRetry && t.Retry == nil && m.level >= Level3 {
 			attempts = 10
 		}
+		defer func() {
+			if t.Status == Status_FAILURE && m.level >= Level3 {
+				t.ResultFiles = c.Files
+			}
+		}()
 		if c.Permanent || t.Failures >= attempts {
 			t.Status, t.Error, t.Reason = Status_FAILURE, c.Error, c.Reason
 			if c.WantsRetry && !c.Permanent {

@@ -245,6 +245,9 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target, a.Detail = k.EnvRemove.Name, k.EnvRemove.Pack
 	case *Command_FilePut:
 		a.Target = fmt.Sprintf("%x", k.FilePut.Blob.GetDigest())
+		if k.FilePut.End {
+			a.Detail = "ended early"
+		}
 	case *Command_SchedulePut:
 		a.Target, a.Detail = k.SchedulePut.Name, k.SchedulePut.Plan.GetCron()
 		if k.SchedulePut.Paused {

@@ -60,7 +60,8 @@ type uploads struct {
 	// owners has the files that each user has uploaded, or that their unfinished tasks refer to. Otherwise,
 	// a delayed task could keep any number of files outside the quota.
 	owners map[string]*fileStats
-	bytes  int64 // sum of owners
+	bytes  int64          // sum of owners
+	tasks  map[string]int // number of unfinished tasks with files, by owner
 }
 
 type uploadExpiry struct {
@@ -70,7 +71,7 @@ type uploadExpiry struct {
 
 func newUploads() *uploads {
 	return &uploads{
-		byKey: map[uploadKey]*upload{}, owners: map[string]*fileStats{},
+		byKey: map[uploadKey]*upload{}, owners: map[string]*fileStats{}, tasks: map[string]int{},
 		byExpiry: btree.NewG(32, func(a, b uploadExpiry) bool {
 			return a.ms < b.ms || a.ms == b.ms && a.key.compare(b.key) < 0
 		}),
@@ -94,8 +95,11 @@ func (s *uploads) set(key uploadKey, u *upload) {
 // countTask adds the files of a task if by is 1, and removes them if by is -1. It ignores a nil task and a
 // finished one.
 func (s *uploads) countTask(t *Task, by int) {
-	if t == nil || t.Status.Final() {
+	if t == nil || t.Status.Final() || len(t.Files) == 0 {
 		return
+	}
+	if s.tasks[t.Owner] += by; s.tasks[t.Owner] == 0 {
+		delete(s.tasks, t.Owner)
 	}
 	for _, f := range t.Files {
 		s.count(uploadKey{[digestLen]byte(f.Blob.Digest), t.Owner}, f.Blob.Size, by)
@@ -116,12 +120,17 @@ func (s *uploads) count(key uploadKey, size int64, by int) {
 	}
 }
 
-// filePut records an upload, or keeps an earlier one for longer.
+// filePut records an upload, keeps an earlier one for longer, or ends it.
 func (a *applier) filePut(c *FilePut) (*Outcome, error) {
 	if !c.Blob.validFile() {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	key := uploadKey{[digestLen]byte(c.Blob.Digest), a.taskOwner()}
+	if c.End {
+		a.uploads.set(key, nil)
+		a.mem.uploads.put(key, nil)
+		return &Outcome{}, nil
+	}
 	u := &upload{size: c.Blob.Size, expiresMs: a.now + c.KeepMs}
 	if old := a.uploads.byKey[key]; old != nil {
 		u.expiresMs = max(u.expiresMs, old.expiresMs)
@@ -162,4 +171,11 @@ func (s *State) Uploaded(owner string) (own, total int64) {
 		own = o.bytes
 	}
 	return own, s.uploads.bytes
+}
+
+// TasksHaveFiles reports whether a user has unfinished tasks with files in their arguments.
+func (s *State) TasksHaveFiles(owner string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.uploads.tasks[owner] > 0
 }
