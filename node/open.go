@@ -211,6 +211,7 @@ func (n *Node) openExecutor() error {
 	n.files = storage.NewFiles(n.blobs, n.queue, n.state, n.cfg.MaxFile)
 	perUser, total := n.cfg.UploadQuota()
 	n.files.Quota = storage.NewQuota(perUser, total, n.state.Uploaded)
+	n.files.Quota.TasksHaveFiles = n.state.TasksHaveFiles
 	stepReader := results.Reader{State: n.state, Blobs: n.blobs, Found: new(results.Found)}
 	n.exec = executor.New(executor.Config{
 		Node: n.cfg.Name, URL: n.taskURL(), Timeout: n.cfg.TaskTimeout,

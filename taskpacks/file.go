@@ -30,6 +30,10 @@ type File struct {
 	Path string `json:"path,omitempty"`
 }
 
+// ValueType is the media type of a File that holds a large value. Clients and runners create and read such
+// files by themselves, and the code of a task never gets their paths.
+const ValueType = "application/vnd.pytasks.value"
+
 // Files opens the files in the arguments of a call, and stores the files that the call returns.
 type Files interface {
 	// Open opens a file in the arguments.

@@ -61,6 +61,7 @@ type Blobs struct {
 	replicator *blob.Replicator
 	log        *slog.Logger
 	failures   *prometheus.CounterVec // by operation
+	used       usedValues
 
 	count, bytes atomic.Int64  // on this disk, at the last check
 	transfers    chan struct{} // has an element for each transfer of FetchAll that is running

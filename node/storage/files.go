@@ -128,6 +128,7 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 func (f *Files) FindFile(
 	ctx context.Context, digest [32]byte, user string, mayUse func(owner string) bool,
 ) (size int64, err error) {
+	f.blobs.used.forget(user, digest)
 	size, err = f.state.FindFile(digest, user, mayUse)
 	if !errors.Is(err, fsm.ErrNotFound) {
 		return size, err
@@ -200,6 +201,9 @@ func (f *Files) CheckSize(size int64) error {
 // Quota limits the files that users upload. It counts what the state knows, and the uploads that this node
 // is receiving. Those on other nodes count once they are complete.
 type Quota struct {
+	// TasksHaveFiles is fsm.State.TasksHaveFiles. nil means never. Set it before the first upload.
+	TasksHaveFiles func(owner string) bool
+
 	perUser, total int64
 	uploaded       func(owner string) (own, total int64)
 
@@ -215,7 +219,7 @@ func NewQuota(perUser, total int64, uploaded func(owner string) (own, total int6
 }
 
 // quotaError refuses an upload. Clients do not repeat it: there may be no room for an hour or longer.
-type quotaError struct{ message string }
+type quotaError struct{ message, flag string }
 
 func (e *quotaError) Code() string  { return "upload_quota" }
 func (e *quotaError) Error() string { return e.message }
@@ -223,7 +227,7 @@ func (e *quotaError) Error() string { return e.message }
 func exceeded(whose string, limit int64, flag string) error {
 	return &quotaError{fmt.Sprintf("With this file, %s would exceed the quota of %s (%s). A file counts for an hour "+
 		"after its upload, and while an unfinished task refers to it. Try again later, or ask for a higher quota.",
-		whose, config.RoundSize(limit), flag)}
+		whose, config.RoundSize(limit), flag), flag}
 }
 
 // reserve adds bytes to those that this node receives from a user, or removes some if n is negative. It
@@ -236,6 +240,19 @@ func (q *Quota) reserve(owner string, n int64) error {
 	if q.receiving[owner] += n; q.receiving[owner] == 0 {
 		delete(q.receiving, owner)
 	}
+	return q.exceededBy(owner, own, total)
+}
+
+// check returns the error that reserve would return.
+func (q *Quota) check(owner string, n int64) error {
+	own, total := q.uploaded(owner)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.exceededBy(owner, own+n, total+n)
+}
+
+// exceededBy returns an error if some bytes do not fit beside those that this node receives. mu is held.
+func (q *Quota) exceededBy(owner string, own, total int64) error {
 	switch {
 	case own+q.receiving[owner] > q.perUser:
 		return exceeded("your uploads", q.perUser, "--max-user-upload-bytes")

@@ -32,6 +32,9 @@ func (b *Blobs) Observe(c fsm.Changes) {
 			b.addMissing(t.ArgsBlob, t.Files)
 		}
 		b.addMissing(t.ResultBlob, t.ResultFiles)
+		if len(t.Files) > 0 && t.Status.Final() {
+			b.used.add(t)
+		}
 	}
 	if c.Reset {
 		notify(b.reset)
@@ -80,6 +83,7 @@ func (b *Blobs) Run(ctx context.Context) error {
 				b.findMissing()
 			}
 		case <-check.C:
+			b.used.expire()
 			b.RemoveUnused(ctx)
 		case <-ctx.Done():
 			return nil

@@ -168,7 +168,7 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	var content io.Reader = file
 	// Only a new owner takes a file away from a worker. Landlock would still let it open the file for writing
 	// through a descriptor that it has kept.
-	if c.user != 0 && f.Type == valueType && strings.HasPrefix(filepath.Base(inside), valuePrefix) {
+	if c.user != 0 && f.Type == taskpacks.ValueType && strings.HasPrefix(filepath.Base(inside), valuePrefix) {
 		content = &valueFile{file, root, inside}
 	}
 	return c.store.Save(content, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)

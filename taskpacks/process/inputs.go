@@ -15,10 +15,6 @@ import (
 	"pytasks/taskpacks/sandbox"
 )
 
-// valueType is the media type of files that hold a large value. The runner maps them, and the code of
-// the task never gets their paths.
-const valueType = "application/vnd.pytasks.value"
-
 // linkable is an open file of taskpacks.Files that can get a second name.
 type linkable interface {
 	// LinkTo creates a hard link that all users can read, and only the node's user can change.
@@ -189,5 +185,5 @@ func (i *input) isLinkTo(content io.Reader) bool {
 }
 
 func keyOf(f taskpacks.File) inputKey {
-	return inputKey{f.Digest, taskpacks.CleanFileName(f.Name), f.Type == valueType}
+	return inputKey{f.Digest, taskpacks.CleanFileName(f.Name), f.Type == taskpacks.ValueType}
 }

@@ -36,6 +36,15 @@ type FileSizeChecker interface {
 	CheckSize(size int64) error
 }
 
+// roomMaker is an optional part of Files. Without it, an upload that exceeds the quota is refused.
+type roomMaker interface {
+	// MakeRoom returns an error if a file does not fit into the quota. With mayWait, that may be one after
+	// which clients try again.
+	MakeRoom(ctx context.Context, size int64, mayWait bool) error
+}
+
+const sendAgain = "Send the file again: repeating the request is safe."
+
 // upload is POST /files. Repeating it is safe: the same content is stored once.
 func (a *API) upload(c *rest.Call) (any, error) {
 	if files, ok := a.Files.(FileSizeChecker); ok {
@@ -47,12 +56,22 @@ func (a *API) upload(c *rest.Call) (any, error) {
 		return nil, c.TokenProblem
 	}
 	name := taskpacks.CleanFileName(c.Query.Get("name"))
+	mediaType := taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), name)
+	mayWait := false
+	if files, ok := a.Files.(roomMaker); ok && c.Request.ContentLength >= 0 {
+		mayWait = mediaType == taskpacks.ValueType
+		if err := files.MakeRoom(c.WriteContext(), c.Request.ContentLength, mayWait); err != nil {
+			return nil, c.RefuseUpload(problem.OfChange(err, sendAgain))
+		}
+	}
 
 	b, err := a.Files.Upload(c.WithActor(c.Request.Context()), c.BeginUpload())
-	if err != nil {
-		return nil, problem.OfChange(err, "Send the file again: repeating the request is safe.")
+	if mayWait && problem.CodeOf(err) == wire.CodeUploadQuota {
+		return nil, problem.New(wire.CodeTooMany, "Another upload has taken the room in the quota. "+sendAgain)
 	}
-	mediaType := taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), name)
+	if err != nil {
+		return nil, problem.OfChange(err, sendAgain)
+	}
 	return newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}), nil
 }
 

@@ -1,0 +1,17 @@
+package executor
+
+import (
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+// TestManyLargeValues: programs finish although their arguments exceed the quota for uploads, and their results
+// what the cluster keeps.
+func TestManyLargeValues(t *testing.T) {
+	harness.SkipIfShort(t)
+	needModules(t, "numpy")
+	nodes := harness.StartCluster(t, 3, "--python", debianPython, "--cpus", "1",
+		"--max-user-upload-bytes", "8MiB", "--max-finished-file-bytes", "48MiB")
+	run(t, program(t, debianPython, nodes, "large_values.py"))
+}
