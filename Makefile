@@ -115,6 +115,8 @@ SOAK ?= 20m
 soak: ## look for leaks in a busy cluster for SOAK=20m; needs root
 	go test ./node/test/chaos -run TestSoak -soak $(SOAK) -count 1 -timeout 0 -v
 
+# Debian's packages of numpy, pandas and Dask belong to its own Python.
+BENCH_PYTHON ?= $(firstword $(wildcard /usr/bin/python3) python3)
 bench: build ## measure the speed of clusters on this machine
 	@echo "== single tasks, 64 connections";   ./pytasks bench --local 3 --tasks 50000 --connections 64
 	@echo "== single tasks, 256 connections";  ./pytasks bench --local 3 --tasks 100000 --connections 256
@@ -125,6 +127,7 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== packs of each kind, one node";   ./deploy/bench-packs.sh
 	@echo "== workflows on three nodes";       ./deploy/bench-workflows.py
 	@echo "== Python client and others";       ./deploy/bench-python.py
+	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench-values.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
 	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh

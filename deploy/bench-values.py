@@ -5,7 +5,8 @@ Each way to make the calls has a client process of its own, and they take turns.
 its results are checked. The tables show medians, without the first round, which starts the workers.
 
 CPU time is that of the client, the servers and the workers. For pytasks, it includes the copies that nodes finish after
-the answer. Dask is measured with the value as an argument and with scatter; ratios are to the cheaper one.
+the answer. Dask is measured with the value as an argument, like the others, and with scatter. The last column says how
+much the memory of the client grows during the calls, as a multiple of the value.
 
 This needs Linux, and a Python with numpy, pandas and distributed. On Debian: python3-pandas and python3-distributed.
 
@@ -95,10 +96,11 @@ def connect(way: str, address: str) -> dict[str, Callable[[Any], Any]]:
     }
 
 
-def new_case(name: str) -> tuple[str, Any, int, Callable[[Any], bool]]:
+def new_case(name: str, is_first: bool) -> tuple[str, Any, int, Callable[[Any], bool]]:
     """Returns the kind of a case, a new argument, its size in bytes, and a check of the result."""
     if name == TINY:
-        return "tiny", range(TINY_CALLS), 0, lambda got: bool(got == list(range(0, 2 * TINY_CALLS, 2)))
+        count = 2000 if is_first else TINY_CALLS  # the first round is not measured
+        return "tiny", range(count), 0, lambda got: bool(got == list(range(0, 2 * count, 2)))
     random = importlib.import_module("numpy").random.default_rng()
     if name == "100,000 rows":
         columns = {column: random.random(100_000) for column in "abc"}
@@ -119,9 +121,10 @@ def memory(field: str) -> int:
 
 def serve(way: str, address: str) -> None:
     """Runs the cases that standard input names. It stops before and after the calls, so that only they are measured."""
-    calls = connect(way, address)
+    calls, previous = connect(way, address), ""
     for line in sys.stdin:
-        kind, argument, size, is_right = new_case(line.strip())
+        kind, argument, size, is_right = new_case(line.strip(), line != previous)
+        previous = line
         Path("/proc/self/clear_refs").write_text("5")  # resets the peak
         before = memory("VmRSS")
         input("null\n")
@@ -266,14 +269,17 @@ def compare(case: str, clients: list[Client], rounds: int) -> None:
     else:
         unused = ["ProcessPoolExecutor"] + ["Dask, argument"] * ("share" in case)
         clients = [client for client in clients if client.way not in unused]
+    if case == "80 MB array":
+        rounds = min(rounds, 5)  # each leaves 1.3 GB on the disk
     for _ in range(rounds + 1):
         for client in clients:
             client.measure(case)
-    cheapest = min(client.medians(case)[0] for client in clients if "node" not in client.way)
-    print("%-24s %8s %8s %10s %20s" % (case, "CPU ms", "wall ms", "CPU ratio", "client grows, values"))
+    others = [client.medians(case)[0] for client in clients if "node" not in client.way]
+    print("%-24s %8s %8s %14s %8s" % (case, "CPU ms", "wall ms", "CPU ratios", "memory"))
     for client in clients:
         cpu, wall, grown = client.medians(case)
-        print("  %-22s %8.0f %8.0f %10.2f %20.2f" % (client.way, 1000 * cpu, 1000 * wall, cpu / cheapest, grown))
+        ratios = " / ".join("%.2f" % (cpu / other) for other in others)
+        print("  %-22s %8.0f %8.0f %14s %8.2f" % (client.way, 1000 * cpu, 1000 * wall, ratios, grown))
     sys.stdout.flush()
 
 
