@@ -41,7 +41,8 @@ class Content:
 def upload(nodes, file):
     """Makes sure that the cluster has a File, and sets its sha256."""
     if file._parts is not None:
-        content, size, body = None, file.size, file._parts
+        content, size = None, file.size  # in pieces, because the timeout of a socket is for a whole write
+        body = [part[start:start + CHUNK] for part in file._parts for start in range(0, len(part), CHUNK)]
     else:
         info = os.stat(file._path)
         content, size, body = (info.st_mtime_ns, info.st_size), info.st_size, Content(file._path, info.st_size)
@@ -57,7 +58,10 @@ def upload(nodes, file):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
         wait = size // SLOWEST
         path = "/files?name=" + quote(file.name)
-        digest = json.loads(nodes.read("POST", path, body, headers, wait))["$file"]
+        stored = json.loads(nodes.read("POST", path, body, headers, wait))["$file"]
+        if stored != digest and file._parts is not None:
+            raise ValueError("a large argument changed while it was sent: pass a copy")
+        digest = stored
     file.sha256, file.size, file._sent = digest, size, (nodes, content, time.monotonic())
 
 
@@ -97,7 +101,8 @@ def fetch(nodes, file, task, receive):
         if receive(response) == file.sha256:
             return
         nodes.avoid(response.address)
-    raise ClusterError("The file %s did not arrive: the connection breaks every time." % file.name)
+    why = "the connection breaks every time, or the content is damaged"
+    raise ClusterError("The file %s did not arrive: %s." % (file.name, why))
 
 
 def fill(response, buffer):
