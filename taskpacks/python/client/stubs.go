@@ -2,8 +2,10 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -87,7 +89,7 @@ func (w *stubs) class(name, base, body string) {
 func (w *stubs) task(s *taskpacks.Spec) string {
 	path := strings.ReplaceAll(s.Name, ".", "_")
 	result := "Any"
-	if s.Returns != nil {
+	if s.Returns != nil && (!s.Exact || isJSON(s.Returns)) { // Returns describes what REST callers get
 		result = w.typeText(s.Returns, "Result_"+path, false)
 	}
 	params, steps := w.params(s.Params, "Args_"+path)
@@ -106,29 +108,51 @@ func (w *stubs) task(s *taskpacks.Spec) string {
 // params returns the parameters of a task, and those of its method submit: in a workflow, that also takes the results of
 // other steps. Names like __x have a special meaning in stubs.
 func (w *stubs) params(params []taskpacks.Param, class string) (text, steps string) {
-	optional, mixed := false, false
+	optional, mixed, hasRest := false, false, false
 	for i := range params {
 		p := &params[i]
 		if notIdentifier(p.Name) || p.Name == "self" || strings.HasPrefix(p.Name, "__") {
 			return "self, **args: Any", "self, **args: Any"
 		}
-		end, kind := "", w.typeText(&p.Type, class+"_"+p.Name, true)
-		if !p.Required {
+		name, end, t := p.Name, "", &p.Type
+		switch {
+		case p.Variadic != "":
+			if name = "*" + name; p.Variadic == taskpacks.VariadicKwargs {
+				name = "*" + name
+			}
+			t = cmp.Or(t.Of, &taskpacks.Type{Kind: taskpacks.KindAny})
+			hasRest = hasRest || p.Variadic == taskpacks.VariadicArgs
+		case !p.Required:
 			end = " = " + defaultText(p.Default)
 		}
-		text += ", " + p.Name + ": " + kind + end
+		kind := w.typeText(t, class+"_"+p.Name, true)
+		if hasOtherClass(t) && t.Kind != taskpacks.KindObject && t.Kind != taskpacks.KindAny {
+			kind = "Union[" + kind + ", Any]"
+		}
+		text += ", " + name + ": " + kind + end
 		if kind != "Any" {
 			kind = "Union[" + kind + ", Later]"
 		}
-		steps += ", " + p.Name + ": " + kind + end
-		mixed = mixed || optional && p.Required
+		steps += ", " + name + ": " + kind + end
+		mixed = mixed || optional && p.Required && !hasRest
 		optional = optional || !p.Required
 	}
-	if mixed { // Python wants required parameters first, unless callers must use their names
+	if mixed && !hasRest { // Python wants required parameters first, unless callers must use their names
 		text, steps = ", *"+text, ", *"+steps
 	}
 	return "self" + text, "self" + steps
 }
+
+// jsonNames matches the annotations whose values are the same in Python and in JSON.
+var jsonNames = regexp.MustCompile(`^(typing\.|Literal\[.*?\]|<class |[^\pL_]|` +
+	`\b(Any|Dict|File|List|None|NoneType|Optional|Union|bool|dict|float|int|list|pytasks|str)\b)*$`)
+
+// hasOtherClass reports whether a Python annotation names a class that JSON lacks, such as Decimal. The stubs
+// cannot import it, so they accept any value.
+func hasOtherClass(t *taskpacks.Type) bool { return !jsonNames.MatchString(t.Text) }
+
+// isJSON reports whether the exact values of a type are those that JSON has.
+func isJSON(t *taskpacks.Type) bool { return t.Kind != taskpacks.KindObject && !hasOtherClass(t) }
 
 // defaultText returns a default in Python's notation, or "..." if it is long or unknown.
 func defaultText(value json.RawMessage) string {

@@ -68,6 +68,24 @@ class Tasks:
 	}
 }
 
+func TestStubsOfPythonTypes(t *testing.T) {
+	got := stubsOf(t, specsOf(t, `[
+		{"name": "p.f", "exact": true, "returns": {"kind": "list", "text": "typing.Tuple[int, int]"}, "params": [
+			{"name": "price", "type": {"kind": "str", "text": "<class 'decimal.Decimal'>"}, "default": "1"},
+			{"name": "rest", "type": {"kind": "list", "of": {"kind": "int"}}, "variadic": "args"},
+			{"name": "last", "type": {"kind": "list", "text": "typing.List[typing.Any]"}, "required": true},
+			{"name": "others", "type": {"kind": "dict"}, "variadic": "kwargs"}]},
+		{"name": "p.g", "exact": true, "returns": {"kind": "float"}, "params": []}]`))
+	for _, want := range []string{
+		`def remote(self, price: Union[str, Any] = "1", *rest: int, last: Iterable[Any], **others: Any) -> Any: ...`,
+		`def remote(self) -> float: ...`,
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got\n%s\nwant the line\n%s", got, want)
+		}
+	}
+}
+
 const (
 	oddNames = `{"name": "a.b_c", "params": []}, {"name": "a.import.f", "params": []}, {"name": "a.x", "params": []}, {"name": "a.x.y", "params": []},
 		{"name": "a_b.c", "params": [{"name": "x-y", "type": {"kind": "int"}}]}, {"name": "größe.f", "params": [{"name": "__x", "type": {"kind": "int"}}]}`
