@@ -91,7 +91,7 @@ class DeclaredReader(TypeReader):
 
 def has_dtype(value: Any, change: Convert) -> bool:
     """Reports whether an array has the dtype that NDArray[...] declares. All other values have it."""
-    dtype = getattr(change, "dtype", None)
+    dtype = getattr(change, "declared_dtype", None)
     return dtype is None or bool(value.dtype.type is dtype)
 
 

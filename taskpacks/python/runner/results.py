@@ -39,7 +39,8 @@ class Results:
         try:
             text = self.choose(value)
         except JSONError as err:
-            raise ResultError(str(err)) from None
+            advice = ". With @task(exact=True), it can be sent" if self.could_be_exact(value) else ""
+            raise ResultError(str(err) + advice) from None
         except RecursionError:
             raise ResultError("the result cannot be written as JSON: it has too many levels") from None
         if self.messages and self.request.get("tags"):
@@ -48,6 +49,9 @@ class Results:
                 text, self.messages = noted, []
         self.room -= len(text) + 1
         return text
+
+    def could_be_exact(self, value: Any) -> bool:
+        return bool(self.request.get("tags")) and not self.is_exact and self.original(value, SMALL_ITEM) is not None
 
     def choose(self, value: Any) -> str:
         if not self.request.get("tags"):
@@ -72,7 +76,8 @@ class Results:
         """Yields the forms of an exact value, the most readable one first."""
         from pytasks import _exact
 
-        if not is_huge(value, self.limit) and not not_json(value):
+        # Callers can read the files of an item only when the task has finished.
+        if not is_huge(value, self.limit) and (self.files.continues or not not_json(value)):
             yield self.text_of(_exact.encode(value, "result", None))
         else:
             tree = _exact.encode(value, "result", self.inline())

@@ -38,10 +38,16 @@ class TaggedParameter:
         if not kinds:
             return self.from_json(tree) if self.from_json else tree
         if self.is_declared or self.is_exact:
+            known = len(messages)
             value = self.decode(tree, messages)
             if self.takes_none and not self.adopt.matches(value) and is_null(value, self.kind):
                 return None
-            return self.adopt(value)
+            try:
+                return self.adopt(value)
+            except (TypeError, ValueError) as err:
+                if len(messages) == known:
+                    raise
+                raise ValueError("%s, because %s" % (err, messages[-1])) from None
         if kinds - LOSSLESS:  # a caller would have converted it, so it is from a step of a workflow
             advice = "Give the parameter a type, or use @task(exact=True)."
             messages.append("%s is converted to JSON. %s" % (self.title, advice))
@@ -68,6 +74,8 @@ def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
     """Adds the kinds of all tags in a tree to found, and returns that."""
     if kind_of(tree) is not None:
         found.add(str(kind_of(tree)))
+    if kind_of(tree) == "escaped":
+        tree = tree["value"]
     for inner in tree.values() if type(tree) is dict else tree if type(tree) is list else ():
         if type(inner) not in SCALARS:
             kinds_in(inner, found)

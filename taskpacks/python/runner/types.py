@@ -349,7 +349,7 @@ def read_array(cls, args):
     def convert(values):
         return to_array(values, dtype)
 
-    convert.dtype = dtype
+    convert.declared_dtype = dtype
     return {"kind": "list"}, convert
 
 

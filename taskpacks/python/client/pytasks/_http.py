@@ -50,7 +50,7 @@ class Nodes:
         self.preferred = None  # the address that answered last
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
         self.has_tags = False  # whether a node has said that the cluster takes tags
-        self.answered_at = None  # when a node last answered a request
+        self.asked_at = None  # when takes_tags last asked for that
         self.reset()
 
     def reset(self):
@@ -99,14 +99,13 @@ class Nodes:
         answer = decode_answer(text, self)
         return Tagged(answer) if self.has_tags and b'"$pytasks"' in text and type(answer) is dict else answer
 
-    def takes_tags(self):
-        """Reports whether the cluster takes exact values. It asks only if no node has answered lately."""
-        if not self.has_tags and (self.answered_at is None or time.monotonic() - self.answered_at > LEARN_AFTER):
-            try:
-                self.read("GET", "/whoami")
-            except ClusterError as err:
-                if err.status == 0 or err.status in TEMPORARY:
-                    raise
+    def takes_tags(self, max_age=LEARN_AFTER):
+        """Reports whether the cluster takes exact values. An upgrade changes that, so a no counts for max_age seconds."""
+        if not self.has_tags and (self.asked_at is None or time.monotonic() - self.asked_at >= max_age):
+            from ._passing.support import ask
+
+            ask(self)
+            self.asked_at = time.monotonic()
         return self.has_tags
 
     def upload(self, file):
@@ -219,8 +218,6 @@ class Nodes:
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
                 answer = exchange(connection, method, target, body, all_headers, size)
                 self.has_tags = self.has_tags or answer.getheader(VALUES) == "exact"
-                if answer.status not in TEMPORARY:  # those may be from a proxy
-                    self.answered_at = time.monotonic()
                 return Response(self, address, connection, sock, answer)
             except BaseException as err:
                 connection.close()

@@ -51,7 +51,7 @@ class Position:
 def read(future, position, cancel):
     """Yields the items of a task."""
     end, process = None, os.getpid()  # end is the last line
-    nodes, backoff, is_inexact = future.queue.nodes, Backoff(), False
+    nodes, backoff, needs_result = future.queue.nodes, Backoff(), False
     try:
         while end is None:  # the connection may break
             response = nodes.open("GET", future._path("/items?follow=1"))
@@ -62,9 +62,8 @@ def read(future, position, cancel):
                         event = nodes.decode(line)
                         if "item" in event:
                             count += 1
-                            if type(event) is Tagged and kind_of(event["item"]) == "inexact":
-                                is_inexact = True  # only the result has the exact items
-                            elif count > position.count:
+                            needs_result = needs_result or type(event) is Tagged and is_elsewhere(event["item"], line)
+                            if count > position.count and not needs_result:
                                 position.count = count
                                 yield Received(event["item"]).get() if type(event) is Tagged else event["item"]
                                 backoff.reset()
@@ -87,7 +86,7 @@ def read(future, position, cancel):
             except ClusterError:
                 pass  # nobody waits for an answer
         raise
-    if nodes.has_tags and (end.get("code") == "no_items" or is_inexact):
+    if nodes.has_tags and (end.get("code") == "no_items" or needs_result):
         yield from rest_of(future, position, end)
     elif "code" in end:
         raise ClusterError(end["message"], end["code"], 409)
@@ -95,8 +94,13 @@ def read(future, position, cancel):
         future.result()
 
 
+def is_elsewhere(item, line):
+    """Reports whether only the result has the value of an item. The cluster stores files when the task has finished."""
+    return kind_of(item) == "inexact" or b'"$file"' in line and b'{"preview":' in line
+
+
 def rest_of(future, position, end):
-    """Yields the items of a result into which the node cannot look, such as a long list in a file."""
+    """Yields the items of a result that did not come one by one, such as a long list in a file."""
     result = future.result()
     if not hasattr(result, "__iter__") or isinstance(result, (str, bytes, dict)):
         raise ClusterError(end.get("message", "This task did not return a list."), "no_items", 409)

@@ -8,4 +8,5 @@ and adds two kinds of tags:
   replaces "value" for Python if that has null for NaN.
 - "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is from Python.
 
-converted.py writes JSON, arguments.py writes the arguments of a call, received.py reads, and fetch.py downloads."""
+converted.py writes JSON, arguments.py writes the arguments of a call, and received.py reads. fetch.py downloads
+large results, and support.py finds out whether a cluster takes tags at all."""

@@ -93,7 +93,7 @@ class Parameters:
             for name, value in arguments.pop(str(self.keywords)).items():
                 # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
                 arguments["**" + name if name in self.names or name.startswith(("$", "**")) else name] = value
-        if self.is_exact and not cluster._queue.nodes.takes_tags():
+        if self.is_exact and not cluster._queue.nodes.takes_tags(max_age=0):
             raise ClusterError(
                 "%s is exact, which this cluster does not support yet. Upgrade all of its nodes." % self.type
             )
@@ -201,7 +201,7 @@ class Writer:
         try:
             text: str = encode(value, self.where, self.nodes.upload, floats=True)
         except JSONError as err:
-            raise self.renamed(err) from None
+            raise JSONError(str(self.renamed(err)) + self.advice_for(value)) from None
         if (len(text) > max_text or converted.has_many_floats(text)) and self.takes_tags():
             return self.tagged(convert(value), max_text)
         if '{"%s":' % converted.TAG in text and self.nodes.takes_tags():
@@ -213,6 +213,17 @@ class Writer:
         if not isinstance(value, float) or self.parameters.annotations.get(self.name) != read_annotation("float"):
             self.warn("NaN or infinity", "It arrives as null, unless the task is in Python and all nodes are upgraded")
         return null_floats(text)
+
+    def advice_for(self, value: Any) -> str:
+        """Returns the end of the error about a value that JSON lacks."""
+        from .. import _exact
+
+        try:
+            _exact.encode(value)
+        except JSONError:
+            return ""
+        is_possible = self.parameters.reads_tags and self.nodes.takes_tags()
+        return ". With @task(exact=True) or a type for the parameter, it can be sent" if is_possible else ""
 
     def renamed(self, err: JSONError) -> JSONError:
         return JSONError(str(err).replace("the " + self.where, "the " + self.noun, 1))
