@@ -1,11 +1,13 @@
 package command
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -25,10 +27,12 @@ import (
 
 // The values of "input" and "output" in a manifest.
 const (
-	viaJSON = "json"
-	viaArgv = "argv"
-	viaText = "text"
-	viaFD4  = "fd4"
+	viaJSON  = "json"
+	viaArgv  = "argv"
+	viaText  = "text"
+	viaFD4   = "fd4"
+	viaFile  = "file"
+	viaFiles = "files"
 )
 
 // placeholder matches the params in an argument of a command.
@@ -43,6 +47,9 @@ func Open(dir string, m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, e
 	if m.Kind != taskpacks.PackCommand {
 		return taskpacks.Pack{}, fmt.Errorf("pack %s: its kind is %q, not %q", m.Name, m.Kind, taskpacks.PackCommand)
 	}
+	if m.Calls {
+		return openShell(m, h)
+	}
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return taskpacks.Pack{}, fmt.Errorf("pack %s: %w", m.Name, err)
@@ -53,10 +60,15 @@ func Open(dir string, m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, e
 	}
 	defer root.Close()
 
-	return program.Pack(m, func(task string, spec taskpacks.Spec) (taskpacks.Run, error) {
+	pack, err := program.Pack(m, func(task string, spec taskpacks.Spec) (taskpacks.Run, error) {
 		c := &command{host: h, dir: dir, name: task, params: spec.Params}
 		return c.run, c.open(root, m.Tasks[task])
 	})
+	for i := range pack.Funcs {
+		f := &pack.Funcs[i]
+		f.Returns = cmp.Or(f.Returns, returnsOf(m.Tasks[strings.TrimPrefix(f.Name, m.Name+".main.")].Output))
+	}
+	return pack, err
 }
 
 // open prepares one task of a manifest.
@@ -69,8 +81,8 @@ func (c *command) open(root *os.Root, t taskpacks.TaskManifest) (err error) {
 		return fmt.Errorf(`"module" is for packs of kind %q`, taskpacks.PackWASM)
 	case c.input != viaJSON && c.input != viaArgv:
 		return fmt.Errorf("input %q: use %q or %q", t.Input, viaJSON, viaArgv)
-	case c.output != viaJSON && c.output != viaText && c.output != viaFD4:
-		return fmt.Errorf("output %q: use %q, %q or %q", t.Output, viaJSON, viaText, viaFD4)
+	case !slices.Contains([]string{viaJSON, viaText, viaFD4, viaFile, viaFiles}, c.output):
+		return fmt.Errorf("output %q: use %q, %q, %q, %q or %q", t.Output, viaJSON, viaText, viaFD4, viaFile, viaFiles)
 	}
 	c.args = t.Argv[1:]
 	if c.input == viaArgv {
@@ -175,24 +187,48 @@ type command struct {
 
 // run implements taskpacks.Run.
 func (c *command) run(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
-	argv, stdin, err := c.prepare(args)
-	if err != nil {
-		return nil, taskpacks.Permanent(err)
-	}
 	call, _ := taskpacks.CallFrom(ctx)
-	out, err := c.host.RunOnce(ctx, process.Program{
-		Argv: argv, Stdout: c.output != viaFD4, Read: []string{c.dir},
-		Env: append([]string{
-			"PYTASKS_PACK_DIR=" + c.dir, "PYTASKS_TASK_ID=" + call.ID,
-			"PYTASKS_ATTEMPT=" + strconv.Itoa(call.Attempt), "PYTASKS_NODE=" + call.Node,
-		}, call.Env...),
-	}, stdin)
+	p := process.Program{
+		Stdout: c.output == viaJSON || c.output == viaText, Read: []string{c.dir},
+		Env: append([]string{"PYTASKS_PACK_DIR=" + c.dir}, callEnv(call)...),
+	}
+	if c.usesFiles() {
+		return c.runWithFiles(ctx, p, args)
+	}
+	out, err := c.start(ctx, p, args, nil)
 	if err != nil {
-		return nil, c.startError(err)
+		return nil, err
+	}
+	return c.result(out)
+}
+
+// callEnv returns the environment variables that a program gets from its call.
+func callEnv(call taskpacks.Call) []string {
+	return append([]string{
+		"PYTASKS_TASK_ID=" + call.ID, "PYTASKS_ATTEMPT=" + strconv.Itoa(call.Attempt), "PYTASKS_NODE=" + call.Node,
+	}, call.Env...)
+}
+
+// start runs the program until it has succeeded or failed. stdout may be nil.
+func (c *command) start(
+	ctx context.Context, p process.Program, args json.RawMessage, stdout io.Writer,
+) (out process.Output, err error) {
+	var stdin []byte
+	if p.Argv, stdin, err = c.prepare(args); err != nil {
+		return out, taskpacks.Permanent(err)
+	}
+	out, err = c.host.RunStreams(ctx, p, process.Streams{Stdin: bytes.NewReader(stdin), Stdout: stdout})
+	if err != nil {
+		return out, c.startError(err)
 	}
 	if out.Exit != 0 {
-		return nil, program.ExitError(c.name, out.Exit, string(out.Stderr))
+		return out, program.ExitError(c.name, out.Exit, string(out.Stderr))
 	}
+	return out, nil
+}
+
+// result returns the JSON or text that the program has written.
+func (c *command) result(out process.Output) (json.RawMessage, error) {
 	if c.output == viaFD4 {
 		return program.Result(c.name, "file descriptor 4", out.FD4, false, string(out.Stderr))
 	}
@@ -210,14 +246,23 @@ func (c *command) prepare(args json.RawMessage) (argv []string, stdin []byte, er
 		return nil, nil, fmt.Errorf("read the arguments: %w", err)
 	}
 	texts := make(map[string]string, len(c.params))
+	lists := map[string][]string{} // the paths of each list of files, by its placeholder
 	for _, p := range c.params {
 		text, err := argText(values[p.Name])
 		if err != nil {
 			return nil, nil, fmt.Errorf("param %s: %w", p.Name, err)
 		}
+		var paths []string
+		if hasFiles(&p.Type) && strings.HasPrefix(text, "[") && json.Unmarshal(values[p.Name], &paths) == nil {
+			lists["{"+p.Name+"}"] = paths
+		}
 		texts[p.Name] = text
 	}
 	for _, arg := range c.args {
+		if paths, isList := lists[arg]; isList {
+			argv = append(argv, paths...)
+			continue
+		}
 		argv = append(argv, placeholder.ReplaceAllStringFunc(arg, func(match string) string {
 			return texts[match[1:len(match)-1]]
 		}))

@@ -16,7 +16,7 @@ func TestOpenRefuses(t *testing.T) {
 		{`"f": {}`, "it has no program"},
 		{`"f": {"argv": ["bin/x"], "module": "x.wasm"}`, `is for packs of kind "wasm"`},
 		{`"f": {"argv": ["bin/x"], "input": "xml"}`, `input "xml": use "json" or "argv"`},
-		{`"f": {"argv": ["bin/x"], "output": "xml"}`, `output "xml": use "json", "text" or "fd4"`},
+		{`"f": {"argv": ["bin/x"], "output": "xml"}`, `output "xml": use "json", "text", "fd4", "file" or "files"`},
 		{`"f": {"argv": ["bin/x"], "timeout": "soon"}`, `timeout "soon"`},
 		{`"f": {"argv": ["bin/x"], "timeout": "-5s"}`, `timeout "-5s"`},
 		{`"f": {"argv": ["bin/x"], "max_attempts": -1}`, "max_attempts -1: use 1 or more"},

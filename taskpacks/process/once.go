@@ -1,9 +1,12 @@
 package process
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"slices"
+	"sync"
 
 	"pytasks/taskpacks"
 )
@@ -17,6 +20,14 @@ type Output struct {
 	Stdout []byte // standard output, if Program.Stdout is set
 	FD4    []byte // what the program wrote to file descriptor 4
 	Stderr []byte // the last 4 KiB of what went to the log
+	Signal int    // the signal that ended the program; 0 if it exited
+}
+
+// Streams are the standard input, output and error of a program. If a writer fails, the program is
+// killed.
+type Streams struct {
+	Stdin          io.Reader // nil means no input
+	Stdout, Stderr io.Writer // nil leaves them as in RunOnce
 }
 
 // RunOnce runs a program until it exits, with stdin as its input. The program starts in an empty
@@ -30,6 +41,12 @@ type Output struct {
 //   - taskpacks.ErrClosed
 //   - an error that wraps ctx.Err(); the processes are gone then
 func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, error) {
+	return h.RunStreams(ctx, p, Streams{Stdin: bytes.NewReader(stdin)})
+}
+
+// RunStreams is RunOnce for input and output of any size. Standard error also goes to the log. If a
+// writer has failed, RunStreams returns its error.
+func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, error) {
 	if err := h.beginCall(); err != nil {
 		return Output{}, err
 	}
@@ -65,7 +82,7 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 	fd4Reader, childFD4 := pipes.fromProcess()
 	var stdoutReader *outputReader
 	childStdout := childStderr
-	if p.Stdout {
+	if p.Stdout || s.Stdout != nil {
 		stdoutReader, childStdout = pipes.fromProcess()
 	}
 	g, err := h.start(p, dir, &pipes, childStdin, childStdout, childStderr, h.null, childFD4)
@@ -75,14 +92,23 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 	}
 	h.watcher.add(g)
 	log := newLogPipe(stderrReader, keepStderr, nil)
-	log.startCall(taskpacks.Log(ctx))
+	stdout, stderr := &killingWriter{g: g, to: s.Stdout}, &killingWriter{g: g, to: s.Stderr}
+	log.startCall(io.MultiWriter(stderr, taskpacks.Log(ctx)))
 	h.wg.Go(log.run)
-	h.wg.Go(func() {
+	var copying sync.WaitGroup
+	copying.Go(func() {
 		defer stdinWriter.Close()
-		stdinWriter.Write(stdin) // fails if the program does not read its input, which is fine
+		if s.Stdin != nil {
+			io.Copy(stdinWriter, s.Stdin) // fails if the program does not read its input, which is fine
+		}
 	})
 	results := []*capture{h.capture(g, fd4Reader)}
-	if p.Stdout {
+	if s.Stdout != nil {
+		copying.Go(func() {
+			defer stdoutReader.f.Close()
+			io.Copy(stdout, stdoutReader) // stdout keeps the error
+		})
+	} else if p.Stdout {
 		results = append(results, h.capture(g, stdoutReader))
 	}
 
@@ -97,27 +123,50 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 		<-stopReturned
 	}
 	h.watcher.remove(g)
+	stdinWriter.Close() // a process outside the group may hold the other end
+	copying.Wait()
 	<-log.ended
 	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall())}
+	if g.status.Signaled() {
+		out.Signal = int(g.status.Signal())
+	}
 	longest := int64(0)
 	for _, c := range results {
 		<-c.ended
 		longest = max(longest, c.size)
 	}
 	out.FD4 = results[0].kept
-	if p.Stdout {
+	if len(results) > 1 {
 		out.Stdout = results[1].kept
 	}
 
 	switch {
 	case !finished:
 		return out, stoppedError(ctx, nil)
+	case stdout.err != nil || stderr.err != nil:
+		return out, cmp.Or(stdout.err, stderr.err)
 	case longest > h.cfg.MaxResult:
 		return out, tooLarge(longest, h.cfg.MaxResult)
 	case g.overMemory.Load() != nil || g.status.Signaled() || h.isClosed():
 		return out, g.crashError(string(out.Stderr))
 	}
 	return out, nil
+}
+
+// killingWriter passes the output of a program on. If that fails, it kills the program and discards the rest.
+type killingWriter struct {
+	g   *group
+	to  io.Writer // nil discards the output
+	err error
+}
+
+func (w *killingWriter) Write(p []byte) (int, error) {
+	if w.to != nil && w.err == nil {
+		if _, w.err = w.to.Write(p); w.err != nil {
+			w.g.kill()
+		}
+	}
+	return len(p), nil
 }
 
 // capture holds the output that is a program's result.
