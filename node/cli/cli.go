@@ -88,6 +88,14 @@ type usageError struct{ err error }
 func (e *usageError) Error() string { return e.err.Error() }
 func (e *usageError) Unwrap() error { return e.err }
 
+// exitError sets the exit code. If err is nil, nothing is printed.
+type exitError struct {
+	code int
+	err  error
+}
+
+func (e *exitError) Error() string { return fmt.Sprintf("exit code %d: %v", e.code, e.err) }
+
 func usagef(format string, args ...any) error {
 	return &usageError{fmt.Errorf(format, args...)}
 }
@@ -101,6 +109,17 @@ func (c *cli) execute(ctx context.Context, args []string) int {
 	if err == nil {
 		return ExitOK
 	}
+	if exit, ok := errors.AsType[*exitError](err); ok {
+		if exit.err != nil {
+			c.printError(cmd, exit.err)
+		}
+		return exit.code
+	}
+	return c.printError(cmd, err)
+}
+
+// printError prints the error of a command, and returns its exit code.
+func (c *cli) printError(cmd *cobra.Command, err error) int {
 	fmt.Fprintf(c.err, "pytasks: %s\n", term.PrintableLines(err.Error())) // the text may come from a task
 	var usage *usageError
 	var unreachable *client.UnreachableError
@@ -130,8 +149,8 @@ func (c *cli) root() *cobra.Command {
 	}{
 		{"Start a node", []*cobra.Command{c.devCommand(), c.startCommand(), c.doctorCommand()}},
 		{"Use a cluster", []*cobra.Command{
-			c.dashboardCommand(), c.runCommand(), c.taskCommand(), c.workflowCommand(), c.scheduleCommand(),
-			c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
+			c.dashboardCommand(), c.runCommand(), c.execCommand(), c.taskCommand(), c.workflowCommand(),
+			c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
 		}},
 		{"Operate a cluster", []*cobra.Command{
 			c.clusterCommand(), c.nodeCommand(), c.limitCommand(), c.snapshotCommand(), c.webhookCommand(),

@@ -11,6 +11,7 @@
 //	options    each option of a task in each place where users can set it
 //	packs      installing, updating and running packs of every kind
 //	executor   Executor, Pool and joblib, also with the tests of CPython and joblib
+//	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside

@@ -1,0 +1,298 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/execrun"
+	"pytasks/node/cli/internal/term"
+	"pytasks/taskpacks/process"
+)
+
+// Exit statuses of `exec` for a run that a signal has ended, as shells report them.
+const (
+	exitInterrupted = 130
+	exitBrokenPipe  = 141
+)
+
+// execOptions are the flags of `exec`.
+type execOptions struct {
+	taskOptions
+	run execrun.Config
+
+	argFiles, inputs, env   []string
+	array, replace          string
+	null, link, quote, once bool
+}
+
+// notForExec are the task options that `exec` sets itself, or whose flags mean something else in GNU parallel.
+var notForExec = []int{wire.OptionID, wire.OptionRelease, wire.OptionTags, wire.OptionDelay, wire.OptionETA}
+
+func (c *cli) execCommand() *cobra.Command {
+	var o execOptions
+	cmd := c.clientFlags(&cobra.Command{
+		Use:   "exec [flags] COMMAND [::: ARGUMENT... | :::: FILE...]...",
+		Short: "Run shell commands, like GNU parallel",
+		Long: `Run a command with bash on the cluster: once, or for each argument, line of input or number of
+--array. Several sources give all combinations. Flags come before the command.
+
+Files and folders that a command names go along, and new files come back. Output is printed in the order
+of the arguments. The argument is appended, unless the command has a placeholder:
+
+  {}    the argument          {.}   without its extension
+  {/}   without its folder    {/.}  without both
+  {//}  its folder            {#}   the number of the command
+  {2}   the argument from the second source; also {2.}, {2/} ...
+
+The exit code is that of a single command, or else the number of failed commands, up to 101. It is 255
+if pytasks itself fails.`,
+		Example: `  pytasks exec 'gzip -9 -k {}' ::: *.html
+  pytasks exec --array 1-100 --cpu 4 './simulate --seed {} > run-{}.csv'
+  find . -name '*.wav' -print0 | pytasks exec -0 flac
+  pytasks exec --gpu 1 nvidia-smi`,
+	})
+	flags := cmd.Flags()
+	flags.SetInterspersed(false)
+	_ = flags.MarkHidden("json") // it exists
+	flags.StringArrayVarP(&o.argFiles, "arg-file", "a", nil, "read arguments from this file, one in each line; - is stdin")
+	flags.StringVar(&o.array, "array", "", "use these numbers as arguments, such as 1-100, 0-20:5 or 1,4,7-9")
+	flags.BoolVarP(&o.null, "null", "0", false, "NUL separates the arguments in files and stdin")
+	flags.BoolVar(&o.link, "link", false, "take one argument from each source, instead of all combinations")
+	flags.BoolVarP(&o.run.SkipBlank, "no-run-if-empty", "r", false, "leave out blank arguments")
+	flags.BoolVar(&o.once, "once", false, "run one command, and give it stdin; {} is then text")
+	flags.StringVarP(&o.replace, "replace", "I", "", "use this text as the placeholder, instead of {}")
+	flags.BoolVarP(&o.quote, "quote", "q", false, "the words are a program and its arguments, not shell code")
+	flags.IntVarP(&o.run.Jobs, "jobs", "j", 0, "run at most this many commands at once (default: all that fit)")
+	rewriteFlag(flags.Lookup("jobs"), func(text string) (string, error) {
+		if strings.Trim(text, "0123456789") != "" { // in GNU parallel, +2 and 50% depend on the CPUs
+			return "", errors.New("use a whole number without a sign")
+		}
+		return text, nil
+	})
+	flags.BoolVar(&o.run.DryRun, "dry-run", false, "print the commands, and run nothing")
+	flags.BoolVar(&o.run.Tag, "tag", false, "start each line of output with the arguments")
+	flags.StringArrayVar(&o.inputs, "input", nil, "also send this file or folder; may have placeholders; can be repeated")
+	flags.BoolVar(&o.run.OnlyInputs, "only-inputs", false, "send only what --input names, and check no paths")
+	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
+	flags.StringVar(&o.run.Target, "output-dir", ".", "save new files in this folder")
+	flags.BoolVar(&o.run.Overwrite, "overwrite", false, "replace files that exist")
+	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
+	flags.StringVar(&o.run.JobLog, "joblog", "", "write how each command ended to this file")
+	flags.BoolVar(&o.run.Resume, "resume", false, "run only the commands that the last run did not finish")
+	flags.BoolVar(&o.run.ResumeFailed, "resume-failed", false, "like --resume, and also run those that failed")
+	for _, always := range []string{"keep-order", "group", "bar", "progress", "eta", "will-cite"} { // of GNU parallel
+		flags.BoolP(always, map[string]string{"keep-order": "k"}[always], false, "")
+		_ = flags.MarkHidden(always)
+	}
+	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+		return pflag.NormalizedName(strings.Replace(name, "dryrun", "dry-run", 1))
+	})
+	for _, option := range wire.OptionsIn(wire.InFlag) {
+		if option.In&wire.InBody != 0 && !slices.ContainsFunc(notForExec, func(i int) bool {
+			return wire.TaskOptions[i].Name == option.Name
+		}) {
+			value := addOptionFlag(flags, option)
+			o.options = append(o.options, optionFlag{option, flags.Lookup(option.Flag()), value})
+		}
+	}
+	cmd.SetFlagErrorFunc(execFlagError)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := c.configureExec(cmd, &o, args); err != nil {
+			return &exitError{execrun.StatusError, err}
+		}
+		return c.runExec(cmd.Context(), o.run)
+	}
+	return cmd
+}
+
+// execFlagError has no suggestions for unknown flags, because most are options of GNU parallel and not mistakes.
+func execFlagError(_ *cobra.Command, err error) error {
+	if _, unknown := errors.AsType[*pflag.NotExistError](err); unknown {
+		err = fmt.Errorf("%w; pytasks exec has only some options of GNU parallel", err)
+	}
+	return &exitError{execrun.StatusError, &usageError{err}}
+}
+
+// configureExec completes o.run.
+func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) error {
+	task, err := o.submission("")
+	switch {
+	case err != nil:
+		return err
+	case c.json:
+		return usagef("exec prints the output of the commands; for a table of their results, use --joblog")
+	case o.run.Jobs > wire.MaxRunning:
+		return usagef("--jobs: use a number from 1 to %d, or 0 for no limit", wire.MaxRunning)
+	case o.run.Jobs > 0 && task.Limit != nil:
+		return usagef("use only one of --jobs and --limit")
+	case slices.ContainsFunc(o.run.Shared, func(dir string) bool { return !filepath.IsAbs(dir) }):
+		return usagef("--shared needs an absolute path")
+	}
+	o.run.Task, o.run.Getenv = *task, c.getenv
+	if o.run.Env, o.run.Locale, err = c.execEnv(o.env); err != nil {
+		return err
+	}
+	if err := c.readExecCommand(cmd, o, args); err != nil {
+		return err
+	}
+	if o.run.Dir, err = process.RealPath("."); err != nil {
+		return fmt.Errorf("find the working directory: %w", err)
+	}
+	umask := syscall.Umask(0o022) // the only way to read it
+	syscall.Umask(umask)
+	o.run.Umask = fs.FileMode(umask)
+	if dir, err := os.UserCacheDir(); err == nil {
+		o.run.CacheDir = filepath.Join(dir, "pytasks", "exec")
+	}
+	o.run.API, err = c.client()
+	return err
+}
+
+// readExecCommand reads the command and its arguments.
+func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string) error {
+	words, sources, err := o.sources(cmd, args)
+	if err != nil {
+		return &usageError{err}
+	}
+	for _, word := range args[min(1, len(args)):] {
+		name, _, _ := strings.Cut(strings.TrimPrefix(word, "--"), "=")
+		if word != name && slices.Contains(misplacedFlags, name) {
+			c.warn("--" + name + " goes to the command; flags of pytasks must come before it")
+		}
+	}
+	stdin := &cmdline.Stdin{Reader: c.in, Done: cmd.Context().Done(), Slow: func() {
+		c.warn("waiting for standard input; to run one command without input, add </dev/null")
+	}}
+	switch hasInput := cmdline.IsPipeOrFile(c.in); {
+	case o.once && len(sources) > 0:
+		return usagef("--once takes no arguments")
+	case len(words) == 0 && (o.once || len(sources) == 0 && !hasInput):
+		return usagef("%s needs a command", cmd.CommandPath())
+	case o.once && hasInput:
+		o.run.Stdin = stdin
+	case o.once || len(sources) > 0:
+	case hasInput:
+		sources = []cmdline.Source{{File: "-"}}
+	case cmdline.HasPlaceholder(strings.Join(words, " ")) || o.replace != "":
+		return usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
+			"or use --once if it is text")
+	}
+	options := cmdline.Options{Sources: len(sources), Quote: o.quote, Replace: o.replace, Warn: c.warn}
+	if o.run.Template, err = cmdline.Parse(words, options); err != nil {
+		return &usageError{err}
+	}
+	for _, text := range o.inputs {
+		t, err := cmdline.ParsePath(text, options)
+		if err != nil {
+			return usagef("--input: %w", err)
+		}
+		o.run.Inputs = append(o.run.Inputs, t)
+	}
+	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, Warn: c.warn}
+	for i := range sources {
+		if err := reader.Read(&sources[i]); err != nil {
+			return err
+		}
+	}
+	o.run.Single = len(sources) == 0
+	o.run.Rows, err = cmdline.Combine(sources, o.link)
+	return err
+}
+
+// misplacedFlags are flags that few other programs have, or whose loss would hurt.
+var misplacedFlags = []string{"addr", "token", "dry-run", "resume-failed", "joblog", "output-dir", "overwrite", "array"}
+
+// sources returns the words of the command, and the sources in the flags and after it.
+func (o *execOptions) sources(cmd *cobra.Command, args []string) (words []string, sources []cmdline.Source, err error) {
+	if cmd.Flags().Changed("array") {
+		values, err := cmdline.Array(o.array)
+		if err != nil {
+			return nil, nil, fmt.Errorf("--array: %w", err)
+		}
+		sources = append(sources, cmdline.Source{Values: values})
+	}
+	for _, file := range o.argFiles {
+		if file == "" {
+			return nil, nil, errors.New("--arg-file needs the name of a file")
+		}
+		sources = append(sources, cmdline.Source{File: file})
+	}
+	words, more, err := cmdline.Split(args)
+	return words, append(sources, more...), err
+}
+
+var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+
+// execEnv returns the variables of --env, and those that decide how programs sort and format text and times.
+func (c *cli) execEnv(flags []string) (env, locale []string, err error) {
+	if zone := c.getenv("TZ"); zone != "" {
+		env = append(env, "TZ="+zone)
+	}
+	locale = []string{"LANG=" + cmp.Or(c.getenv("LANG"), "C")}
+	for _, name := range []string{"LC_ALL", "LC_COLLATE", "LC_CTYPE", "LC_MESSAGES", "LC_NUMERIC", "LC_TIME"} {
+		if value := c.getenv(name); value != "" {
+			locale = append(locale, name+"="+value)
+		}
+	}
+	for _, text := range flags {
+		name, _, hasValue := strings.Cut(text, "=")
+		if !variableName.MatchString(name) || name == "_" {
+			return nil, nil, usagef("--env %q: write NAME or NAME=VALUE, once for each variable", name)
+		}
+		if !hasValue {
+			if _, isSet := os.LookupEnv(name); !isSet && c.getenv(name) == "" {
+				return nil, nil, usagef("--env %s: the variable is not set; export it, or write %[1]s=VALUE", name)
+			}
+			text += "=" + c.getenv(name)
+		}
+		env = append(env, text)
+	}
+	return env, locale, nil
+}
+
+func (c *cli) runExec(ctx context.Context, cfg execrun.Config) error {
+	// The commands must be cancelled if the terminal closes, or if the reader of the output has had enough.
+	if !signal.Ignored(syscall.SIGHUP) {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
+
+	bar := c.progressBar("preparing")
+	defer bar.Close()
+	cfg.Stdout, cfg.Stderr, cfg.Progress = c.out, bar.Above(c.err), bar.Update
+	if term.Of(c.out) != nil {
+		cfg.Stdout = bar.Above(c.out)
+	}
+	cfg.Say = func(line string) { fmt.Fprintln(cfg.Stderr, term.Printable(line)) }
+	status, err := execrun.Run(ctx, cfg)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return &exitError{exitInterrupted, err}
+	case errors.Is(err, execrun.ErrOutputClosed):
+		return &exitError{exitBrokenPipe, nil}
+	case err != nil:
+		return &exitError{execrun.StatusError, err}
+	case status != 0:
+		return &exitError{status, nil}
+	}
+	return nil
+}

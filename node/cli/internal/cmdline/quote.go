@@ -1,0 +1,240 @@
+package cmdline
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"mvdan.cc/sh/v3/syntax"
+)
+
+// This file keeps arguments text. The right quotes depend on where a placeholder stands, so a parser for bash
+// reads the command, with a marker in place of each placeholder.
+
+var (
+	plainText = regexp.MustCompile(`^[-_.+A-Za-z0-9/]+$`)
+	number    = regexp.MustCompile(`^[-+]?(?:[0-9]+|0[xX][0-9a-fA-F]+)$`)
+	marker    = regexp.MustCompile(`PytasksMarker(\d+)_`)
+)
+
+// Quote returns a text as one word for the shell.
+func Quote(text string) string {
+	if plainText.MatchString(text) {
+		return text
+	}
+	return quoteAlways(text)
+}
+
+func quoteAlways(text string) string { return "'" + strings.ReplaceAll(text, "'", `'"'"'`) + "'" }
+
+// place describes where a placeholder stands.
+type place struct {
+	close, open string // end the quotes around it, and start them again
+	joins       bool   // even plain text needs quotes, or it would be part of a variable's name or of a redirection
+	indirect    bool   // the shell reads the place twice, as in backquotes, so the value goes into a variable
+	inDocument  bool   // it is in the text of a here-document
+	inComment   bool
+
+	only *regexp.Regexp // the values that are safe; nil means all
+	why  string         // why others are not
+}
+
+// write returns shell code for a value. variable stores a value, and returns its expansion.
+func (p *place) write(value string, variable func(string) string) (string, error) {
+	switch {
+	case p.only != nil && !p.only.MatchString(value):
+		return "", errors.New(p.why)
+	case p.inComment:
+		return Quote(strings.ReplaceAll(value, "\n", " ")), nil
+	case p.inDocument:
+		return variable(value), nil
+	case p.only == number || plainText.MatchString(value) && !p.joins:
+		return value, nil
+	case p.indirect && p.open == `"`:
+		return variable(value), nil
+	case p.indirect:
+		return p.close + `"` + variable(value) + `"` + p.open, nil
+	}
+	return p.close + quoteAlways(value) + p.open, nil
+}
+
+// findPlaces sets the place of each placeholder.
+func (t *Template) findPlaces() error {
+	text := t.texts[0]
+	for i := range t.placeholders {
+		text += "PytasksMarker" + strconv.Itoa(i) + "_" + t.texts[i+1]
+		t.placeholders[i].place = place{only: plainText, why: "it cannot be quoted in this place"}
+	}
+	file, err := parse(text)
+	if err != nil {
+		// Without a parse, the places are unknown. Plain values are safe anywhere, and bash reports real mistakes.
+		for i := range t.placeholders {
+			t.placeholders[i].why = "the command is not valid for bash: " + marker.ReplaceAllString(err.Error(), "{}")
+		}
+		return nil
+	}
+	var stack []syntax.Node
+	syntax.Walk(file, func(n syntax.Node) bool {
+		if n == nil {
+			stack = stack[:len(stack)-1]
+			return true
+		}
+		stack = append(stack, n)
+		for _, m := range marker.FindAllStringSubmatch(textOf(n), -1) {
+			if i, _ := strconv.Atoi(m[1]); i < len(t.placeholders) {
+				t.placeholders[i].place = placeOf(stack)
+			}
+		}
+		return true
+	})
+	for i := range t.placeholders {
+		if err := t.placeholders[i].checkNeighbours(t.texts[i], t.texts[i+1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// textOf returns the text of a node that has no children.
+func textOf(n syntax.Node) string {
+	switch n := n.(type) {
+	case *syntax.Lit:
+		return n.Value
+	case *syntax.SglQuoted:
+		return n.Value
+	case *syntax.Comment:
+		return n.Text
+	}
+	return ""
+}
+
+func (p *placeholder) checkNeighbours(before, after string) error {
+	if p.open == "'" || p.inComment {
+		return nil
+	}
+	escapes := func(text string) bool { return (len(text)-len(strings.TrimRight(text, `\`)))%2 == 1 }
+	if escapes(before) {
+		return fmt.Errorf(`a backslash before %s would change the argument; write two, or none`, p.text)
+	}
+	if rest, ok := strings.CutSuffix(before, "$"); ok && !escapes(rest) && p.open != "$'" {
+		return fmt.Errorf(`$%s is ambiguous; write \$%[1]s for a dollar sign before the argument, `+
+			`or a variable without braces, such as $1`, p.text)
+	}
+	if p.open == "" && p.only != number && (strings.HasPrefix(after, "<") || strings.HasPrefix(after, ">")) {
+		p.joins = true
+	}
+	return nil
+}
+
+// placeOf returns the place of the last node. The others contain it.
+func placeOf(stack []syntax.Node) (p place) {
+	switch leaf := stack[len(stack)-1].(type) {
+	case *syntax.Comment:
+		return place{inComment: true}
+	case *syntax.SglQuoted:
+		if p.close, p.open = "'", "'"; leaf.Dollar {
+			p.open = "$'"
+		}
+	}
+	near := true // no command substitution is between the node and the placeholder
+	for i := len(stack) - 2; i >= 0; i-- {
+		child := stack[i+1]
+		switch n := stack[i].(type) {
+		case *syntax.CmdSubst:
+			near, p.indirect = false, p.indirect || n.Backquotes
+		case *syntax.ProcSubst:
+			near = false
+		case *syntax.Redirect:
+			if child == n.Hdoc {
+				p.inHereDocument(n, near)
+			}
+		default:
+			if near {
+				p.inside(n, child)
+			}
+		}
+	}
+	return p
+}
+
+func (p *place) inHereDocument(r *syntax.Redirect, near bool) {
+	p.indirect = true
+	if end := r.Word.Lit(); near && (end == "" || strings.Contains(end, `\`)) {
+		p.only, p.why = plainText, "it cannot be quoted in a here-document whose end mark has quotes"
+	} else if near {
+		p.inDocument = true
+	}
+}
+
+// inside notes what a node means for a placeholder in its child.
+func (p *place) inside(n, child syntax.Node) {
+	arithmetic := false
+	switch n := n.(type) {
+	case *syntax.DblQuoted:
+		if p.open == "" {
+			p.close, p.open = `"`, `"`
+		}
+	case *syntax.ParamExp:
+		switch {
+		case child == n.Param && n.Short:
+			p.joins = true
+		case n.Exp != nil && child == n.Exp.Word, n.Repl != nil && (child == n.Repl.Orig || child == n.Repl.With):
+			p.indirect = true
+		case child == n.Param:
+			p.only, p.why = plainText, "it is part of the name of a variable"
+		default:
+			arithmetic = true
+		}
+	case *syntax.ArithmExp, *syntax.ArithmCmd, *syntax.LetClause, *syntax.CStyleLoop:
+		arithmetic = true
+	case *syntax.BinaryTest:
+		arithmetic = slices.Contains([]string{"-eq", "-ne", "-le", "-ge", "-lt", "-gt"}, n.Op.String())
+	case *syntax.Assign:
+		if arithmetic = n.Index != nil && child == n.Index; child == n.Name {
+			p.only, p.why = plainText, "it is part of the name of a variable"
+		}
+	case *syntax.ArrayElem:
+		arithmetic = n.Index != nil && child == n.Index
+	case *syntax.ExtGlob:
+		p.only, p.why = plainText, "it is part of a pattern"
+	case *syntax.CallExpr:
+		if word, ok := child.(*syntax.Word); ok && p.only == nil && isShellCode(n, word) && !isOnlyMarker(word) {
+			p.only, p.why = plainText, `another shell would run it as code; pass it on instead: sh -c 'echo "$1"' sh {}`
+		}
+	}
+	if arithmetic {
+		p.only, p.why = number, "bash computes with it, so it must be a whole number"
+	}
+}
+
+var (
+	shells      = []string{"sh", "bash", "dash", "ksh", "zsh"}
+	shellOption = regexp.MustCompile(`^-[a-z]*c[a-z]*$`)
+)
+
+// isShellCode reports whether a word is an argument of eval, or the command of sh -c.
+func isShellCode(call *syntax.CallExpr, word *syntax.Word) bool {
+	i := slices.Index(call.Args, word)
+	isShell := func(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
+	return i > 0 && (constant(call.Args[0]) == "eval" ||
+		shellOption.MatchString(constant(call.Args[i-1])) && slices.ContainsFunc(call.Args[:i], isShell))
+}
+
+// isOnlyMarker reports whether a word is one placeholder. In sh -c {}, the user wants to run the argument.
+func isOnlyMarker(word *syntax.Word) bool {
+	text := constant(word)
+	return marker.FindString(text) == text
+}
+
+// constant returns a word without its quotes and expansions.
+func constant(word *syntax.Word) (text string) {
+	syntax.Walk(word, func(n syntax.Node) bool {
+		text += textOf(n)
+		return true
+	})
+	return text
+}

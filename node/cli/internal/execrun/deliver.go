@@ -1,0 +1,228 @@
+package execrun
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"syscall"
+
+	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/command"
+)
+
+// Exit statuses.
+const (
+	StatusError   = 255 // pytasks has failed, and not the command
+	statusTimeout = 124 // as in timeout(1)
+	maxFailures   = 101 // as in GNU parallel: more than 100 commands have failed
+)
+
+const (
+	maxWarnings = 30
+	maxListed   = 10 // lines of each kind in the summary
+)
+
+// report collects what the summary says.
+type report struct {
+	delivered, failures int
+	lastStatus          int
+	causes              list // why commands have failed
+	misplaced           list // files that do not have their paths
+	deleted             list
+}
+
+// list keeps its first lines, and counts all.
+type list struct {
+	lines []string
+	count int
+}
+
+func (l *list) add(format string, args ...any) {
+	if l.count++; l.count <= maxListed {
+		l.lines = append(l.lines, fmt.Sprintf(format, args...))
+	}
+}
+
+// ErrOutputClosed means that the reader of the output has ended, as head does.
+var ErrOutputClosed = errors.New("the output was closed")
+
+// outputError means that standard output or error of this program is broken.
+type outputError struct{ error }
+
+func (e outputError) Unwrap() error { return e.error }
+
+// deliver prints the output of a job, saves its files and records how it has ended. An error ends the run.
+func (r *run) deliver(ctx context.Context, j *job) error {
+	status, why := j.status()
+	if j.outcome != nil {
+		for _, note := range j.outcome.Notes {
+			r.warn(string(note))
+		}
+		misplaced := r.report.misplaced.count
+		digests, err := r.saveFiles(ctx, j)
+		err = errors.Join(err, r.print(ctx, j, j.outcome.Stdout, r.Stdout), r.print(ctx, j, j.outcome.Stderr, r.Stderr))
+		_, isBroken := errors.AsType[outputError](err)
+		_, isGone := errors.AsType[*client.UnreachableError](err)
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return context.Cause(ctx)
+		case isBroken || isGone:
+			return err
+		case err != nil:
+			status, why = StatusError, err.Error()
+		case status == 0 && r.report.misplaced.count > misplaced:
+			status = StatusError
+		}
+		if status != 0 {
+			r.log.addLeftovers(digests)
+			r.hint(j)
+		}
+	}
+	r.report.delivered++
+	if r.report.lastStatus = status; status != 0 {
+		r.report.failures++
+	}
+	switch {
+	case why != "" && r.Single && j.task != nil && j.task.Error != nil && why == exitText(status):
+	case why != "":
+		r.report.causes.add("%d: %.100s: %s (task %s)", j.number, j.command, why, j.id)
+	}
+	err := r.log.add(j, status)
+	j.task, j.outcome, j.contents = nil, nil, nil // a run may have a million jobs
+	return err
+}
+
+func exitText(status int) string { return fmt.Sprintf("exit status %d", status) }
+
+// status returns the exit status of a job, and why it is not 0.
+func (j *job) status() (status int, why string) {
+	switch {
+	case j.err != nil:
+		return StatusError, j.err.Error()
+	case j.task.Status == "SUCCESS":
+		return 0, ""
+	case j.task.Error == nil:
+		return StatusError, strings.ToLower(j.task.Status) + ", " + j.task.Reason
+	case j.task.Reason == "timeout" || j.task.Reason == "deadline":
+		return statusTimeout, j.task.Error.Message
+	case j.outcome == nil || j.outcome.Exit < 1 || j.outcome.Exit > 255 || j.task.Error.Type == "FileError":
+		return StatusError, j.task.Error.Message
+	case j.task.Error.Type == "ExitStatus":
+		return j.outcome.Exit, exitText(j.outcome.Exit)
+	}
+	return j.outcome.Exit, j.task.Error.Message
+}
+
+// hint explains failures that the same command would not have on this machine.
+func (r *run) hint(j *job) {
+	if j.task.Error == nil {
+		return
+	}
+	switch stderr := j.task.Error.Traceback; {
+	case strings.Contains(stderr, "command not found"):
+		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +
+			"functions and aliases of your shell do not go along")
+	case strings.Contains(stderr, "No such file or directory") || strings.Contains(stderr, "No module named"):
+		r.warn("only the files that a command names go along; send others with --input")
+	}
+}
+
+// saveFiles stores the files of a job, and returns the digests of those that have their paths.
+func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string, err error) {
+	digests = map[string]string{}
+	open := func(f taskpacks.File) (io.ReadCloser, error) { return r.open(ctx, j, f), nil }
+	return digests, j.outcome.Files.Each(open, func(e command.Entry, content io.Reader) error {
+		if e.Kind == command.KindDeleted {
+			r.report.deleted.add("%s", e.Path)
+			return nil
+		}
+		same := r.target.same
+		s, err := r.target.save(j.number, e, content)
+		switch {
+		case err != nil:
+			return fmt.Errorf("save %s: %w; `pytasks task files` still has it", e.Path, err)
+		case s.problem != "":
+			r.report.misplaced.add("%d: %s", j.number, s.problem)
+		case s.note != "":
+			r.warn(s.note)
+		case s.digest != "" && r.target.same == same: // a file that was here before is not the command's to replace
+			digests[string(e.Path)] = s.digest
+		}
+		return nil
+	})
+}
+
+// print writes standard output or error of a job to w.
+func (r *run) print(ctx context.Context, j *job, s command.Stream, w io.Writer) error {
+	content := io.NopCloser(strings.NewReader(string(s.Text)))
+	if s.File != nil {
+		content = r.open(ctx, j, *s.File)
+	}
+	defer content.Close()
+	_, err := io.Copy(&output{w: w, tag: j.tag}, content)
+	return err
+}
+
+// output starts each line with a tag, and marks the errors of w.
+type output struct {
+	w       io.Writer
+	tag     string
+	midline bool
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	text := p
+	if o.tag != "" {
+		text = nil
+		for line := range bytes.Lines(p) {
+			if !o.midline {
+				text = append(text, o.tag...)
+			}
+			text, o.midline = append(text, line...), line[len(line)-1] != '\n'
+		}
+	}
+	if _, err := o.w.Write(text); errors.Is(err, syscall.EPIPE) {
+		return 0, outputError{ErrOutputClosed}
+	} else if err != nil {
+		return 0, outputError{err}
+	}
+	return len(p), nil
+}
+
+// summarize says what differs from a local run, and how to go on.
+func (r *run) summarize(stopped bool) {
+	section := func(title string, l list) {
+		if l.count > 0 {
+			r.Say(title)
+		}
+		for _, line := range l.lines {
+			r.Say("  " + line)
+		}
+		if l.count > len(l.lines) {
+			r.Say(fmt.Sprintf("  and %d more", l.count-len(l.lines)))
+		}
+	}
+	if r.target.same > 0 {
+		r.Say(fmt.Sprintf("pytasks: files that existed with the same content were left alone: %d", r.target.same))
+	}
+	section("pytasks: commands have deleted these files on the nodes, but yours are still here:", r.report.deleted)
+	section("pytasks: these files could not get their names:", r.report.misplaced)
+	section("pytasks: these commands have failed:", r.report.causes)
+	how := "failed"
+	if r.report.misplaced.count > 0 {
+		how = "failed or could not save a file"
+	}
+	switch {
+	case r.Single || r.log.file == nil:
+	case stopped && r.report.delivered > 0:
+		r.Say(fmt.Sprintf("pytasks: stopped after %d of %d commands; add --resume to run the rest",
+			r.report.delivered, len(r.jobs)))
+	case r.report.failures > 0:
+		r.Say(fmt.Sprintf("pytasks: %d of %d commands %s; add --resume-failed to run only those again",
+			r.report.failures, len(r.jobs), how))
+	}
+}

@@ -1,0 +1,269 @@
+package execrun
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/taskpacks/command"
+)
+
+// Limits of a folder that goes along only because a word names it. The word may mean something else.
+const (
+	maxFoundEntries = 10_000
+	maxFoundSize    = 1 << 30
+)
+
+// input is a local file or folder that goes along with commands.
+type input struct {
+	entries []command.Entry // for a folder with its content, all of that
+	isTree  bool
+}
+
+// finder decides which files go along with each command.
+type finder struct {
+	*Config
+	scanner *cmdline.Scanner
+	warn    func(string)
+	inputs  map[inputKey]*input
+}
+
+type inputKey struct {
+	path   string
+	isTree bool
+}
+
+// How sure it is that a text is the name of a file.
+type certainty int
+
+const (
+	partOfWord certainty = iota // a folder with this name does not go along
+	wholeWord
+	requested // with --input
+)
+
+// systemFolders belong to the machine that runs a command, so nobody expects their files to go along.
+var systemFolders = []string{"/bin", "/dev", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr"}
+
+// Programs that read the working directory without naming it, and programs for which "." is something else.
+var (
+	readsFolder = []string{"cargo", "du", "find", "git", "go", "ls", "make", "ninja", "npm", "pytest", "rg", "tree"}
+	ignoresDot  = []string{"cd", "cut", "echo", "jq", "mkdir", "printf", "tr", "yq"}
+)
+
+// find sets the program and the inputs of a job.
+func (f *finder) find(j *job, args []string) error {
+	words := f.scanner.Scan(j.command)
+	j.program = words.Program
+	f.checkVariables(words.Variables)
+	var requests []string
+	for _, t := range f.Inputs {
+		requests = append(requests, t.Path(j.number, args))
+	}
+	if err := f.addAll(j, requests, requested); err != nil || f.OnlyInputs {
+		return err
+	}
+	if words.Err != nil {
+		f.warn("cannot tell which files the command names: " + words.Err.Error())
+	}
+	// An absolute argument matters only if the command has it as a word.
+	relative := slices.DeleteFunc(slices.Clone(args), path.IsAbs)
+	if err := f.addAll(j, slices.Concat(words.Whole, relative), wholeWord); err != nil {
+		return err
+	}
+	if len(j.inputs) == 0 && len(requests) == 0 && slices.Contains(readsFolder, j.program) &&
+		!slices.ContainsFunc(words.Whole[min(1, len(words.Whole)):], path.IsAbs) {
+		f.warn(j.program + " runs in an empty folder, because the command names no file; to send this one, add --input .")
+	}
+	return f.addAll(j, words.Parts, partOfWord)
+}
+
+// checkVariables warns about variables that have a value here, and another one or none on the node.
+func (f *finder) checkVariables(names []string) {
+	for _, name := range names {
+		isSet := func(v string) bool { return strings.HasPrefix(v, name+"=") }
+		switch {
+		case slices.ContainsFunc(f.Env, isSet) || slices.ContainsFunc(f.Locale, isSet) || f.Getenv(name) == "":
+		case name == "HOME":
+			f.warn("on the node, ~ and $HOME are an empty folder, and files in it do not come back; use relative paths")
+		case name != "PWD" && name != "TMPDIR" && name != "_" && !strings.HasPrefix(name, "PYTASKS_"):
+			f.warn(fmt.Sprintf("$%s does not have your value on the node; to send it, add --env %[1]s", name))
+		}
+	}
+}
+
+func (f *finder) addAll(j *job, texts []string, c certainty) error {
+	for _, text := range texts {
+		if err := f.add(j, text, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// add lets a file go along if a text names one. It also adds the folders on the way to it, even if the file does
+// not exist: the command may create it there.
+func (f *finder) add(j *job, text string, c certainty) error {
+	if path.IsAbs(text) {
+		return f.checkAbsolute(text, c)
+	}
+	for i := range len(text) {
+		if text[i] != '/' {
+			continue
+		}
+		info, err := os.Stat(f.Dir + "/" + text[:i])
+		if err != nil || !info.IsDir() {
+			break
+		}
+		if name := f.clean(text[:i]); !isAncestor(name) {
+			j.add(f.single(name, info))
+		}
+	}
+	info, err := os.Stat(f.Dir + "/" + text)
+	name := f.clean(text)
+	switch {
+	case (err != nil || text == "") && c == requested:
+		return fmt.Errorf("--input %s: there is no such file or folder", cmdline.Quote(text))
+	case err != nil || text == "":
+	case info.Mode().IsRegular():
+		j.add(f.single(name, info))
+		return f.checkReadable(name)
+	case c == partOfWord:
+		if info.IsDir() && !isAncestor(name) && strings.Contains(text, "/") {
+			j.add(f.single(name, info))
+		}
+	case !info.IsDir():
+		return fmt.Errorf("%s is a pipe, a socket or a device, and cannot go along; "+
+			"if the command does not need it, add --only-inputs", text)
+	case isAncestor(name) && c != requested:
+		isSent := func(in *input) bool { return in.isTree && string(in.entries[0].Path) == name }
+		if !slices.Contains(ignoresDot, j.program) && !slices.ContainsFunc(j.inputs, isSent) {
+			f.warn(fmt.Sprintf("on the node, the folder %s has only the files that the command names; "+
+				"to send all of it, add --input %[1]s", name))
+		}
+	default:
+		in, err := f.tree(name, info, c)
+		if err != nil {
+			return err
+		}
+		j.add(in)
+	}
+	return nil
+}
+
+// clean returns the shortest form of a relative path.
+func (f *finder) clean(text string) string {
+	name, _ := filepath.Rel(f.Dir, path.Join(f.Dir, text)) // cannot fail for absolute paths
+	return name
+}
+
+// isAncestor reports whether a clean path is the working directory or a folder around it.
+func isAncestor(name string) bool { return name == "." || path.Base(name) == ".." }
+
+func (f *finder) checkReadable(name string) error {
+	if err := unix.Access(f.Dir+"/"+name, unix.R_OK); err != nil {
+		return fmt.Errorf("cannot read %s: %w", name, err)
+	}
+	return nil
+}
+
+// checkAbsolute refuses a path that means something on this machine, because on a node it is another file.
+func (f *finder) checkAbsolute(text string, c certainty) error {
+	name := path.Clean(text)
+	isIn := func(dir string) bool {
+		return strings.HasPrefix(name+"/", strings.TrimSuffix(path.Clean(dir), "/")+"/")
+	}
+	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil && name != "/" }
+	fd, isPipe := strings.CutPrefix(name, "/dev/fd/")
+	switch {
+	case c == requested:
+		return fmt.Errorf("--input %s: use a relative path, such as %s", text, f.relative(name))
+	case isPipe && len(fd) > 1:
+		return fmt.Errorf("%s is a pipe of your shell; put <(...) inside the quotes of the command", text)
+	case slices.ContainsFunc(f.Shared, isIn), !exists(name) && !exists(path.Dir(name)):
+		return nil
+	case slices.ContainsFunc(systemFolders, isIn) && (f.Dir == "/" || !isIn(f.Dir)): // a project may be in /usr/src
+		return nil
+	}
+	shared := name
+	if info, err := os.Stat(name); (err != nil || !info.IsDir()) && path.Dir(name) != "/" {
+		shared = path.Dir(name)
+	}
+	if c == partOfWord {
+		f.warn(fmt.Sprintf("paths in %s mean the node's files, and not yours; if that is right, add --shared %[1]s", shared))
+		return nil
+	}
+	return fmt.Errorf("%s is an absolute path, so on a node it means the node's file. Write %s to use yours, or add "+
+		"--shared %s if the nodes have that folder, too", text, cmdline.Quote(f.relative(name)), cmdline.Quote(shared))
+}
+
+func (f *finder) relative(absolute string) string {
+	name, _ := filepath.Rel(f.Dir, absolute) // cannot fail for absolute paths
+	return name
+}
+
+// single returns the input for a file, or for a folder without its content.
+func (f *finder) single(name string, info fs.FileInfo) *input {
+	key := inputKey{name, false}
+	if f.inputs[key] == nil {
+		f.inputs[key] = &input{entries: []command.Entry{command.NewEntry(name, info)}}
+	}
+	return f.inputs[key]
+}
+
+// tree returns the input for a folder with its content. Links in it stay links.
+func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error) {
+	key := inputKey{name, true}
+	if f.inputs[key] != nil {
+		return f.inputs[key], nil
+	}
+	in, size := &input{isTree: true, entries: []command.Entry{command.NewEntry(name, info)}}, int64(0)
+	top := f.Dir + "/" + name + "/" // with the slash, WalkDir enters a link to a folder
+	err := filepath.WalkDir(top, func(local string, d fs.DirEntry, err error) error {
+		if err != nil || local == top {
+			return err
+		}
+		inside, _ := filepath.Rel(top, local) // cannot fail for absolute paths
+		e, ok, err := f.entry(name, inside, d)
+		if ok {
+			in.entries, size = append(in.entries, e), size+e.Size
+		}
+		switch {
+		case c != requested && (len(in.entries) > maxFoundEntries || size > maxFoundSize):
+			return fmt.Errorf("the command names the folder %s, which has more than %d files or %d GiB; add --input %[1]s "+
+				"to send it anyway, or --only-inputs to name all inputs yourself", name, maxFoundEntries, maxFoundSize>>30)
+		case len(in.entries) > command.MaxEntries:
+			return fmt.Errorf("the folder %s has more than %d files; put them into an archive", name, command.MaxEntries)
+		}
+		return err
+	})
+	f.inputs[key] = in
+	return in, err
+}
+
+// entry describes something inside a folder. ok is false if it cannot go along.
+func (f *finder) entry(folder, inside string, d fs.DirEntry) (e command.Entry, ok bool, err error) {
+	name := path.Join(folder, inside)
+	info, err := d.Info()
+	switch {
+	case err != nil:
+		return e, false, err
+	case info.Mode()&fs.ModeSymlink != 0:
+		target, err := os.Readlink(f.Dir + "/" + name)
+		if path.IsAbs(target) || !filepath.IsLocal(path.Join(path.Dir(inside), target)) {
+			f.warn("the folder " + folder + " has links that lead out of it; their targets do not go along")
+		}
+		return command.Entry{Path: command.Text(name), Kind: command.KindLink, Target: command.Text(target)}, true, err
+	case !info.IsDir() && !info.Mode().IsRegular():
+		f.warn("the folder " + folder + " has pipes, sockets or devices, which do not go along")
+		return e, false, nil
+	}
+	return command.NewEntry(name, info), true, f.checkReadable(name)
+}

@@ -1,0 +1,296 @@
+package execrun
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/command"
+)
+
+// Config describes a run.
+type Config struct {
+	API       *client.Client
+	Template  *cmdline.Template
+	Rows      *cmdline.Rows
+	Single    bool              // there is one command without arguments, whose exit status is that of the run
+	Task      client.Submission // the options of all tasks
+	Jobs      int               // how many commands may run at once; 0 means no limit
+	SkipBlank bool              // leave out commands whose arguments are all blank
+	Tag       bool              // start each line of output with the arguments
+	DryRun    bool              // only print the commands
+
+	Dir        string              // the working directory: absolute, and without links
+	Inputs     []*cmdline.Template // more files that go along
+	OnlyInputs bool                // do not look for files in the commands
+	Shared     []string            // absolute paths that are meant to be those of the nodes
+	Stdin      io.Reader           // for a single command; nil means none
+	Env        []string            // KEY=value
+	Locale     []string            // KEY=value, for nodes that have the locale
+	Umask      fs.FileMode
+	Getenv     func(string) string
+
+	Target    string // the folder that files come back to; created if missing
+	Overwrite bool   // replace existing files
+
+	JobLog       string // "" means one in CacheDir
+	CacheDir     string // "" means that there is none
+	Resume       bool   // leave out the commands in the log
+	ResumeFailed bool   // leave out those that have succeeded
+
+	Stdout, Stderr io.Writer
+	Say            func(line string)                   // prints a line about the run
+	Progress       func(fraction float64, text string) // may be called at any time, from any goroutine
+}
+
+// job is one command.
+type job struct {
+	number  int // from 1
+	command string
+	program string
+	tag     string // for Config.Tag
+	inputs  []*input
+
+	id       string        // of its task
+	finished chan struct{} // closed when task or err is set
+	task     *client.Task
+	err      error // why there is no task or no outcome
+
+	fetched  chan struct{}     // closed when outcome and contents are set
+	outcome  *command.Outcome  // nil if the command did not run to an end
+	contents map[string][]byte // of small files, by SHA-256
+}
+
+func (j *job) add(in *input) { j.inputs = append(j.inputs, in) }
+
+// run is the state of Run.
+type run struct {
+	*Config
+	jobs     []*job
+	tag      string // of its tasks
+	release  string
+	stdin    *taskpacks.File
+	uploader *uploader
+	hasTasks bool // the cluster may have some
+	target   *target
+	log      *jobLog
+	report   report
+
+	mu               sync.Mutex
+	warned           map[string]bool // guarded by mu
+	finished, failed int             // tasks, for the progress; guarded by mu
+}
+
+// Run runs the commands and returns the exit status. If it returns an error, it has cancelled those that had not
+// ended.
+func Run(ctx context.Context, cfg Config) (status int, err error) {
+	r := &run{Config: &cfg, tag: "exec-" + strings.ToLower(rand.Text()[:10]), warned: map[string]bool{}}
+	earlierFailures, err := r.plan(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if r.DryRun {
+		for _, j := range r.jobs {
+			if _, err := fmt.Fprintln(&output{w: r.Stdout}, j.command); err != nil {
+				return 0, err
+			}
+		}
+		return 0, nil
+	}
+	if len(r.jobs) == 0 {
+		r.warn("there is no command to run")
+		return 0, nil
+	}
+	if err := r.prepare(ctx); err != nil {
+		return 0, err
+	}
+	defer r.target.root.Close()
+	err = r.runAll(ctx)
+	if err != nil && r.hasTasks {
+		r.Progress(-1, "cancelling")
+		if failed := r.cancel(ctx); failed != nil {
+			r.Say("pytasks: " + failed.Error())
+		}
+	}
+	r.log.close(err == nil && r.report.failures == 0 && !earlierFailures)
+	if !errors.Is(err, ErrOutputClosed) {
+		r.summarize(err != nil)
+	}
+	if r.Single {
+		return r.report.lastStatus, err
+	}
+	return min(r.report.failures, maxFailures), err
+}
+
+// plan builds the jobs. It finds every mistake in them before one runs. earlierFailures reports whether it has
+// left out commands that have failed.
+func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
+	f := &finder{Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn, inputs: map[inputKey]*input{}}
+	var rows []int
+	for row := range r.Rows.Len() {
+		args := r.Rows.At(row)
+		if r.SkipBlank && !r.Single && strings.TrimSpace(strings.Join(args, "")) == "" {
+			continue
+		}
+		j := &job{number: len(r.jobs) + 1}
+		if j.command, err = r.Template.Command(j.number, args); err != nil {
+			return false, err
+		}
+		if len(j.command) > command.MaxCommand {
+			return false, fmt.Errorf("command %d has %d bytes, but the limit is %d; put the text into a file",
+				j.number, len(j.command), command.MaxCommand)
+		}
+		if r.Tag {
+			j.tag = strings.Join(args, " ") + "\t"
+		}
+		r.jobs, rows = append(r.jobs, j), append(rows, row)
+	}
+	r.log = newJobLog(r.Config, r.jobs)
+	if earlierFailures, err = r.leaveOutLogged(); err != nil {
+		return false, err
+	}
+	for _, j := range r.jobs {
+		if err := cmp.Or(context.Cause(ctx), f.find(j, r.Rows.At(rows[j.number-1]))); err != nil {
+			return false, err
+		}
+		seen := make(map[*input]bool, len(j.inputs))
+		j.inputs = slices.DeleteFunc(j.inputs, func(in *input) (repeated bool) {
+			repeated, seen[in] = seen[in], true
+			return repeated
+		})
+	}
+	return earlierFailures, nil
+}
+
+// leaveOutLogged removes the jobs that a resumed run does not repeat. Then Resume says whether the log continues.
+func (r *run) leaveOutLogged() (earlierFailures bool, err error) {
+	r.Resume = r.Resume || r.ResumeFailed
+	if info, err := os.Stat(r.JobLog); err == nil && !info.Mode().IsRegular() && !r.Resume {
+		return false, nil // such as /dev/stderr
+	}
+	earlier, err := r.log.read()
+	switch {
+	case err != nil && (r.Resume || !r.log.isOwn):
+		return false, err
+	case r.Resume && earlier == nil && r.log.isOwn:
+		return false, errors.New("there is nothing to resume: in this folder, no run of the same commands has failed " +
+			"or was stopped. To resume with other commands, use --joblog")
+	case !r.Resume || earlier == nil:
+		r.Resume = false
+		return false, nil
+	}
+	r.jobs = slices.DeleteFunc(r.jobs, func(j *job) bool {
+		last, ran := earlier[j.number]
+		skip := ran && !(last.failed && r.ResumeFailed)
+		if skip && last.command != oneLine(j.command) {
+			r.warn("the job log has other commands under the same numbers; those numbers do not run again")
+		}
+		earlierFailures = earlierFailures || skip && last.failed
+		return skip
+	})
+	return earlierFailures, nil
+}
+
+// prepare opens everything that the run needs.
+func (r *run) prepare(ctx context.Context) error {
+	_, r.release = pack()
+	r.uploader = &uploader{api: r.API, dir: r.Dir}
+	if err := r.connect(ctx); err != nil {
+		return err
+	}
+	if r.Stdin != nil {
+		file, err := r.uploader.generated(ctx, "stdin", func(w io.Writer) error {
+			_, err := io.Copy(w, r.Stdin)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		r.stdin = &file
+	}
+	if err := os.MkdirAll(r.Target, 0o777); err != nil {
+		return fmt.Errorf("create the target folder: %w", err)
+	}
+	if err := r.log.open(r.Resume); err != nil {
+		return fmt.Errorf("--joblog: %w", err)
+	}
+	root, err := os.OpenRoot(r.Target)
+	if err != nil {
+		r.log.close(false)
+		return fmt.Errorf("open the target folder: %w", err)
+	}
+	r.target = &target{
+		root: root, overwrite: r.Overwrite, keptDir: "pytasks-kept" + strings.TrimPrefix(r.tag, "exec"),
+		written: map[fileID]int{},
+	}
+	if r.Resume {
+		r.target.leftovers = r.log.readLeftovers()
+	}
+	return nil
+}
+
+func (r *run) runAll(ctx context.Context) error {
+	r.Progress(0, fmt.Sprintf("0 of %d", len(r.jobs)))
+	g, ctx := errgroup.WithContext(ctx)
+	queued, next := make(chan *job, maxAhead), make(chan *job, transfers)
+	g.Go(func() error { return r.submit(ctx, g, queued) })
+	g.Go(func() error { return r.fetchAhead(ctx, g, queued, next) })
+	g.Go(func() error {
+		for j := range next {
+			select {
+			case <-j.fetched:
+			case <-ctx.Done():
+			}
+			if ctx.Err() != nil {
+				break
+			}
+			if err := r.deliver(ctx, j); err != nil {
+				return err
+			}
+		}
+		return context.Cause(ctx)
+	})
+	return g.Wait()
+}
+
+// warn prints a warning, unless it has done so.
+func (r *run) warn(text string) {
+	r.mu.Lock()
+	isNew, count := !r.warned[text], len(r.warned)
+	if count <= maxWarnings {
+		r.warned[text] = true
+	}
+	r.mu.Unlock()
+	switch {
+	case isNew && count < maxWarnings:
+		r.Say("warning: " + text)
+	case isNew && count == maxWarnings:
+		r.Say("warning: there are more warnings, which are not shown")
+	}
+}
+
+func (r *run) countFinished(failed bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.finished++; failed {
+		r.failed++
+	}
+	text := fmt.Sprintf("%d of %d", r.finished, len(r.jobs))
+	if r.failed > 0 {
+		text += fmt.Sprintf(", %d failed", r.failed)
+	}
+	r.Progress(float64(r.finished)/float64(len(r.jobs)), text)
+}

@@ -1,0 +1,92 @@
+package execrun
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/client"
+)
+
+// config returns a run of one command in dir. What it says goes to said.
+func config(t *testing.T, dir, text string, said *strings.Builder) Config {
+	t.Helper()
+	template, err := cmdline.Parse([]string{text}, cmdline.Options{})
+	check(t, err)
+	rows, err := cmdline.Combine(nil, false)
+	check(t, err)
+	return Config{
+		Template: template, Rows: rows, Single: true, Dir: dir, Target: dir, Shared: []string{filepath.Dir(dir) + "/shared"},
+		Getenv: func(name string) string { return map[string]string{"SET": "1"}[name] },
+		Stdout: io.Discard, Stderr: io.Discard, Say: func(line string) { fmt.Fprintln(said, line) },
+		Progress: func(float64, string) {},
+	}
+}
+
+func TestInputs(t *testing.T) {
+	around, err := filepath.EvalSymlinks(t.TempDir())
+	check(t, err)
+	dir := around + "/work"
+	for _, name := range []string{"work/a.txt", "work/b.txt", "work/data/x", "work/out/old", "up.txt", "shared/x"} {
+		check(t, os.MkdirAll(filepath.Dir(around+"/"+name), 0o755))
+		check(t, os.WriteFile(around+"/"+name, []byte(name), 0o644))
+	}
+	check(t, syscall.Mkfifo(dir+"/pipe", 0o600))
+	for _, test := range []struct{ command, sent, says string }{
+		{"cat ./a.txt a.txt missing >out/new", "a.txt out", ""},
+		{"cat *.txt", "a.txt b.txt", ""},
+		{"du data", "data data/x", ""},
+		{`python3 -c "open('a.txt'); data = 1" --in=../up.txt`, "../up.txt a.txt", ""},
+		{"/usr/bin/env tr / _ </dev/null " + around + "/shared/x /no/such/path", "", ""},
+		{"cat " + dir + "/a.txt", "", "Write a.txt to use yours"},
+		{"echo >" + around + "/new", "", "--shared " + around},
+		{"sh -c 'cat " + around + "/up.txt'", "", "mean the node's files"},
+		{"cat /dev/fd/63", "", "pipe of your shell"},
+		{"cat pipe", "", "cannot go along"},
+		{"grep -r x .", "", "add --input ."},
+		{"make", "", "add --input ."},
+		{"echo $SET $UNSET", "", "add --env SET"},
+	} {
+		var said strings.Builder
+		cfg := config(t, dir, test.command, &said)
+		r := &run{Config: &cfg, warned: map[string]bool{}}
+		var sent []string
+		if _, err := r.plan(t.Context()); err != nil {
+			said.WriteString(err.Error())
+		}
+		for _, in := range r.jobs[0].inputs {
+			for _, e := range in.entries {
+				sent = append(sent, string(e.Path))
+			}
+		}
+		slices.Sort(sent)
+		if got := said.String(); strings.Join(sent, " ") != test.sent || !strings.Contains(got, test.says) || test.says == "" && got != "" {
+			t.Errorf("%s: sends %q and says %q, want %q and %q", test.command, sent, got, test.sent, test.says)
+		}
+	}
+}
+
+func TestOldCluster(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet {
+			t.Errorf("got %s %s, want no change", r.Method, r.URL)
+		}
+		fmt.Fprint(w, `{"level": 2}`)
+	}))
+	defer node.Close()
+	cfg := config(t, t.TempDir(), "true", &strings.Builder{})
+	var err error
+	cfg.API, err = client.New(client.Options{Addrs: []string{node.URL}})
+	check(t, err)
+	if _, err := Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "has level 2; upgrade") {
+		t.Errorf("got %v, want a request to upgrade", err)
+	}
+}

@@ -1,0 +1,298 @@
+package execrun
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/wire"
+	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/command"
+)
+
+const (
+	packName     = "exec"
+	packManifest = `{"name": "` + packName + `", "kind": "command", "calls": true}`
+
+	// A batch ends at any of these limits, so that commands start while the inputs of others are sent.
+	batchTasks     = 250
+	batchFileBytes = 64 << 20
+	batchTextBytes = 4 << 20
+	// maxAhead is how many commands are queued beyond the one whose output is next.
+	maxAhead = 10_000
+
+	// outage is how long the cluster may be unavailable before a run gives up.
+	outage = 2 * time.Minute
+	// cancelTime limits what a run still does after it was stopped.
+	cancelTime = 15 * time.Second
+)
+
+// patiently calls try until it succeeds, fails for good, or the cluster has been unavailable for too long.
+func patiently(ctx context.Context, try func() error) error {
+	var giveUp time.Time
+	for {
+		err := try()
+		refused, isRefusal := errors.AsType[*client.APIError](err)
+		_, isLocal := errors.AsType[*fs.PathError](err)
+		switch {
+		case err == nil || isLocal || ctx.Err() != nil:
+			return err
+		case isRefusal && refused.Status == http.StatusTooManyRequests: // the queue is full, until some commands end
+			giveUp = time.Time{}
+		case isRefusal && refused.Status <= http.StatusInternalServerError:
+			return err
+		case giveUp.IsZero():
+			giveUp = time.Now().Add(outage)
+		case time.Now().After(giveUp):
+			return err
+		}
+		if err := client.Pause(ctx, time.Second); err != nil {
+			return err
+		}
+	}
+}
+
+// hasCode reports whether a node has refused a request with one of these codes.
+func hasCode(err error, codes ...string) bool {
+	refused, ok := errors.AsType[*client.APIError](err)
+	return ok && slices.Contains(codes, refused.Code)
+}
+
+// pack returns the archive of the pack that runs commands, and its release.
+func pack() (archive []byte, release string) {
+	var out bytes.Buffer
+	files := zip.NewWriter(&out) // writing to a buffer cannot fail
+	manifest, _ := files.CreateHeader(&zip.FileHeader{Name: taskpacks.ManifestFile})
+	_, _ = manifest.Write([]byte(packManifest))
+	_ = files.Close()
+	sum := sha256.Sum256(out.Bytes())
+	return out.Bytes(), fmt.Sprintf("script+%x", sum[:16])
+}
+
+// connect makes sure that the cluster can run commands.
+func (r *run) connect(ctx context.Context) error {
+	view, err := r.API.Cluster(ctx)
+	if err == nil && view.Level > 0 && view.Level < fsm.Level3 {
+		return fmt.Errorf("pytasks exec needs cluster level %d, and this cluster has level %d; upgrade all its nodes, "+
+			"and check `pytasks cluster status`", fsm.Level3, view.Level)
+	}
+	if err != nil && !hasCode(err, wire.CodeForbidden) { // then the next request finds out
+		return err
+	}
+	return r.install(ctx)
+}
+
+func (r *run) install(ctx context.Context) error {
+	archive, release := pack()
+	err := patiently(ctx, func() error {
+		_, err := r.API.Release(ctx, packName, release)
+		if _, refused := errors.AsType[*client.APIError](err); refused {
+			_, err = r.API.InstallArchive(ctx, archive, "application/zip", url.Values{}, nil)
+		}
+		return err
+	})
+	if hasCode(err, wire.CodeBadPack) && strings.Contains(err.Error(), "must list its tasks") {
+		return errors.New("this node is too old for pytasks exec; upgrade all nodes of the cluster")
+	}
+	return err
+}
+
+// submit queues all jobs, and passes them to queued in order. It starts their waits in g.
+func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job) error {
+	defer close(queued)
+	size := transfers // the first batches are small, so that the first output comes soon
+	for rest := r.jobs; len(rest) > 0; size = min(2*size, batchTasks) {
+		batch := nextBatch(rest, size)
+		rest = rest[len(batch):]
+		if err := r.submitBatch(ctx, batch); err != nil {
+			return err
+		}
+		g.Go(func() error { return r.await(ctx, batch) })
+		for _, j := range batch {
+			select {
+			case queued <- j:
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+	}
+	return nil
+}
+
+func nextBatch(jobs []*job, most int) []*job {
+	const entryText = 256 // about how long an entry is in JSON
+	var files, text int64
+	seen := map[*input]bool{}
+	for i, j := range jobs {
+		if i == most || files > batchFileBytes || text > batchTextBytes {
+			return jobs[:i]
+		}
+		text += int64(len(j.command))
+		for _, in := range j.inputs {
+			text += entryText * int64(min(len(in.entries), maxLoose))
+			for k := 0; k < len(in.entries) && !seen[in]; k++ {
+				files += in.entries[k].Size
+			}
+			seen[in] = true
+		}
+	}
+	return jobs
+}
+
+func (r *run) submitBatch(ctx context.Context, batch []*job) error {
+	for tries := 1; ; tries++ {
+		tasks := make([]client.Submission, len(batch))
+		uploads, uploading := errgroup.WithContext(ctx)
+		uploads.SetLimit(transfers)
+		for i, j := range batch {
+			uploads.Go(func() (err error) {
+				tasks[i], err = r.submission(uploading, j)
+				return err
+			})
+		}
+		if err := uploads.Wait(); err != nil {
+			return err
+		}
+		answer, err := r.queue(ctx, tasks)
+		switch {
+		case err == nil && len(answer.IDs) != len(batch):
+			return fmt.Errorf("the node has returned %d ids for %d tasks", len(answer.IDs), len(batch))
+		case err == nil:
+			for i, j := range batch {
+				j.id, j.finished = answer.IDs[i], make(chan struct{})
+			}
+			for _, text := range answer.Warnings {
+				r.warn(taskIndex.ReplaceAllString(text, ""))
+			}
+			return nil
+		case tries == 3:
+			return err
+		case hasCode(err, wire.CodeNoFile): // in a long run, an upload can expire
+			r.uploader = &uploader{api: r.API, dir: r.Dir, again: true}
+		case hasCode(err, wire.CodeUnknownRelease, wire.CodeNoPack): // newer scripts have displaced the pack
+			if err := r.install(ctx); err != nil {
+				return err
+			}
+		default:
+			return err
+		}
+	}
+}
+
+// taskIndex matches the position in a batch with which a warning starts.
+var taskIndex = regexp.MustCompile(`^tasks\[\d+\]:? *`)
+
+// queue submits tasks once, even if it has to repeat the request.
+func (r *run) queue(ctx context.Context, tasks []client.Submission) (answer *wire.BatchQueued, err error) {
+	// A request that is under way when the run is stopped must end first, or cancel would miss its tasks.
+	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelTime, stop) })()
+	key := rand.Text()
+	err = patiently(ctx, func() (err error) {
+		answer, err = r.API.SubmitBatch(sending, tasks, key)
+		if refused, ok := errors.AsType[*client.APIError](err); !ok || refused.Status >= http.StatusInternalServerError {
+			r.hasTasks = true
+		} else if refused.Code == wire.CodeQueueFull {
+			r.warn("waiting, because the cluster's queue is full")
+		}
+		return err
+	})
+	return answer, err
+}
+
+// notInType matches what cannot be in the name of a task type.
+var notInType = regexp.MustCompile(`[^\w.+-]+`)
+
+// submission uploads the inputs of a job, and returns its task.
+func (r *run) submission(ctx context.Context, j *job) (task client.Submission, err error) {
+	args := command.Job{
+		Command: command.Text(j.command), Dir: command.Text(r.Dir[1:]), Stdin: r.stdin, Umask: fmt.Sprintf("%03o", r.Umask),
+		Env: texts(r.Env), Locale: texts(r.Locale),
+	}
+	if !r.Single {
+		args.Env = append(args.Env, command.Text("PARALLEL_SEQ="+strconv.Itoa(j.number)))
+	}
+	if args.Files, err = r.uploader.tree(ctx, j.inputs); err != nil {
+		return task, err
+	}
+	name := strings.Trim(notInType.ReplaceAllString(j.program, "_"), "._")
+	if name == "" {
+		name = "bash"
+	}
+	task = r.Task
+	task.Type, task.Release, task.Tags = packName+".call."+name[:min(len(name), 64)], r.release, []string{r.tag}
+	if r.Jobs > 0 {
+		task.Limit = fmt.Appendf(nil, `{"key":%q,"running":%d}`, r.tag, r.Jobs)
+	}
+	text, err := json.Marshal(args)
+	if err == nil {
+		err = json.Unmarshal(text, &task.Args)
+	}
+	return task, err
+}
+
+func texts(all []string) (out []command.Text) {
+	for _, text := range all {
+		out = append(out, command.Text(text))
+	}
+	return out
+}
+
+// await waits until the tasks of a batch have ended.
+func (r *run) await(ctx context.Context, batch []*job) error {
+	waiting := map[string]*job{}
+	for _, j := range batch {
+		waiting[j.id] = j
+	}
+	for len(waiting) > 0 {
+		err := patiently(ctx, func() error {
+			if len(waiting) == 0 {
+				return nil
+			}
+			return r.API.AwaitSome(ctx, slices.Collect(maps.Keys(waiting)), func(id string, t *client.Task, err error) {
+				if j := waiting[id]; j != nil {
+					delete(waiting, id)
+					j.task, j.err = t, err
+					r.countFinished(err != nil || t.Status != "SUCCESS")
+					close(j.finished)
+				}
+			})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cancel cancels the unfinished tasks of the run.
+func (r *run) cancel(ctx context.Context) error {
+	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTime+time.Duration(len(r.jobs))*time.Millisecond)
+	defer stop()
+	err := patiently(ctx, func() error {
+		return r.API.ChangeAll(ctx, "cancel", url.Values{"tag": {r.tag}}, 0, func(*client.Changed) error { return nil })
+	})
+	if err != nil {
+		return fmt.Errorf("some commands may still run; stop them with `pytasks task cancel --tag %s`: %w", r.tag, err)
+	}
+	return nil
+}

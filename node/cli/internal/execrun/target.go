@@ -1,0 +1,206 @@
+package execrun
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"pytasks/taskpacks/command"
+)
+
+// target is the folder that files come back to. Nodes choose the paths, so all access goes through root. A file
+// that cannot have its path is kept in a folder beside the others.
+type target struct {
+	root      *os.Root
+	overwrite bool
+	keptDir   string            // in root; created when it is first needed
+	leftovers map[string]string // SHA-256 by path: files of commands that failed in an earlier run, which may be replaced
+
+	written map[fileID]int // the number of the command that has written each file
+	same    int            // how many files existed already with the same content
+}
+
+// fileID identifies a file, which may have several paths: through links, or in upper and lower case.
+type fileID struct{ device, inode uint64 }
+
+func idOf(info fs.FileInfo) fileID {
+	stat := info.Sys().(*syscall.Stat_t)
+	return fileID{uint64(stat.Dev), stat.Ino} // the type of Dev depends on the system
+}
+
+// saved says what has become of an entry.
+type saved struct {
+	digest  string // of a file that now has its path
+	problem string // why it does not have its path, and where it is
+	note    string // something else that the user should know
+}
+
+const outside = "is outside the target folder"
+
+// save stores an entry of the command with this number. An error means that the content is not on this machine.
+func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, err error) {
+	name, why := string(e.Path), ""
+	dir := path.Dir(name)
+	if e.Kind == command.KindFolder {
+		dir = name
+	}
+	_, missing := t.root.Lstat(dir)
+	if !filepath.IsLocal(name) || path.Clean(name) != name || strings.Contains(name, "\x00") {
+		why = outside
+	} else if err := t.root.MkdirAll(dir, 0o777); err != nil {
+		why = "cannot be created: " + cause(err)
+	}
+	if e.Kind == command.KindFolder {
+		if why != "" {
+			return saved{problem: fmt.Sprintf("the folder %s %s", name, why)}, nil
+		}
+		if missing != nil {
+			err = t.root.Chmod(name, e.Mode.Perm()|0o700)
+		}
+		return s, err
+	}
+	temp := ".pytasks-" + rand.Text()
+	if why == "" {
+		if s.digest, why, err = t.create(path.Join(dir, temp), e, content); why == "" {
+			temp = path.Join(dir, temp)
+		}
+	}
+	if why != "" {
+		if e.Kind == command.KindLink { // a link in the kept folder could lead anywhere
+			e.Mode, content = 0o644, strings.NewReader(string(e.Target)+"\n")
+		}
+		e.Kind = command.KindFile
+		var again string
+		if _, again, err = t.create(temp, e, content); again != "" {
+			err = fmt.Errorf("%s %s", name, again)
+		}
+	}
+	if err != nil {
+		_ = t.root.Remove(temp) // it may not exist
+		return saved{}, err
+	}
+	if why == "" {
+		why, s.note = t.place(number, temp, name, s.digest)
+	}
+	if why != "" {
+		s = saved{problem: fmt.Sprintf("%s %s; the new one is %s", name, why, t.keep(number, temp, name))}
+	}
+	return s, nil
+}
+
+// create writes a file or a link under a new name. If why is not empty, it has read nothing and left nothing.
+func (t *target) create(name string, e command.Entry, content io.Reader) (digest, why string, err error) {
+	if e.Kind == command.KindLink {
+		if err := t.root.Symlink(string(e.Target), name); err != nil {
+			return "", "cannot be created: " + cause(err), nil
+		}
+		_, err := t.root.Stat(name)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) || !filepath.IsLocal(path.Join(path.Dir(name), string(e.Target))) {
+			return "", "is a link to a place that " + outside, t.root.Remove(name)
+		}
+		return "link to " + string(e.Target), "", nil
+	}
+	file, err := t.root.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return "", "cannot be created: " + cause(err), nil
+	}
+	sum := sha256.New()
+	_, err = io.Copy(io.MultiWriter(file, sum), content)
+	_ = file.Chmod(e.Mode.Perm()) // some file systems have no modes
+	if err = errors.Join(err, file.Close()); err == nil && e.Time != 0 {
+		_ = t.root.Chtimes(name, time.Time{}, time.Unix(0, e.Time)) // nor times
+	}
+	return hex.EncodeToString(sum.Sum(nil)), "", err
+}
+
+// place gives the file temp its name, or says why it cannot.
+func (t *target) place(number int, temp, name, digest string) (why, note string) {
+	mine, err := t.root.Lstat(temp)
+	if err == nil {
+		err = t.moveToNew(temp, name)
+	}
+	if errors.Is(err, fs.ErrExist) {
+		var old fs.FileInfo
+		if old, err = t.root.Lstat(name); err != nil {
+			return "cannot be read: " + cause(err), ""
+		}
+		oldDigest, other := t.digestOf(name, old), t.written[idOf(old)]
+		isSame := oldDigest == digest && old.Mode() == mine.Mode()
+		switch {
+		case other != 0 && isSame:
+			_ = t.root.Remove(temp) // we have just created it
+			return "", fmt.Sprintf("several commands have written %s with the same content; it is here once", name)
+		case other != 0:
+			return fmt.Sprintf("was also written by command %d", other), ""
+		case old.Mode().Type() != mine.Mode().Type():
+			return "exists, and is another kind of file", ""
+		case t.overwrite || oldDigest != "" && oldDigest == t.leftovers[name]:
+			err = t.root.Rename(temp, name)
+		case isSame:
+			t.same++
+			mine, err = old, t.root.Remove(temp)
+		default:
+			return "exists (--overwrite replaces it)", ""
+		}
+	}
+	if err != nil {
+		return "cannot be created: " + cause(err), ""
+	}
+	t.written[idOf(mine)] = number
+	return "", ""
+}
+
+// digestOf returns what create returns for the same file, or "".
+func (t *target) digestOf(name string, info fs.FileInfo) (digest string) {
+	if info.Mode().IsRegular() {
+		if digest, _, err := digestOf(t.root.Open(name)); err == nil {
+			return digest
+		}
+	} else if to, err := t.root.Readlink(name); err == nil {
+		return "link to " + to
+	}
+	return ""
+}
+
+// moveToNew renames a file, unless the new name exists.
+func (t *target) moveToNew(from, to string) error {
+	err := t.root.Link(from, to)
+	if err == nil {
+		return t.root.Remove(from)
+	}
+	if _, err := t.root.Lstat(to); err == nil {
+		return fs.ErrExist
+	}
+	return t.root.Rename(from, to) // the file system has no hard links
+}
+
+// keep moves a file to the kept folder, and returns its path for the user.
+func (t *target) keep(number int, temp, name string) string {
+	dir := path.Join(t.keptDir, strconv.Itoa(number))
+	inside := path.Clean("/" + strings.ReplaceAll(name, "\x00", ""))
+	for _, to := range []string{dir + inside, dir + "/" + strings.TrimPrefix(path.Base(temp), ".")} {
+		if t.root.MkdirAll(path.Dir(to), 0o777) == nil && t.moveToNew(temp, to) == nil {
+			return filepath.Join(t.root.Name(), to)
+		}
+	}
+	return filepath.Join(t.root.Name(), temp)
+}
+
+// cause returns the text of an error without the operation and the path.
+func cause(err error) string {
+	for errors.Unwrap(err) != nil {
+		err = errors.Unwrap(err)
+	}
+	return strings.Replace(err.Error(), "path escapes from parent", "a link leads out of the target folder", 1)
+}
