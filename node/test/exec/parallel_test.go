@@ -79,6 +79,7 @@ func TestLikeParallel(t *testing.T) {
 		{args: []string{"--link", "./show.sh", ":::", "a", "b", "c", ":::", "1", "2"}},
 		{args: []string{"-r", "./show.sh {#} {}"}, stdin: "a\n\n b \n"},
 		{args: []string{"-0", "cp -- {} {.}.copy; ./show.sh {}"}, stdin: "new\nline.txt\x00plain.txt\x00"},
+		{args: []string{`sh -c "wc -c <{}"`, ":::", "two  spaces.tar.gz"}},
 		{args: []string{"-I", "@", "./show.sh @ {} {1} {.}", ":::", "a b.c"}},
 		{args: []string{"--tag", "seq {1}; echo {2} >&2", ":::", "1", "2", ":::", "x"}},
 		{args: []string{"--dry-run", "echo {} {/.}", ":::", "a b/c.d", "e"}},

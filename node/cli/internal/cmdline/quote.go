@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"mvdan.cc/sh/v3/expand"
 	"mvdan.cc/sh/v3/syntax"
 )
 
@@ -38,6 +39,8 @@ type place struct {
 	indirect    bool   // the shell reads the place twice, as in backquotes, so the value goes into a variable
 	inDocument  bool   // it is in the text of a here-document
 	inComment   bool
+	script      string // the command of sh -c that it is part of, with the markers; "" if there is none
+	inner       *place // where it stands in script
 
 	only *regexp.Regexp // the values that are safe; nil means all
 	why  string         // why others are not
@@ -45,6 +48,12 @@ type place struct {
 
 // write returns shell code for a value. variable stores a value, and returns its expansion.
 func (p *place) write(value string, variable func(string) string) (string, error) {
+	if p.inner != nil {
+		var err error
+		if value, err = p.inner.write(value, variable); err != nil {
+			return "", err
+		}
+	}
 	switch {
 	case p.only != nil && !p.only.MatchString(value):
 		return "", errors.New(p.why)
@@ -64,39 +73,47 @@ func (p *place) write(value string, variable func(string) string) (string, error
 
 // findPlaces sets the place of each placeholder.
 func (t *Template) findPlaces() error {
+	markerOf := func(i int) string { return "PytasksMarker" + strconv.Itoa(i) + "_" }
 	text := t.texts[0]
 	for i := range t.placeholders {
-		text += "PytasksMarker" + strconv.Itoa(i) + "_" + t.texts[i+1]
-		t.placeholders[i].place = place{only: plainText, why: "it cannot be quoted in this place"}
+		text += markerOf(i) + t.texts[i+1]
 	}
-	file, err := parse(text)
-	if err != nil {
-		// Without a parse, the places are unknown. Plain values are safe anywhere, and bash reports real mistakes.
-		for i := range t.placeholders {
-			t.placeholders[i].why = "the command is not valid for bash: " + marker.ReplaceAllString(err.Error(), "{}")
+	for i := range t.placeholders {
+		p := &t.placeholders[i]
+		for at, script := &p.place, text; ; at, script = at.inner, at.script {
+			*at = findPlace(script, markerOf(i))
+			before, after, _ := strings.Cut(script, markerOf(i))
+			if err := at.checkNeighbours(p.text, before, after); err != nil {
+				return err
+			}
+			if at.script == "" {
+				break
+			}
+			at.inner = &place{}
 		}
-		return nil
 	}
+	return nil
+}
+
+// findPlace returns the place of a marker in a script.
+func findPlace(script, mark string) place {
+	file, err := parse(script)
+	if err != nil { // plain values are safe anywhere, and bash reports real mistakes
+		return place{only: plainText, why: "the command is not valid for bash: " + marker.ReplaceAllString(err.Error(), "{}")}
+	}
+	found := place{only: plainText, why: "it cannot be quoted in this place"}
 	var stack []syntax.Node
 	syntax.Walk(file, func(n syntax.Node) bool {
 		if n == nil {
 			stack = stack[:len(stack)-1]
 			return true
 		}
-		stack = append(stack, n)
-		for _, m := range marker.FindAllStringSubmatch(textOf(n), -1) {
-			if i, _ := strconv.Atoi(m[1]); i < len(t.placeholders) {
-				t.placeholders[i].place = placeOf(stack)
-			}
+		if stack = append(stack, n); strings.Contains(textOf(n), mark) {
+			found = placeOf(stack)
 		}
 		return true
 	})
-	for i := range t.placeholders {
-		if err := t.placeholders[i].checkNeighbours(t.texts[i], t.texts[i+1]); err != nil {
-			return err
-		}
-	}
-	return nil
+	return found
 }
 
 // textOf returns the text of a node that has no children.
@@ -112,17 +129,18 @@ func textOf(n syntax.Node) string {
 	return ""
 }
 
-func (p *placeholder) checkNeighbours(before, after string) error {
+// checkNeighbours looks at the text around the placeholder with this name.
+func (p *place) checkNeighbours(name, before, after string) error {
 	if p.open == "'" || p.inComment {
 		return nil
 	}
 	escapes := func(text string) bool { return (len(text)-len(strings.TrimRight(text, `\`)))%2 == 1 }
 	if escapes(before) {
-		return fmt.Errorf(`a backslash before %s would change the argument; write two, or none`, p.text)
+		return fmt.Errorf(`a backslash before %s would change the argument; write two, or none`, name)
 	}
 	if rest, ok := strings.CutSuffix(before, "$"); ok && !escapes(rest) && p.open != "$'" {
 		return fmt.Errorf(`$%s is ambiguous; write \$%[1]s for a dollar sign before the argument, `+
-			`or a variable without braces, such as $1`, p.text)
+			`or a variable without braces, such as $1`, name)
 	}
 	if p.open == "" && p.only != number && (strings.HasPrefix(after, "<") || strings.HasPrefix(after, ">")) {
 		p.joins = true
@@ -202,8 +220,8 @@ func (p *place) inside(n, child syntax.Node) {
 	case *syntax.ExtGlob:
 		p.only, p.why = plainText, "it is part of a pattern"
 	case *syntax.CallExpr:
-		if word, ok := child.(*syntax.Word); ok && p.only == nil && isShellCode(n, word) && !isOnlyMarker(word) {
-			p.only, p.why = plainText, `another shell would run it as code; pass it on instead: sh -c 'echo "$1"' sh {}`
+		if word, ok := child.(*syntax.Word); ok && p.only == nil && !isOnlyMarker(word) {
+			p.inCall(n, word)
 		}
 	}
 	if arithmetic {
@@ -216,12 +234,22 @@ var (
 	shellOption = regexp.MustCompile(`^-[a-z]*c[a-z]*$`)
 )
 
-// isShellCode reports whether a word is an argument of eval, or the command of sh -c.
-func isShellCode(call *syntax.CallExpr, word *syntax.Word) bool {
-	i := slices.Index(call.Args, word)
+// inCall notes whether a shell reads a word again: as an argument of eval, or as the command of sh -c.
+func (p *place) inCall(call *syntax.CallExpr, word *syntax.Word) {
 	isShell := func(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
-	return i > 0 && (constant(call.Args[0]) == "eval" ||
-		shellOption.MatchString(constant(call.Args[i-1])) && slices.ContainsFunc(call.Args[:i], isShell))
+	switch i := slices.Index(call.Args, word); {
+	case i < 1:
+	case constant(call.Args[0]) == "eval":
+		p.only, p.why = plainText, "eval would run it as code"
+	case shellOption.MatchString(constant(call.Args[i-1])) && slices.ContainsFunc(call.Args[:i], isShell):
+		config := NewScanner("/", nil).config
+		config.ReadDir2 = nil
+		if fields, err := expand.Fields(&config, word); err == nil && len(fields) == 1 {
+			p.script = restoreBytes(fields[0])
+		} else {
+			p.only, p.why = plainText, `another shell would run it as code; pass it on instead: sh -c 'echo "$1"' sh {}`
+		}
+	}
 }
 
 // isOnlyMarker reports whether a word is one placeholder. In sh -c {}, the user wants to run the argument.

@@ -83,6 +83,13 @@ func (s *Scanner) Scan(command string) (w Words) {
 			if len(n.Args) > 0 && (w.Program == "" || slices.Contains(preparing, w.Program)) {
 				w.Program = path.Base(restoreBytes(constant(n.Args[0])))
 			}
+			for _, word := range n.Args {
+				var p place
+				if p.inCall(n, word); p.script != "" && len(p.script) < len(command) {
+					inner := s.Scan(p.script)
+					w.Whole, w.Parts = append(w.Whole, inner.Whole...), append(w.Parts, inner.Parts...)
+				}
+			}
 		case *syntax.Assign:
 			if n.Name != nil {
 				set = append(set, n.Name.Value)

@@ -180,9 +180,6 @@ type linkedSources struct {
 func Combine(sources []Source, linkAll bool) (*Rows, error) {
 	r := &Rows{count: 1}
 	for i, s := range sources {
-		if i == 0 && s.Linked {
-			return nil, errors.New(":::+ and ::::+ need a source before them")
-		}
 		if i == 0 || !s.Linked && !linkAll {
 			r.groups = append(r.groups, linkedSources{count: len(s.Values)})
 		}

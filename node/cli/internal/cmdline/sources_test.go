@@ -19,7 +19,7 @@ func TestRows(t *testing.T) {
 		{"echo ::: a b c ::: 1 2", true, "[[a 1] [b 2] [c 1]]"},
 		{"echo ::: a :::", false, "[]"},
 		{"echo ::: ::: a", true, "[]"},
-		{"echo :::+ a", false, "need a source before"},
+		{"echo :::+ a b :::+ 1 2", false, "[[a 1] [b 2]]"},
 		{"echo ::::", false, "needs the name of a file"},
 		{"echo" + strings.Repeat(" ::: 0 1 2 3 4 5 6 7 8 9", 7), false, "limit of 1000000"},
 	} {

@@ -145,7 +145,7 @@ func (t *Template) Command(number int, args []string) (string, error) {
 	var variables []string
 	variable := func(value string) string {
 		name := "pytasks_" + strconv.Itoa(len(variables)+1)
-		variables = append(variables, name+"="+Quote(value)+"; ")
+		variables = append(variables, "export "+name+"="+Quote(value)+"; ") // for sh -c, too
 		return "${" + name + "}"
 	}
 	var text strings.Builder

@@ -31,6 +31,8 @@ func TestArgumentsStayText(t *testing.T) {
 		"x=`printf %s '<{}>'`; printf %s \"$x\"", "x=`printf '<%s>' {}`; printf %s \"$x\"", `x={}; printf %s "<$x>"`,
 		`l='<'; printf %s "$l{}>"`, `l='<'; printf %s $l{}'>'`, `printf %s "<${unset:-{}}>"`, `printf '<%s>' {}>&1`,
 		"IFS= read -rd '' x <<END\n<{}>\nEND\nprintf %s \"${x%?}\"", `printf '<%s>' {} # {}`, "printf '<%s>' {} # it's \xff",
+		`sh -c 'printf %s "<{}>"'`, `env A=1 /bin/bash -ec "printf '<%s>' {}"`, `sh -c "sh -c 'printf %s \"<{}>\"'"`,
+		"sh -c 'x=`printf \"<%s>\" {}`; printf %s \"$x\"'", `sh -c 'printf "<%s>" "$1"' sh {}`,
 		`case {} in {}) printf '<%s>' {};; esac`, `a=(x {}); printf '<%s>' "${a[1]}"`,
 	} {
 		template := mustParse(t, Options{}, text)
@@ -55,7 +57,7 @@ func TestArgumentsStayText(t *testing.T) {
 func TestUnsafePlaces(t *testing.T) {
 	for text, safe := range map[string]string{
 		`echo $(( {} * 2 ))`: "-21", `(( {} ))`: "1", `[[ {} -gt 1 ]]`: "7", `a[{}]=1`: "0", `echo ${x:{}}`: "2",
-		`sh -c 'cat {}'`: "a.txt", `env A=1 /bin/bash -ec "cat {}"`: "a/b", `eval cat x{}`: "a",
+		`sh -c 'echo $(({}))'`: "1", `eval cat x{}`: "a",
 		"cat <<'END'\n{}\nEND": "a", `echo "{}`: "a",
 	} {
 		template := mustParse(t, Options{}, text)
@@ -116,11 +118,11 @@ func TestScan(t *testing.T) {
 		}
 	}
 	w := NewScanner(dir, []string{"IN=data"}).Scan("x=1; cd d && bin/tool *.txt 'b \xfe' --in=c $IN/e $x $OUT ~/f " +
-		`"open('g')" -ih $PWD/i $(cat j) <k >l/m https://host/n`)
+		`"open('g')" -ih $PWD/i $(sh -c "cat 'j j'") <k >l/m https://host/n`)
 	if w.Program != "tool" || !slices.Equal(w.Variables, []string{"IN", "OUT", "HOME", "PWD"}) {
 		t.Errorf("got the program %q and the variables %q", w.Program, w.Variables)
 	}
-	for _, want := range []string{"d", "bin/tool", "a.txt", "\xff.txt", "b \xfe", "c", "data/e", "j", "k", "l/m"} {
+	for _, want := range []string{"d", "bin/tool", "a.txt", "\xff.txt", "b \xfe", "c", "data/e", "j j", "k", "l/m"} {
 		if !slices.Contains(w.Whole, want) {
 			t.Errorf("got the words %q, want %q among them", w.Whole, want)
 		}

@@ -48,7 +48,7 @@ func TestInputs(t *testing.T) {
 		{"/usr/bin/env tr / _ </dev/null " + around + "/shared/x /no/such/path", "", ""},
 		{"cat " + dir + "/a.txt", "", "Write a.txt to use yours"},
 		{"echo >" + around + "/new", "", "--shared " + around},
-		{"sh -c 'cat " + around + "/up.txt'", "", "mean the node's files"},
+		{"perl -e 'open F, " + around + "/up.txt'", "", "mean the node's files"},
 		{"cat /dev/fd/63", "", "pipe of your shell"},
 		{"cat pipe", "", "cannot go along"},
 		{"grep -r x .", "", "add --input ."},
