@@ -1,0 +1,56 @@
+package programs
+
+import (
+	"cmp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// debianPython has the modules of Debian's packages.
+const debianPython = "/usr/bin/python3"
+
+// run runs tests in Python against a node of their own.
+func run(t *testing.T, caller, worker string, args ...string) {
+	t.Helper()
+	node := harness.StartCluster(t, 1, "--python", worker)[0]
+	cmd := exec.CommandContext(t.Context(), caller, append([]string{"-B"}, args...)...)
+	cmd.Dir = "testdata"
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL, "PYTASKS_BIN="+harness.Program(t),
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
+func TestOptionsReachTasks(t *testing.T) {
+	harness.NeedPython(t)
+	run(t, "python3", "python3", "test_settings.py", "Inputs.test_options")
+}
+
+// TestPrograms compares the answers of the cluster with those of local calls. With PYTASKS_TEST_CALLER, the
+// programs have another Python than the node.
+func TestPrograms(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	for _, file := range []string{"test_settings.py", "test_calls.py", "test_projects.py"} {
+		t.Run(file, func(t *testing.T) {
+			t.Parallel()
+			run(t, cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3"), "python3", file)
+		})
+	}
+}
+
+func TestNotebooksAndPytest(t *testing.T) {
+	harness.SkipIfShort(t)
+	const modules = "ipykernel, nbclient, numpy, pytest, scipy"
+	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
+		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
+	}
+	run(t, debianPython, debianPython, "test_hosts.py")
+}

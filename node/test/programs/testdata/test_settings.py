@@ -1,0 +1,312 @@
+"""A @task sees the variables that its caller has, or the caller is told which one differs."""
+
+import unittest
+
+from tools import ProgramTest
+
+
+class Inputs(ProgramTest):
+    def test_options(self):
+        self.write({"job.py": """
+            import argparse
+            from pytasks import task
+            parser = argparse.ArgumentParser()
+            parser.add_argument("--steps", type=int, default=10)
+            parser.add_argument("--verbose", action="store_true")
+            flags = parser.parse_args()
+            @task
+            def work(): return flags.steps
+            if __name__ == "__main__":
+                import checks
+                print(checks.same(work))
+        """})
+        self.assertEqual(self.quiet("job.py", "--steps", "5000"), "5000")
+        self.assertIn("10", self.cli("run", "job.main.work", "--wait"), "the worker has its own value again")
+
+    def test_required_options_and_what_is_made_of_them(self):
+        self.write({"needs.py": """
+            import argparse, dataclasses, decimal, random, sys, threading
+            from pytasks import task
+            parser = argparse.ArgumentParser()
+            parser.add_argument("steps", type=int)
+            parser.add_argument("--log", type=argparse.FileType("w"))
+            flags = parser.parse_args()
+            DOUBLE = flags.steps * 2
+            TEXT = "%d" % flags.steps
+            OPTIONS = {"base": 1}
+            OPTIONS["steps"] = int(sys.argv[1])
+            class Model:
+                def __init__(self, size): self.size, self.lock = size, threading.Lock()
+            model = Model(DOUBLE)
+            def times(factor): return lambda x: x * factor
+            scaled = times(flags.steps)
+            @dataclasses.dataclass
+            class Shape:
+                size: int = flags.steps
+            def helper(n=int(flags.steps), *, m=DOUBLE): return n + m
+            if flags.steps > 5:
+                from math import floor as rounded
+            else:
+                from math import ceil as rounded
+            @task
+            def work(n: int = flags.steps):
+                return [n, flags.steps, DOUBLE, TEXT, OPTIONS, model.size, scaled(2), Shape().size, helper(), rounded(.5)]
+            if __name__ == "__main__":
+                import checks
+                checks.same(work)
+                print(work.submit().info()["release"])
+        """})
+        releases = {self.quiet("needs.py", steps, "--log", "out.txt") for steps in ("3", "7")}
+        self.assertEqual(len(releases), 1, "other options need no other script")
+        self.write({"other.py": """
+            import checks, pytasks
+            print(checks.error_of(pytasks.cluster["needs.main.work"].remote, 1))
+        """})
+        self.assertRegex(self.quiet("other.py"), "no value for flags, because line 6 of needs.py failed")
+
+    def test_environment(self):
+        self.write({
+            "config.py": """
+                import os
+                RATE = float(os.getenv("RATE", 1))
+                def load(): return {"mode": os.environ["MODE"]}
+                LOADED = load()
+            """,
+            "env.py": """
+                import os, pathlib
+                import config
+                from config import LOADED
+                from pytasks import task
+                STEPS = int(os.environ.get("STEPS", 10))
+                HERE, PID = pathlib.Path(__file__).parent, os.getpid()
+                @task
+                def work(): return [STEPS, config.RATE, LOADED]
+                @task
+                def own(): return (HERE / "config.py").exists() and PID == os.getpid()
+                @task
+                def late(): return os.environ.get("STEPS")
+                if __name__ == "__main__":
+                    import checks
+                    print(checks.same(work), checks.same(own), late.remote())
+                    assert not any(b"5000" in text for files in checks.scripts() for text in files.values() if b"assert" not in text)
+            """,
+        })
+        output, warnings = self.python("env.py", STEPS="5000", RATE="2.5", MODE="fast")
+        self.assertEqual(output, "[5000, 2.5, {'mode': 'fast'}] True None")
+        self.assertRegex(warnings, r'^pytasks: late reads the environment variable STEPS.*secrets=\["STEPS"\].*\n$')
+
+    def test_secrets(self):
+        self.write({"keys.py": """
+            import argparse, os
+            from pytasks import task
+            KEY = os.environ.get("SHOP_API_KEY", "none")
+            HEADERS = {"Authorization": "Basic " + KEY[::-1]}
+            EVERYTHING = dict(os.environ)
+            parser = argparse.ArgumentParser()
+            parser.add_argument("--password")
+            parser.add_argument("--steps")
+            flags = parser.parse_args()
+            @task
+            def undeclared(): return [KEY, HEADERS, vars(flags), "OTHER" in EVERYTHING]
+            @task(secrets=["SHOP_API_KEY"])
+            def declared(): return [KEY == "of the cluster", HEADERS["Authorization"][6:9]]
+            if __name__ == "__main__":
+                print(declared.remote())
+                future = undeclared.submit()
+                print(future.result(), future.info()["args"], declared.remote())
+        """})
+        self.cli("env", "set", "SHOP_API_KEY", stdin="of the cluster")
+        self.addCleanup(self.cli, "env", "rm", "SHOP_API_KEY")
+        output, warnings = self.python("keys.py", "--password", "hunter2", "--steps=3", SHOP_API_KEY="mine", OTHER="1")
+        self.assertRegex(output, r"^\[True, 'ret'\]\n\['none', .*'password': None, 'steps': '3'}, False\].* \[True, 'ret'\]$")
+        self.assertNotRegex(output, "mine|enim|hunter2")
+        for name in "KEY", "HEADERS", "flags.password":
+            self.assertRegex(warnings, "undeclared uses %s, which differs .* secrets=" % name)
+        self.assertNotIn(" declared", warnings)
+
+    def test_secret_of_an_installed_pack(self):
+        self.write({"site/main.py": """
+            import os
+            from pytasks import task
+            MODE = os.environ.get("SITE_MODE", "development")
+            @task(secrets=["SITE_MODE"])
+            def declared(): return MODE[:4]
+            @task
+            def undeclared(): return MODE[:4]
+        """})
+        self.cli("pack", "install", "./site")
+        for value in "production", "staging":
+            self.cli("env", "set", "SITE_MODE", "--pack", "site", stdin=value)
+            self.assertIn(value[:4], self.cli("run", "site.main.declared", "--wait"))
+            self.assertIn("deve", self.cli("run", "site.main.undeclared", "--wait"))
+
+    def test_options_of_the_decorator(self):
+        self.write({"limit.py": """
+            import sys
+            from pytasks import task
+            LIMIT = sys.argv[1] if len(sys.argv) > 1 else "1h"
+            @task(timeout=LIMIT)
+            def work(): return 1
+            if __name__ == "__main__":
+                work.remote()
+        """})
+        self.assertRegex(self.python("limit.py", "5m")[1], r"definition of work depends on .* work.options")
+
+
+class Changes(ProgramTest):
+    def test_below_the_main_guard(self):
+        self.write({
+            "config.py": "LEVEL = 1\nLIMITS = dict(low=0)\nNAME = 'a' * 2\n",
+            "guard.py": """
+                import math, random
+                import config
+                from math import sin as wave
+                from pytasks import task
+                STEPS, BEST = 10, 0.0
+                TABLE = [1]
+                NOISE = random.random()
+                class Config:
+                    rate = 1
+                    def __init__(self): self.size = 1
+                options = Config()
+                def one(): return 1
+                def two(): return 2
+                method = one
+                def configure(n):
+                    global LATE
+                    LATE = n
+                @task
+                def inner(): return STEPS
+                @task(exact=True)
+                def work():
+                    return (STEPS, BEST, TABLE, NOISE, Config.rate, options.size, method(), wave(0), LATE, abs(-1),
+                            config.LEVEL, config.LIMITS, config.NAME, DATA)
+                @task
+                def outer(): return inner.remote()
+                if __name__ == "__main__":
+                    import checks
+                    STEPS, BEST, method, wave, abs = 5000, math.inf, two, math.cos, str
+                    Config.rate = options.size = config.LEVEL = 3
+                    config.LIMITS["low"] = 4
+                    setattr(config, "na".upper() + "ME", "b")
+                    DATA = {(1, 2): bytes(300_000)}
+                    configure(6)
+                    for n in range(3):
+                        TABLE.append(n)
+                        checks.same(work)
+                    print(outer.remote(), len(checks.scripts()))
+            """,
+        })
+        self.assertEqual(self.quiet("guard.py"), "5000 1")
+
+    def test_nothing_is_sent_without_a_reason(self):
+        self.write({"plain.py": """
+            import collections, logging, re, threading
+            from pytasks import task
+            N, WORDS, HOUR = 3, ["a"], 60 * 60
+            SQUARES = [n * n for n in range(N)]
+            PATTERN, LOCK, log = re.compile("a"), threading.Lock(), logging.getLogger("x")
+            STEPS, seen = {}, collections.Counter()
+            def step(fn):
+                STEPS[fn.__name__] = fn
+                return fn
+            @step
+            def first(): return 1
+            @task
+            def work(n):
+                with LOCK:
+                    log.debug("x")
+                    seen[n] += 1
+                    return [N, WORDS, HOUR, SQUARES[n], PATTERN.pattern, STEPS["first"]()]
+            if __name__ == "__main__":
+                print(len(SQUARES), work.submit(1).info()["args"])
+        """})
+        self.assertEqual(self.quiet("plain.py"), "3 {'n': 1}")
+
+    def test_what_is_no_data(self):
+        self.write({"objects.py": """
+            import random, threading
+            from pytasks import task
+            generator, connection, cache = random.Random(1), None, None
+            def cached():
+                global cache
+                cache = cache or threading.Lock()
+            @task
+            def work():
+                cached()
+                return [generator.random(), str(connection)]
+            if __name__ == "__main__":
+                generator.seed(2)
+                connection = threading.Lock()
+                cached()
+                work.remote(), work.remote()
+        """})
+        lines = sorted(self.python("objects.py")[1].splitlines())
+        self.assertEqual([line.split(",")[0] for line in lines], [
+            "pytasks: work uses connection", "pytasks: work uses generator",
+        ])
+
+    def test_counter_continues(self):
+        self.write({"counter.py": """
+            import os
+            from pytasks import task
+            count = 0
+            @task
+            def work():
+                global count
+                count += 1
+                return os.getpid(), count
+            if __name__ == "__main__":
+                count = 100
+                counts = {}
+                for _ in range(10):
+                    pid, value = work.remote()
+                    counts.setdefault(pid, []).append(value)
+                assert all(got == list(range(101, 101 + len(got))) for got in counts.values()), counts
+                assert len(counts) < 10
+        """})
+        self.quiet("counter.py")
+
+    def test_cache(self):
+        source = """
+            from pytasks import task
+            STEPS = 1
+            def one(): return 1
+            def other(): return %d
+            method = one
+            @task(cache=True)
+            def by_code(): return STEPS * method()
+            @task(cache=True, version=1)
+            def by_version(): return STEPS
+            if __name__ == "__main__":
+                import checks
+                method = other
+                for STEPS in 1, 2, 3, 2, 1:
+                    checks.same(by_code), checks.same(by_version)
+        """
+        for answer in 2, 3:
+            self.write({"cached.py": source % answer})
+            self.quiet("cached.py")
+
+    def test_tasks_in_another_module(self):
+        self.write({
+            "config.py": "SIZE = 1\n",
+            "jobs.py": """
+                from config import SIZE
+                from pytasks import task
+                AREA = SIZE * SIZE
+                @task
+                def work(): return [SIZE, AREA]
+            """,
+            "start.py": """
+                import checks, config
+                config.SIZE = 5
+                import jobs
+                print(checks.same(jobs.work))
+            """,
+        })
+        self.assertEqual(self.quiet("start.py"), "[5, 25]")
+
+
+if __name__ == "__main__":
+    unittest.main()
