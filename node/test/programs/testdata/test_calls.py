@@ -6,6 +6,7 @@ from tools import ProgramTest
 
 DEFINITIONS = """
 from __future__ import annotations
+import sys
 import argparse, collections, dataclasses, decimal, enum, functools, logging, os.path, threading, typing
 from math import *
 import checks, config, pytasks
@@ -41,7 +42,11 @@ def work(marker=NOTHING):
     with lock:
         log.debug("here")
         return (flags.steps, NUMBERS, Point(1, 2), doubled(1), square(3), marker is NOTHING, LATE, config.NAMES,
-                os.path.basename("a/b"), str(decimal.Decimal(1) / 3), os.environ["SPEED"])
+                os.path.basename("a/b"), str(decimal.Decimal(1) / 3), os.environ["SPEED"], sys.argv[1:], numbers.pi)
+if flags.steps > 5:
+    import math as numbers
+else:
+    import cmath as numbers
 def fail():
     raise KeyError("here")
 """.lstrip()
@@ -60,7 +65,8 @@ print(checks.error_of(checks.same_call, fail))
 class Scripts(ProgramTest):
     def check(self, source):
         self.write({
-            "job.py": source, "numbers.txt": "1\n2\n", "config.py": "LEVEL = 1\nNAMES = []\ndef level(): return LEVEL\n",
+            "job.py": source, "numbers.txt": "1\n2\n",
+            "config.py": "LEVEL = 1\nNAMES = []\ndef level(): return LEVEL\n",
         })
         traceback = self.quiet("job.py", "7", SPEED="high")
         line = source.split("\n").index('    raise KeyError("here")') + 1

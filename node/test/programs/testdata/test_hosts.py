@@ -13,7 +13,8 @@ class Notebooks(ProgramTest):
     def notebook(self, *cells):
         """Runs cells in a kernel, and returns what they print."""
         cells = ["import pytasks\nfrom pytasks import task\nfrom checks import *", *cells]
-        book = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(textwrap.dedent(cell).strip()) for cell in cells])
+        book = nbformat.v4.new_notebook()
+        book.cells = [nbformat.v4.new_code_cell(textwrap.dedent(cell).strip()) for cell in cells]
         client = nbclient.NotebookClient(book, timeout=120, resources={"metadata": {"path": self.folder}})
         client.execute(env={**os.environ, "IPYTHONDIR": os.path.join(self.folder, ".ipython")})
         return "".join(output.get("text", "") for cell in book.cells for output in cell.outputs)
@@ -45,8 +46,8 @@ class Notebooks(ProgramTest):
             """
             @task
             def work(n=RATE):
-                return [random() < 1, float(sqrt(4)), float(norm.cdf(0)), min(1, BEST), str(input), Config.rate, n, RATE,
-                        int(DATA.sum())]
+                return [random() < 1, float(sqrt(4)), float(norm.cdf(0)), min(1, BEST), str(input), Config.rate, n,
+                        RATE, int(DATA.sum())]
             """,
             "Config.rate, RATE = 50, 3\nsame(work)",
             "from math import cos as sqrt\nDATA[0] = 7\nsame(work)",

@@ -76,7 +76,8 @@ class Projects(ProgramTest):
         )
 
     def failure(self, *paths):
-        self.write({"scripts/job.py": (SCRIPT % "shop").replace("checks.same(work),", "print(checks.error_of(work.remote)) #")})
+        script = SCRIPT.replace("checks.same(work),", "print(checks.error_of(work.remote)) #")
+        self.write({"scripts/job.py": script % "shop"})
         return self.quiet("scripts/job.py", paths=paths)
 
     def test_installed_library(self):
@@ -94,10 +95,11 @@ class Projects(ProgramTest):
 
     def test_data_beside_the_script(self):
         self.write({
-            "scripts/near/__init__.py": "import os\ndef rate(): return open(os.path.dirname(__file__) + '/a.txt').read()",
+            "scripts/near/__init__.py": "def rate(): return open(__path__[0] + '/a.txt').read()",
             "scripts/near/a.txt": "a", "scripts/near/output.csv": "", "scripts/job.py": SCRIPT % "near",
         })
-        self.assertEqual(self.quiet("scripts/job.py"), str(["job.py", "near/__init__.py", "near/a.txt", "package.json"]))
+        want = ["job.py", "near/__init__.py", "near/a.txt", "package.json"]
+        self.assertEqual(self.quiet("scripts/job.py"), str(want))
 
 
 if __name__ == "__main__":

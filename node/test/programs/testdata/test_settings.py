@@ -50,7 +50,8 @@ class Inputs(ProgramTest):
                 from math import ceil as rounded
             @task
             def work(n: int = flags.steps):
-                return [n, flags.steps, DOUBLE, TEXT, OPTIONS, model.size, scaled(2), Shape().size, helper(), rounded(.5)]
+                return [n, flags.steps, DOUBLE, TEXT, OPTIONS, model.size, scaled(2),
+                        Shape().size, helper(), rounded(.5)]
             if __name__ == "__main__":
                 import checks
                 checks.same(work)
@@ -88,7 +89,7 @@ class Inputs(ProgramTest):
                 if __name__ == "__main__":
                     import checks
                     print(checks.same(work), checks.same(own), late.remote())
-                    assert not any(b"5000" in text for files in checks.scripts() for text in files.values() if b"assert" not in text)
+                    assert str(STEPS) not in str(checks.scripts())
             """,
         })
         output, warnings = self.python("env.py", STEPS="5000", RATE="2.5", MODE="fast")
@@ -115,10 +116,10 @@ class Inputs(ProgramTest):
                 future = undeclared.submit()
                 print(future.result(), future.info()["args"], declared.remote())
         """})
-        self.cli("env", "set", "SHOP_API_KEY", stdin="of the cluster")
-        self.addCleanup(self.cli, "env", "rm", "SHOP_API_KEY")
+        self.cli("env", "set", "SHOP_API_KEY", "--pack", "keys", stdin="of the cluster")
         output, warnings = self.python("keys.py", "--password", "hunter2", "--steps=3", SHOP_API_KEY="mine", OTHER="1")
-        self.assertRegex(output, r"^\[True, 'ret'\]\n\['none', .*'password': None, 'steps': '3'}, False\].* \[True, 'ret'\]$")
+        self.assertRegex(output, r"^\[True, 'ret'\]\n.* \[True, 'ret'\]$")
+        self.assertRegex(output, r"\['none', .*'password': None, 'steps': '3'}, False\]")
         self.assertNotRegex(output, "mine|enim|hunter2")
         for name in "KEY", "HEADERS", "flags.password":
             self.assertRegex(warnings, "undeclared uses %s, which differs .* secrets=" % name)
@@ -255,7 +256,7 @@ class Changes(ProgramTest):
             def work():
                 global count
                 count += 1
-                return os.getpid(), count
+                return [os.getpid(), count]
             if __name__ == "__main__":
                 count = 100
                 counts = {}

@@ -69,7 +69,7 @@ def is_main(name: str) -> bool:
     if not file:
         return name == NOTEBOOK and name not in sys.modules
     other = getattr(sys.modules.get(name), "__dict__", {}).get("__file__", file)
-    return other == file and (os.sep + os.path.splitext(file)[0]).endswith(os.sep + name.replace(".", os.sep))
+    return bool(other == file) and (os.sep + os.path.splitext(str(file))[0]).endswith(os.sep + name.replace(".", os.sep))
 
 
 def apply(state: Dict[str, Dict[str, Any]]) -> None:

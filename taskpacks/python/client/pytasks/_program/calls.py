@@ -20,7 +20,8 @@ from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .sources import cell_of, file_of, is_own, own_scopes
-from .values import fingerprint, is_per_process, looks_secret, reference_to, secret_in
+from .syntax import Chain
+from .values import fingerprint, has_secret_option, is_per_process, looks_secret, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
@@ -67,6 +68,9 @@ class Program:
         self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
         self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
         self.environment = self.read_environment()
+        self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
+        if self.reach.reads_command_line() and not self.sends_argv:
+            tell("sys.argv is not sent, because an option looks like a secret: pass the others as arguments")
 
     def is_outdated(self) -> bool:
         """Reports whether the program has other code now, or variables that may lead to other code."""
@@ -86,11 +90,13 @@ class Program:
         for variable in self.sent:
             value = variable.read()
             state.setdefault(variable.module, {})[variable.name] = value
+        if self.sends_argv:
+            state["sys"] = {"argv": sys.argv}
         for name in self.environment:
             state.setdefault("", {})[name] = os.environ.get(name)
         return state
 
-    def make_script(self) -> _script.Script:
+    def make_script(self) -> Any:
         file = file_of(self.main) if is_own(self.main) else ""
         source, plan = self.main_source(file)
         name = file or NOTEBOOK + ".py"
@@ -118,8 +124,7 @@ class Program:
             return b"", {}
         source = self.origins.source(self.main)
         before = header_in(cell.text for cell in source.cells)
-        given = [name for name in self.main if source.makers_of(name)]
-        given = [name for name in given if not self.origins.is_defined_again(self.main, name)]
+        given = [name for name in list(self.main) if self.is_given(name)]
         found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given)
         if self.block is not None:
             before = source.cells[0].text.rstrip("\n") + "\n"
@@ -131,11 +136,20 @@ class Program:
                 found.add_options(main_block(cell, line) or (), cell)
         for variable in self.reach.variables.values():
             if variable.scope is self.main:
-                chains = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
+                chains: list[Chain] = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
                 found.add(chains or [variable.path[:1]])
         text, places = found.text(before)
         plan = {"optional": True, "places": places, "absent": sorted(found.absent)}
         return without_coding(text).encode(), plan
+
+    def is_given(self, name: str) -> bool:
+        """Reports whether importing the main module sets a variable, and to the same code if it holds code."""
+        makers = self.origins.source(self.main).makers_of(name)
+        if not makers or not is_code(self.main[name]):
+            return bool(makers)
+        choices: list[ast.stmt] = [node for node in makers if isinstance(node, ast.If)]  # as in "if flags.gpu: import"
+        is_chosen = self.origins.of_statements(self.main, choices).is_input
+        return not is_chosen and not self.origins.is_defined_again(self.main, name)
 
     def travels(self, variable: Variable) -> bool:
         value, is_member = variable.value, len(variable.path) > 1

@@ -19,9 +19,9 @@ from .._hints import is_alias
 from .._parts import is_main_check
 from .._uses import Uses
 from . import NoSource
-from .reach import Scope, attributes_of
+from .reach import Scope, attributes_of, closure_of
 from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now, same_scope
-from .values import literal, reference_to, secret_in
+from .values import SECRET_NAME, literal, reference_to, secret_in
 
 METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
 # What these calls return cannot be copied, but calling them again is harmless.
@@ -30,6 +30,7 @@ FACTORIES = frozenset((
     "TypeVar", "NewType", "ParamSpec", "Lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition", "local",
     "ContextVar", "getLogger", "object", "vectorize", "compile",
 ))
+NO_OPTIONS = ("builtins", "matplotlib", "plt", "pytasks", "sns", "sys")  # what they set concerns only the caller
 
 
 class Cell:
@@ -43,6 +44,18 @@ class Cell:
         except (SyntaxError, ValueError):
             self.body = []
         self.statements = [node for top in self.body for node in same_scope(top) if isinstance(node, ast.stmt)]
+        self.statements = [part for node in self.statements for part in split(node)]
+
+
+class Part(ast.Assign):
+    """One of the assignments in a, b = x, y."""
+
+
+def split(node: ast.stmt) -> list[ast.stmt]:
+    if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple) and isinstance(node.value, ast.Tuple):
+        pairs = zip(node.targets[0].elts, node.value.elts)
+        return [ast.copy_location(Part([name], value), value) for name, value in pairs if isinstance(name, ast.Name)]
+    return [node]
 
 
 class Piece(NamedTuple):
@@ -57,7 +70,8 @@ def cells_of(scope: Scope) -> list[Cell]:
     if isinstance(history, list):
         texts = [("Cell In[%d]" % number, text) for number, text in enumerate(history) if isinstance(text, str)]
     else:
-        texts = [(name, "".join(linecache.getlines(name))) for name in list(linecache.cache) if not os.path.isfile(name)]
+        names = [name for name in list(linecache.cache) if not os.path.isfile(name)]
+        texts = [(name, "".join(linecache.getlines(name))) for name in names]
     cells = []
     for key in texts:
         if key not in _cells:
@@ -117,7 +131,8 @@ class Definitions:
             reads = {name: self.scope[name] for name, *_ in chains_in(ast.walk(node)) if name in self.scope}
             is_imported = {name: bool(self.import_of(name, value)) for name, value in reads.items()}
             if is_imported.get(chain[0]) and all(is_imported[name] or literal(reads[name]) for name in reads):
-                if not any(name in ("plt", "matplotlib", "sns", "sys") for name in reads) or "limit" in chain[-1]:
+                is_private = SECRET_NAME.search(ast.dump(node))
+                if not is_private and (chain[0] not in NO_OPTIONS or chain[-1] == "setrecursionlimit"):
                     self.add_statement(cell, node, "the program")
         self.add([])
 
@@ -200,6 +215,7 @@ class Definitions:
             text = "\n".join(cell.lines[start - 1:node.end_lineno])
         else:  # other statements may share its line
             text = ast.get_source_segment(cell.text, node) or ""
+            text = "%s = (%s)" % (min(bound_by(node)), text) if isinstance(node, Part) else text
         if text[:1].isspace():
             self.write("if True:")
         self.pieces.append(Piece(text + "\n", cell.label, start))
@@ -241,16 +257,17 @@ class Definitions:
     def find(self, name: str, value: Any) -> tuple[Cell, ast.stmt] | None:
         """Returns the statement that has defined a value, or None if it is data."""
         codes = self.codes_in(value)
+        names = name, getattr(value, "__name__", name) if codes or isinstance(value, type) else name
         for cell in reversed(self.cells):
             for node in reversed(cell.statements):
-                if isinstance(node, DEFINITIONS) and node.name in (name, getattr(value, "__name__", None) if codes else ""):
+                if isinstance(node, DEFINITIONS) and node.name in names:
                     if codes and has_made(cell, node, codes) or not codes and is_made_by(value, node):
                         return cell, node
-                elif type(node).__name__ in ("Assign", "AnnAssign", "TypeAlias") and bound_by(node) == {name}:
+                elif type(node).__name__ in ("Assign", "AnnAssign", "Part", "TypeAlias") and bound_by(node) == {name}:
                     if is_definition(getattr(node, "value"), value, codes):
                         return cell, node
-        is_here = (isinstance(value, type) or codes) and getattr(value, "__module__", "") == self.scope["__name__"]
-        if is_here and "<" not in getattr(value, "__qualname__", "<"):
+        is_code = isinstance(value, (type, types.FunctionType)) or codes
+        if is_code and getattr(value, "__module__", "") == self.scope["__name__"] and "<" not in getattr(value, "__qualname__", "<"):
             raise no_source(name)
         return None
 
@@ -262,7 +279,7 @@ class Definitions:
         if isinstance(value, types.FunctionType):
             is_here = value.__globals__ is self.scope and value.__code__.co_filename != "<string>"
             codes = [value.__code__] if is_here else []
-            inside = [cell.cell_contents for cell in value.__closure__ or () if cell != types.CellType()]  # type: ignore
+            inside = [item for _, item in closure_of(value)]
             inside = [item for item in (*inside, vars(value).get("__wrapped__")) if not isinstance(item, type)]
         elif isinstance(value, type):
             inside = list(vars(value).values()) if depth == 0 else []

@@ -118,7 +118,7 @@ class Loader(SourceFileLoader):
         scope["_pytasks_missing"] = self.missing("a default of " + node.name, node, err)
         node.args.defaults = list(map(replace, node.args.defaults))
         node.args.kw_defaults = list(map(replace, node.args.kw_defaults))
-        flags = code.co_flags & __future__.annotations.compiler_flag  # type: ignore[attr-defined]
+        flags = code.co_flags & __future__.annotations.compiler_flag
         try:
             exec(compile(ast.Module([node], []), code.co_filename, "exec", flags, dont_inherit=True), scope)
         except Exception:

@@ -42,5 +42,5 @@ class Notebook:
             return True
         if any(callable(self.scope.get(name)) for name in (*found.absent, *found.literals)):
             return True
-        names = found.needed if self.sends_values else found.literals.keys()
-        return any(literal(self.scope.get(name, UNSET)) != found.literals[name] for name in names if name in found.literals)
+        names = found.needed & found.literals.keys() if self.sends_values else set(found.literals)
+        return any(literal(self.scope.get(name, UNSET)) != found.literals[name] for name in names)

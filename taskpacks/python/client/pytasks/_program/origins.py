@@ -12,7 +12,7 @@ from typing import Any, Callable, Iterable, Iterator, cast
 from .._parts import chain_of
 from .._uses import FUNCTIONS
 from .changes import Changes, changes_of
-from .reach import UNSET, Scope, Variable, read_code
+from .reach import UNSET, Scope, Variable, attributes_of, read_code
 from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
 from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
 from .values import is_immutable
@@ -80,9 +80,10 @@ class Origins:
     def changes(self, skipped: frozenset[int] = frozenset()) -> Changes:
         if skipped not in self.found:
             names = {os.path.basename(re.sub(r"(/__init__)?\.py$", "", file_of(scope))) for scope in self.scopes}
+            words = [name.encode() for name in names if name]
             near = [
                 scope for scope in own_scopes()
-                if scope["__name__"] == "__main__" or any(name.encode() in read(file_of(scope)) for name in names if name)
+                if scope["__name__"] == "__main__" or any(map(read(file_of(scope)).__contains__, words))
             ]
             sources = list({id(scope): self.source(scope) for scope in self.scopes + near}.values())
             inputs = [node for source in sources for node in self.input_statements(source)]
@@ -192,7 +193,7 @@ class Origins:
     def resolve(self, scope: Scope, chain: Chain) -> tuple[Scope, Chain]:
         """Returns the scope of config and ("N",) for config.N."""
         while len(chain) > 1 and isinstance(scope.get(chain[0]), types.ModuleType):
-            inner = vars(scope[chain[0]])
+            inner = attributes_of(scope[chain[0]])
             if not self.is_sent(inner) and inner.get("__file__", "") is not None or chain[1].startswith("__"):
                 break
             scope, chain = inner, chain[1:]
@@ -229,10 +230,11 @@ class Origins:
         names: set[str] = set()
         for fn in functions:
             code = fn.__code__
+            place = code.co_name, code.co_firstlineno
             if any(word in name for name in read_code(code)[2] for word in ("environ", "getenv")):
                 for cell in self.source(fn.__globals__).cells:
                     for node in (node for top in cell.body for node in ast.walk(top)):
-                        if isinstance(node, FUNCTIONS) and (node.name, first_line(node)) == (code.co_name, code.co_firstlineno):
+                        if isinstance(node, FUNCTIONS) and (node.name, first_line(node)) == place:
                             names |= environment_in(list(ast.walk(node)), fn.__globals__)
         return names - {""}
 
@@ -250,6 +252,7 @@ def is_code(value: object) -> bool:
 def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:
     """Returns the environment variables that some nodes read. It has "" if they compute a name."""
     names = set()
+    key: ast.AST
     for node in nodes:
         if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
             chain, key = chain_of(node.value), node.slice

@@ -73,7 +73,8 @@ class Packer:
         return {"new": [type(value).__module__, type(value).__name__], "attributes": parts}
 
     def name_of(self, name: str, value: Any) -> list[str]:
-        if self.main.get(getattr(value, "__name__", "")) is value and getattr(value, "__module__", "") == self.main["__name__"]:
+        is_here = getattr(value, "__module__", "") == self.main["__name__"]
+        if is_here and self.main.get(getattr(value, "__name__", "")) is value:
             self.names_code = True
             return ["__main__", value.__name__]
         module, inner = reference_to(value) or ("", "")

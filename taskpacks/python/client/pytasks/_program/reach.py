@@ -10,7 +10,7 @@ import itertools
 import re
 import sys
 import types
-from typing import Any, Callable, Dict, Iterable
+from typing import Any, Callable, Dict, Iterable, Iterator
 
 from .syntax import Chain
 
@@ -90,6 +90,10 @@ class Reach:
                 return True
         return bool(self.undefined) and any(name in scope for scope, name in self.undefined)
 
+    def reads_command_line(self) -> bool:
+        chains = {chain for fn in self.functions for chain in read_code(fn.__code__)[0]}
+        return any(chain[:2] == ("sys", "argv") or chain[0] == "argv" or "parse_args" in chain for chain in chains)
+
     def lines(self) -> frozenset[int]:
         """Returns the first lines of the functions."""
         return frozenset(fn.__code__.co_firstlineno for fn in self.functions)
@@ -162,7 +166,7 @@ class Reach:
         self.seen[id(value)] = value
         if issubclass(kind, type):
             self.visit_class(value, scope, path)
-        elif kind is types.FunctionType:
+        elif issubclass(kind, types.FunctionType):
             self.visit_function(value, scope, path)
         else:
             self.visit_object(value, scope, path)
@@ -183,17 +187,14 @@ class Reach:
         own = self.enter(fn.__globals__)
         if "__wrapped__" in vars(fn):
             self.todo.append((vars(fn)["__wrapped__"], scope, (*path, "__wrapped__")))
-        for index, cell in enumerate(fn.__closure__ or ()):
-            try:
-                inside, steps = cell.cell_contents, ("__closure__", str(index), "cell_contents")
-            except ValueError:
-                continue
+        for steps, inside in closure_of(fn):
             if own is not None or callable(inside):  # the cells of a library's function depend on its version
                 self.todo.insert(0, (inside, scope if own is not None else None, (*path, *steps)))
         if own is None:
             return
         self.functions.append(fn)
-        defaults = [(("__defaults__", str(index)), value) for index, value in enumerate(fn.__defaults__ or ())]
+        defaults: list[tuple[Chain, object]] = []
+        defaults += [(("__defaults__", str(index)), value) for index, value in enumerate(fn.__defaults__ or ())]
         defaults += [(("__kwdefaults__", name), value) for name, value in (fn.__kwdefaults__ or {}).items()]
         defaults += [((name,), value) for name, value in vars(fn).items() if is_attribute(name, value)]
         for step, value in defaults:
@@ -214,7 +215,7 @@ class Reach:
             self.todo.append((value.__func__, scope, (*path, "__func__")))
         elif issubclass(kind, property):
             inside = [value.fget, value.fset, value.fdel]
-        elif kind is types.MethodType:
+        elif issubclass(kind, types.MethodType):
             inside = [value.__func__, value.__self__]
         elif issubclass(kind, functools.partial):
             inside = [value.func, value.args, value.keywords]
@@ -232,6 +233,15 @@ class Reach:
         self.todo += [(item, None, ()) for item in (kind, *inside) if self.budget > 0 or callable(item)]
 
 
+def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
+    """Yields the variables that a function has from those around it, each with its path."""
+    for index, cell in enumerate(fn.__closure__ or ()):
+        try:
+            yield ("__closure__", str(index), "cell_contents"), cell.cell_contents
+        except ValueError:
+            pass  # it has no value yet
+
+
 def attributes_of(value: object) -> dict[str, Any]:
     """Returns the __dict__ of an object. It runs none of the object's code, which a lazy proxy would."""
     try:
@@ -243,7 +253,7 @@ def attributes_of(value: object) -> dict[str, Any]:
 
 def is_attribute(name: str, value: object) -> bool:
     """Reports whether the program has put something into a function's __dict__, as in f.limit = 3."""
-    return not name.startswith("_") and not callable(value) and type(value) is not types.MappingProxyType
+    return not name.startswith("_") and not callable(value) and not isinstance(value, types.MappingProxyType)
 
 
 @functools.lru_cache(maxsize=4096)

@@ -8,11 +8,11 @@ of a task that declares the variable."""
 from __future__ import annotations
 
 import ast
-import sys
 from typing import Any, Callable, Sequence
 
 from .origins import Origin, Origins
 from .reach import Reach, Scope
+from .sources import in_order
 from .syntax import DEFINITIONS, same_scope
 
 
@@ -34,6 +34,6 @@ def statements_for(fn: object, names: Sequence[str], contains: Callable[[Any], b
             for node in makers:
                 if id(node) not in found:
                     found[id(node)] = scope, node
-                    todo += [(home, chain[0]) for home, chain, _ in origins.read_statement(Origin(), scope, node, False)]
-    order = {id(getattr(module, "__dict__", None)): at for at, module in enumerate(list(sys.modules.values()))}
-    return sorted(found.values(), key=lambda step: (order.get(id(step[0]), 0), step[1].lineno, step[1].col_offset))
+                    reads = origins.read_statement(Origin(), scope, node, False)
+                    todo += [(home, chain[0]) for home, chain, _ in reads]
+    return in_order(found.values())

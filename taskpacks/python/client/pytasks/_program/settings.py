@@ -17,7 +17,7 @@ import sys
 import time
 from typing import Any, Callable
 
-from .._parts import fingerprint as fingerprint_of_code
+from .._parts import fingerprint as tree_hash
 from .._runtime import original
 from .._values import encode
 from .definitions import Definitions
@@ -25,8 +25,9 @@ from .notes import tell
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable
+from .sources import in_order
 from .syntax import DEFINITIONS, configures, same_scope
-from .values import fingerprint, is_immutable, is_per_process, literal, looks_secret, reference_to, secret_in
+from .values import fingerprint, has_secret_option, is_immutable, is_per_process, literal, looks_secret, reference_to
 
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
 
@@ -125,9 +126,9 @@ class Look:
             if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
                 self.watch(variable)
             return False
-        if is_per_process(value) or not is_member and self.origins.is_imported_again(variable):
-            return False
         origin = self.origins.of_variable(variable)
+        if is_per_process(value) or not is_member and not origin.is_input and self.origins.is_imported_again(variable):
+            return False
         if origin.variables and origin.variables <= self.secrets and not origin.arguments and not origin.typed:
             return self.is_changed(variable, by_name=True)  # the worker reads them: see secrets.py
         if origin.is_input:
@@ -140,8 +141,11 @@ class Look:
         first = self.settings.first.setdefault((id(variable.scope), variable.name), variable.value)
         return first is not variable.value or self.origins.is_changed(variable, by_name=by_name)
 
+    def name_of(self, scope: Scope) -> str:
+        return "__main__" if scope is self.main else str(scope["__name__"])
+
     def add_value(self, variable: Variable) -> None:
-        key = "%s:%s" % ("__main__" if variable.scope is self.main else variable.module, variable.name)
+        key = "%s:%s" % (self.name_of(variable.scope), variable.name)
         origin = self.origins.of_variable(variable)
         hidden = sorted(name for name in origin.variables if looks_secret(name, os.environ.get(name, "")))
         try:
@@ -195,8 +199,8 @@ class Look:
 
     def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:
         if isinstance(err, Secret) or hidden:
-            tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add secrets=["%s"]'
-                 " to @task, and set it with `pytasks env set`" % (
+            tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add'
+                 ' secrets=["%s"] to @task, and set it with `pytasks env set`' % (
                      self.fn.__name__, err, hidden[0] if hidden else str(err).rpartition(".")[2].upper(),
                  ))
         else:
@@ -262,10 +266,12 @@ class Look:
                  " at the top level" % (self.fn.__name__, variable.name))
 
     def check_environment(self) -> None:
+        if self.cells is None and len(sys.argv) > 1 and self.reach.reads_command_line():
+            tell(self.fn.__name__ + " reads sys.argv, which the cluster lacks: read it at the top level of the file")
         for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
             if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
-                tell('%s reads the environment variable %s, and does not get your value: read it at the top level of the'
-                     ' file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
+                tell('%s reads the environment variable %s, and does not get your value: read it at the top level of'
+                     ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
         if not self.values and not self.again:
@@ -273,21 +279,15 @@ class Look:
         if not nodes.takes_tags():
             self.explain_upgrade()
             return ""
-        return write_settings(self.members(nodes.upload), nodes.upload)
+        return str(encode(self.members(nodes.upload), "settings", nodes.upload))
 
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
         values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
         members: dict[str, Any] = {"values": dict(sorted(values.items()))}
         if self.again:
-            order = {id(getattr(module, "__dict__", None)): at for at, module in enumerate(list(sys.modules.values()))}
-            steps = sorted(self.again.values(), key=lambda step: (
-                step[0] is self.main, order.get(id(step[0]), 0), step[1].lineno, step[1].col_offset,
-            ))
+            steps = in_order(self.again.values())
             again = members["again"] = {
-                "statements": [
-                    ["__main__" if scope is self.main else scope["__name__"], fingerprint_of_code(node, False).hex()[:16]]
-                    for scope, node in steps
-                ],
+                "statements": [[self.name_of(scope), tree_hash(node, False).hex()[:16]] for scope, node in steps],
                 "environment": {name: os.environ[name] for name in sorted(self.inputs.variables) if name in os.environ},
                 "secrets": sorted(self.secrets), "argv": sys.argv[1:] if self.inputs.arguments else [],
             }
@@ -301,15 +301,13 @@ class Look:
     def explain_upgrade(self) -> None:
         for variable in filter(None, self.differing):
             if self.cells is not None and variable.name in self.cells.absent:
-                raise ValueError("%s uses the variable %s, a %s of this session: pass it as an argument, or finish the"
-                                 " upgrade of the cluster" % (self.fn.__name__, variable.name, type(variable.value).__name__))
+                raise ValueError(
+                    "%s uses the variable %s, a %s of this session: pass it as an argument, or finish the upgrade of"
+                    " the cluster" % (self.fn.__name__, variable.name, type(variable.value).__name__)
+                )
             if self.cells is None or len(variable.path) > 1:
                 tell("%s uses %s, which may differ on the cluster: pass it as an argument, or finish the upgrade of the"
                      " cluster" % (self.fn.__name__, variable.name))
-
-
-def write_settings(members: dict[str, Any], upload: Callable[[Any], Any]) -> str:
-    return str(encode(members, "settings", upload))
 
 
 def digest(text: str) -> str:
@@ -322,8 +320,3 @@ def has_path(value: object) -> bool:
 
 def has_environment(value: object) -> bool:
     return isinstance(value, dict) and value.get("PATH", UNSET) == os.environ.get("PATH")
-
-
-def has_secret_option(argv: list[str]) -> bool:
-    words = [part for word in argv for part in word.split("=", 1)]
-    return any(secret_in(name.strip("-").replace("-", "_"), text) for name, text in zip(words, words[1:]))

@@ -6,7 +6,7 @@ import ast
 import os
 import sys
 import warnings
-from typing import Any, Iterator
+from typing import Any, Iterable, Iterator
 
 from .. import _runtime
 from .._parts import is_constant, is_main_check, statements
@@ -102,6 +102,12 @@ def loaded_scopes() -> list[Scope]:
 
 def own_scopes() -> list[Scope]:
     return list(filter(is_own, loaded_scopes()))
+
+
+def in_order(steps: Iterable[tuple[Scope, ast.stmt]]) -> list[tuple[Scope, ast.stmt]]:
+    """Sorts statements as the import has run them. Python moves a module to the end of sys.modules when it has run."""
+    order = {id(scope): at for at, scope in enumerate(loaded_scopes()) if scope["__name__"] != "__main__"}
+    return sorted(steps, key=lambda step: (order.get(id(step[0]), sys.maxsize), step[1].lineno, step[1].col_offset))
 
 
 def read(file: str) -> bytes:

@@ -49,6 +49,7 @@ class Variables:
 
     def __init__(self) -> None:
         self.environment: dict[str, str] = {}  # of an Executor
+        self.argv: list[str] | None = None  # the same
         self.has_state = False
         self.layers: dict[object, Layer] = {}  # by what they were made of, the last used last
         self.active: list[Layer] = []
@@ -57,13 +58,16 @@ class Variables:
         """Sets the variables of a Program. They stay, because the worker serves only that Executor."""
         for module, values in state.items():
             for name, value in values.items():
-                if module:
+                if module == "sys":
+                    sys.argv[:] = value  # the program may have imported the list by its name
+                elif module:
                     put(module_for(module, load=True), name.split("."), value)
                 elif value is not None:
                     self.environment[name] = value
                 elif self.environment.pop(name, None) is not None:
                     os.environ.pop(name, None)
         os.environ.update(self.environment)
+        self.argv = state.get("sys", {}).get("argv", self.argv)
         if not self.has_state:
             self.has_state = True
             seed_again()
@@ -71,6 +75,8 @@ class Variables:
     def prepare(self, settings: Any) -> None:
         """Runs before each call. settings is its argument $settings, or None: see settings.py."""
         os.environ.update(self.environment)  # the worker has restored its own after the last call
+        if self.argv is not None:
+            sys.argv[:] = self.argv
         while self.active:
             self.active.pop().swap()
         while len(self.layers) > MAX_KEPT + len((settings or {}).get("values", ())):
@@ -137,7 +143,7 @@ class Variables:
 def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tuple[dict[str, Any], ast.stmt]]:
     """Returns what secrets.statements_for does. It first looks whether a file of the pack may read one of the variables
     outside of a function, because few do. modules is a pytasks._modules.Modules."""
-    for path in filter(None, modules.imported()):
+    for path in sorted(modules.imported() - {""}):
         with open(os.path.join(modules.folder, path), "rb") as file:
             lines = file.read().splitlines()
         is_in_function = False
@@ -188,19 +194,15 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
         return list(map(unpack, packed["list"])) if "list" in packed else tuple(map(unpack, packed["tuple"]))
     module, name = packed.get("name") or packed["new"]
     found: Any = module_for(module, load=True)
-    for step in filter(None, name.split(".")):
+    for step in filter(None, str(name).split(".")):
         found = getattr(found, step)
     if "name" in packed:
         return found
     value = found.__new__(found)
-    if type(old) is found and not module_is_own(module):
+    if type(old) is found and module in ("argparse", "types", "optparse"):
         vars(value).update(vars(old))
     vars(value).update({key: unpack(item) for key, item in packed["attributes"].items()})
     return value
-
-
-def module_is_own(name: str) -> bool:
-    return name not in ("argparse", "types", "optparse")
 
 
 def get(owner: Any, step: str) -> Any:

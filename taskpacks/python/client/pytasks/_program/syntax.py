@@ -84,11 +84,12 @@ def chains_in(nodes: Iterable[ast.AST]) -> set[Chain]:
     nodes = list(nodes)
     inner = {id(node.value) for node in nodes if isinstance(node, ast.Attribute)}
     found = (node for node in nodes if isinstance(node, (ast.Name, ast.Attribute)) and id(node) not in inner)
-    return {chain_of(node) for node in found if isinstance(node, ast.Attribute) or isinstance(node.ctx, ast.Load)} - {()}
+    read = (node for node in found if isinstance(node, ast.Attribute) or isinstance(node.ctx, ast.Load))
+    return set(map(chain_of, read)) - {()}
 
 
 def first_line(node: ast.stmt) -> int:
-    return min([node.lineno] + [decorator.lineno for decorator in getattr(node, "decorator_list", ())])
+    return int(min(part.lineno for part in (node, *getattr(node, "decorator_list", ()))))
 
 
 def configures(node: ast.stmt) -> Chain:

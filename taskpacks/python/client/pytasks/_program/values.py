@@ -134,6 +134,11 @@ def looks_secret(name: str, text: str) -> bool:
     return bool(SECRET_NAME.search(name) or VAGUE_NAME.search(name) and (is_random or os.environ.get(name) == text))
 
 
+def has_secret_option(argv: list[str]) -> bool:
+    words = [part for word in argv for part in word.split("=", 1)]
+    return any(secret_in(name.strip("-").replace("-", "_"), text) for name, text in zip(words, words[1:]))
+
+
 def secret_variables() -> dict[str, str]:
     """Returns the environment variables that look like secrets."""
     return {name: text for name, text in os.environ.items() if looks_secret(name, text)}
