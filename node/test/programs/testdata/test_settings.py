@@ -289,6 +289,38 @@ class Changes(ProgramTest):
             self.write({"cached.py": source % answer})
             self.quiet("cached.py")
 
+    def test_changed_by_a_framework(self):
+        self.write({"framework.py": """
+            import unittest
+            from pytasks import task
+            TABLE = list(range(3))
+            @task
+            def work(): return TABLE
+            class Case(unittest.TestCase):
+                def test(self):
+                    TABLE.append(7)
+                    self.assertEqual(work.remote(), TABLE)
+            if __name__ == "__main__":
+                unittest.main()
+        """})
+        self.python("framework.py")
+
+    def test_script_in_a_folder(self):
+        self.write({
+            "lab/main.py": """
+                import dataclasses
+                from pytasks import task
+                @dataclasses.dataclass
+                class Refund:
+                    amount: int
+                SAMPLES = [Refund(1)]
+                @task(exact=True)
+                def work(): return SAMPLES
+            """,
+            "start.py": "import checks\nfrom lab.main import *\nSAMPLES.append(Refund(2))\nprint(checks.same(work))",
+        })
+        self.assertEqual(self.quiet("start.py"), "[Refund(amount=1), Refund(amount=2)]")
+
     def test_tasks_in_another_module(self):
         self.write({
             "config.py": "SIZE = 1\n",

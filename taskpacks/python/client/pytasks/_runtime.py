@@ -62,7 +62,7 @@ def original(fn):
 
 started = time.time()
 sources: dict = {}  # the contents of files with tasks, by path
-main_names: set = set()  # the names that workers have for the main module of this program
+module_names: dict = {}  # this program's names for the scripts that it has sent, by those that workers have
 tasks: dict = {}  # the latest tasks of this program, by module and name
 runtime = Runtime()
 call_ended: list = []  # functions that end_call calls

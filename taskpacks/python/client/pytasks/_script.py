@@ -43,6 +43,7 @@ class Script:
         self.exact = _project.is_exact(files.get, path)
         self.checked = set()  # tasks whose wrappers were checked
         self.origins = self.notebook = None  # what settings_for needs to know about the code
+        self.names = ()  # those that a worker may have for its module
         self.settings = {}  # the pytasks._program.settings.Settings of each task
         self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
@@ -98,6 +99,8 @@ def locate(task):
         return task.name, ""  # of a pack that somebody installed
     if file:
         script = script_of(os.path.abspath(file), bool(fn.__globals__.get("__package__")))
+        if _located.get(task) is not script:
+            _runtime.module_names.update(dict.fromkeys(script.names, fn.__module__))
     else:
         script = script_of_cells(fn)
     type = script.type_of(task)
@@ -171,9 +174,7 @@ def script_of(file, in_package=False):
         files = read_files(file, None, in_package and not on_path, None if has_new_code else imported.files.code())
         origins, extra = analyse(files)
         script = make_script(files, extra=extra)
-        script.origins = origins
-        if os.path.abspath(getattr(sys.modules.get("__main__"), "__file__", None) or "") == file:
-            _runtime.main_names.update(files.names_of_script())
+        script.origins, script.names = origins, files.names_of_script()
         imported = Imported(files) if has_new_code else imported
         imported.files = files
         _known[file] = script, imported

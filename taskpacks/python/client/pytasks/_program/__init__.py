@@ -42,12 +42,14 @@ def module_for(name: str, load: bool = False) -> Optional[ModuleType]:
     if pack is None:
         if name.startswith(SCRIPT_PACKAGE):
             name = name[len(SCRIPT_PACKAGE):]
-        if name in _runtime.main_names or is_main(name):
+        if name in _runtime.module_names:
+            name = _runtime.module_names[name]
+        elif is_main(name):
             name = "__main__"
         elif name.startswith(PACKS):  # the caller imports the source of an installed pack under shorter names
             inside = name[len(PACKS):]
             name = first_loaded(name, inside, inside.partition(".")[2])
-    elif pack.script and name == "__main__":
+    elif pack.script and (name == "__main__" or name not in sys.modules and is_script(name, pack)):
         name = pack.modules.script_module()
     elif name.partition(".")[0] in pack.modules.hiding:
         own = pack.modules.package + "." + name
@@ -61,6 +63,12 @@ def module_for(name: str, load: bool = False) -> Optional[ModuleType]:
 
 def first_loaded(*names: str) -> str:
     return next((name for name in names if name in sys.modules), names[0])
+
+
+def is_script(name: str, pack: Any) -> bool:
+    """Reports whether a name is that of a worker's script in a package that only the caller has, as lab.main is."""
+    has_package = os.path.exists(os.path.join(pack.folder, name.partition(".")[0]))
+    return not pack.has_calls and not has_package and name.endswith("." + pack.script[:-len(".py")].replace("/", "."))
 
 
 def is_main(name: str) -> bool:

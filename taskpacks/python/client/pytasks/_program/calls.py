@@ -112,7 +112,7 @@ class Program:
                 plans[files.path_of(file_of(scope))] = {"optional": True}
         plans[files.script] = plan
         self.files = _script.Imported(files)
-        _runtime.main_names.update(files.names_of_script())
+        _runtime.module_names.update(dict.fromkeys(files.names_of_script(), "__main__"))
         pack = _script.pack_name(name)
         if not is_own(self.main) and pack.endswith("_calls"):
             pack = pack[:-len("_calls")]
@@ -139,7 +139,8 @@ class Program:
                 chains: list[Chain] = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
                 found.add(chains or [variable.path[:1]])
         text, places = found.text(before)
-        plan = {"optional": True, "places": places, "absent": sorted(found.absent)}
+        absent = found.absent.keys() & found.needed  # not the others: a new script would mean new workers
+        plan = {"optional": True, "places": places, "absent": sorted(absent)}
         return without_coding(text).encode(), plan
 
     def is_given(self, name: str) -> bool:

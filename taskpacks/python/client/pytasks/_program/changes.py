@@ -7,9 +7,10 @@ import ast
 from typing import AbstractSet, Iterable, Protocol, Sequence
 
 from .._uses import FUNCTIONS
-from .syntax import HARMLESS, bound_by, called, names_in, run_now
+from .syntax import DEFINITIONS, HARMLESS, bound_by, called, names_in, run_now, same_scope
 
 REMOTE = ("remote", "submit", "map", "stream", "options")  # f.remote() does not run f here
+PLAIN = {"cache", "dataclass", "lru_cache"}  # decorators that do not hand their definition to anybody
 SETTERS = ("setattr", "globals", "vars", "exec", "setitem", "patch", "object")  # the last is patch.object
 
 
@@ -71,6 +72,19 @@ class Changes:
             self.attributes.add(place.attr)
 
 
+def called_by_frameworks(statements: list[ast.stmt]) -> set[str]:
+    """Returns the definitions that may run although no code names them, as tests and commands of click do."""
+    definitions = [node for top in statements for node in same_scope(top) if isinstance(node, DEFINITIONS)]
+    named = {getattr(node, "id", getattr(node, "attr", "")) for top in statements for node in ast.walk(top)}
+    found = set()
+    for node in definitions:
+        calls = (item if isinstance(item, ast.Call) else ast.Call(item, [], []) for item in node.decorator_list)
+        decorators = set(map(called, calls))
+        if "task" not in decorators and (node.name not in named or decorators - PLAIN or getattr(node, "bases", ())):
+            found.add(node.name)
+    return found
+
+
 def changes_of(sources: Sequence[Source], others: list[ast.stmt], skipped: AbstractSet[int] = frozenset()) -> Changes:
     """Returns what the code changes that only the caller runs. others are more statements of that kind. skipped has
     the first lines of functions that do not count."""
@@ -83,6 +97,7 @@ def changes_of(sources: Sequence[Source], others: list[ast.stmt], skipped: Abstr
             definitions.setdefault(name, []).extend(makers)
     for node in [node for source in sources for node in source.local] + others:
         changes.add(ast.walk(node))
+    changes.mentioned |= called_by_frameworks([node for source in sources for node in source.imported])
     entered: set[str] = set()
     while (changes.mentioned & definitions.keys()) - entered:
         name = min((changes.mentioned & definitions.keys()) - entered)

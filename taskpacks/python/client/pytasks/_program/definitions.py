@@ -107,7 +107,8 @@ class Definitions:
         are names that the worker has anyway."""
         self.scope, self.cells, self.all_values = scope, cells, all_values
         self.pieces: list[Piece] = []
-        self.done = set(given)
+        self.given = set(given)
+        self.done = set(self.given)
         self.sources: dict[str, object] = {}  # the variables that are in the pieces, with their values
         self.literals: dict[str, str] = {}  # those of them that are simple values, with their text
         self.absent: dict[str, str] = {}  # variables that calls must bring, with the definition that uses them
@@ -146,7 +147,7 @@ class Definitions:
 
     def add_chain(self, chain: Chain, user: str, is_needed_now: bool) -> None:
         name = chain[0]
-        if name not in self.scope or name.startswith("__") and name.endswith("__"):
+        if name not in self.scope or name in self.given or name.startswith("__") and name.endswith("__"):
             return
         value = self.scope[name]
         if name not in self.done:

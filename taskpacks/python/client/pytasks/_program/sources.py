@@ -124,7 +124,7 @@ def read(file: str) -> bytes:
 def cell_of(file: str) -> Cell:
     content = read(file)
     if file not in _files or _files[file][0] != content:
-        with warnings.catch_warnings():
+        with warnings.catch_warnings(module=warnings):
             warnings.simplefilter("ignore")  # Python has warned when it imported the file
             try:
                 _files[file] = content, Cell("", decode_source(content, file))
