@@ -107,8 +107,8 @@ class Scripts(ProgramTest):
 
     def test_no_source(self):
         program = (
-            "from pytasks._program.calls import program_of\nimport checks, math\nchecks.same_call(math.sqrt, 4)\n"
-            "exec('def work(): pass')\nprint(checks.error_of(program_of, [work]))"
+            "import checks, math, pytasks\nchecks.same_call(math.sqrt, 4)\n"
+            "exec('def work(): pass')\nprint(checks.error_of(pytasks.task(work).remote))"
         )
         for output in self.quiet("-c", program), self.quiet("-", stdin=program):
             self.assertRegex(output, "the source of work is not available.*python -c")
@@ -165,9 +165,12 @@ class Scripts(ProgramTest):
         self.write({
             "made.py": """
                 import checks, creator
-                creator.create("Gene", list)
-                def work(): return creator.Gene([1])
-                checks.same_call(work)
+                def main():
+                    creator.create("Gene", list)
+                    checks.same_call(work, creator.Gene([1]))
+                def work(gene): return gene
+                if __name__ == "__main__":
+                    main()
             """,
             "creator.py": "def create(name, base): globals()[name] = type(name, (base,), {})\n",
         })

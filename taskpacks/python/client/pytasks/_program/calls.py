@@ -129,11 +129,14 @@ class Program:
         if self.block is not None:
             before = source.cells[0].text.rstrip("\n") + "\n"
             found.add_options(self.block, source.cells[0])
+            functions = [node for node in source.imported if isinstance(node, ast.FunctionDef)]
+            found.add_created_classes([*functions, *source.local], source.cells[0])
         else:
             line = current_line(self.main) if file else None
             for cell in source.cells:
                 found.add_options([node for node in cell.body if line is None or node.lineno < line], cell)
                 found.add_options(main_block(cell, line) or (), cell)
+                found.add_created_classes(cell.body, cell)
         for variable in self.reach.variables.values():
             if variable.scope is self.main:
                 chains: list[Chain] = [(variable.path[0], name) for name in sorted(variable.attributes or ())]

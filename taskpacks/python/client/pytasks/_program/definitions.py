@@ -17,7 +17,7 @@ from typing import Any, Iterable, Iterator, NamedTuple
 
 from .._hints import is_alias
 from .._parts import is_main_check
-from .._uses import Uses
+from .._uses import FUNCTIONS, Uses, local_names
 from . import NoSource
 from .reach import Scope, attributes_of, closure_of
 from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now, same_scope
@@ -124,8 +124,6 @@ class Definitions:
     def add_options(self, statements: Iterable[ast.stmt], cell: Cell) -> None:
         """Adds the statements that set an option of a library, such as getcontext().prec = 50."""
         for node in statements:
-            if self.creates_class(node):
-                self.add_statement(cell, node, "the program")
             chain = configures(node)
             if not chain or chain[-1].endswith("seed"):  # all workers would draw the same numbers
                 continue
@@ -135,6 +133,20 @@ class Definitions:
                 is_private = SECRET_NAME.search(ast.dump(node))
                 if not is_private and (chain[0] not in NO_OPTIONS or chain[-1] == "setrecursionlimit"):
                     self.add_statement(cell, node, "the program")
+        self.add([])
+
+    def add_created_classes(self, statements: Iterable[ast.stmt], cell: Cell) -> None:
+        """Adds the statements that have added a class to a library, also those in functions if they need nothing from
+        the function."""
+        found = []
+        for top in statements:
+            local = local_names(top.args, list(top.body), frozenset()) if isinstance(top, FUNCTIONS) else frozenset()
+            calls = (node for node in ast.walk(top) if isinstance(node, ast.Expr))
+            found += [(node, local) for node in calls if self.creates_class(node)]
+        names = [ast.dump(getattr(node.value, "args")[0]) for node, _ in found]
+        for name, (node, local) in zip(names, found):
+            if names.count(name) == 1 and local.isdisjoint(Uses(node).variables):  # of two, either may have run
+                self.add_statement(cell, node, "the program")
         self.add([])
 
     def creates_class(self, node: ast.stmt) -> bool:
@@ -268,7 +280,9 @@ class Definitions:
                     if is_definition(getattr(node, "value"), value, codes):
                         return cell, node
         is_code = isinstance(value, (type, types.FunctionType)) or codes
-        if is_code and getattr(value, "__module__", "") == self.scope["__name__"] and "<" not in getattr(value, "__qualname__", "<"):
+        is_here = is_code and getattr(value, "__module__", "") == self.scope["__name__"]
+        # Without any source, an Executor sends compiled code.
+        if is_here and "<" not in getattr(value, "__qualname__", "<") and (self.all_values or self.cells):
             raise no_source(name)
         return None
 
