@@ -104,7 +104,11 @@ def changes_of(sources: Sequence[Source], others: list[ast.stmt], skipped: Abstr
         entered.add(name)
         for node in definitions[name]:
             now = list(run_now(node))
-            changes.mentioned.update(inner.id for inner in now if isinstance(inner, ast.Name))
+            decorators = {item.id for item in getattr(node, "decorator_list", ()) if isinstance(item, ast.Name)}
+            for maker in (maker for decorator in decorators for maker in definitions.get(decorator, ())):
+                wrappers = (inner for inner in getattr(maker, "body", ()) if isinstance(inner, FUNCTIONS))
+                changes.add(inner for wrapper in wrappers for inner in ast.walk(wrapper))  # the rest has run already
+            changes.mentioned.update({inner.id for inner in now if isinstance(inner, ast.Name)} - decorators)
             changes.mentioned.update(inner.name for inner in now if isinstance(inner, ast.alias))
             for function in (inner for inner in now if isinstance(inner, FUNCTIONS)):
                 if min(item.lineno for item in (function, *function.decorator_list)) not in skipped:
