@@ -1,7 +1,9 @@
 package executor
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -250,12 +252,22 @@ func failure(err error, m mask) *fsm.Finish {
 		f.Reason, f.Error.Traceback = fsm.ReasonPanic, m.hide(p.Stack)
 	case errors.As(err, &code):
 		f.Reason, f.Error.Traceback = code.Reason, m.hide(code.Traceback)
-		f.Error.Exception = m.hideInJSON(code.Exception)
+		f.Error.Exception = m.hideInException(code.Exception)
 	}
 	if len(f.Error.Message) > maxErrorMessage {
 		f.Error.Message = f.Error.Message[:maxErrorMessage] + "..."
 	}
 	return f
+}
+
+// hideInException is hideInJSON for a value with tags. If a secret resembles the key of a tag, hiding it would
+// turn the tag into an ordinary dict. Then it returns "", and the caller gets only the message.
+func (m mask) hideInException(exception json.RawMessage) string {
+	hidden := m.hideInJSON(exception)
+	if strings.Count(hidden, rawjson.TagKey) != bytes.Count(exception, []byte(rawjson.TagKey)) {
+		return ""
+	}
+	return hidden
 }
 
 // timedOut returns the outcome of an attempt that reached its timeout or the deadline of its task.

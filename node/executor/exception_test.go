@@ -2,17 +2,15 @@ package executor
 
 import "testing"
 
-func TestHideInJSON(t *testing.T) {
-	m := newMask([]string{`KEY=pä"ssword`, "PIN=12345678"}, nil)
-	for value, want := range map[string]string{
-		`{"args":["no p\u00e4\"ssword here",1.50]}`: `{"args":["no *** here",1.50]}`,
-		`{"args":["cut: p\u00e4\"sswo..."]}`:        `{"args":["cut: ***..."]}`,
-		`{"args":["\udcff<"]}`:                      `{"args":["\udcff<"]}`,
-		`{"args":[12345678]}`:                       ``,
-		``:                                          ``,
+// TestSecretsInTags: hiding a secret keeps the tags of an exception, or else drops the exception.
+func TestSecretsInTags(t *testing.T) {
+	const exception = `{"args":[{"$pytasks":"tuple","value":["key hunter2!"]}]}`
+	for secret, want := range map[string]string{
+		"hunter2!":       `{"args":[{"$pytasks":"tuple","value":["key ***"]}]}`,
+		"pytasks-prod-7": "",
 	} {
-		if got := m.hideInJSON([]byte(value)); got != want {
-			t.Errorf("hideInJSON(%s) = %s, want %s", value, got, want)
+		if got := newMask(nil, []string{secret}).hideInException([]byte(exception)); got != want {
+			t.Errorf("with the secret %s: got %s, want %s", secret, got, want)
 		}
 	}
 }
