@@ -127,6 +127,14 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 // step fails, only the archive stays on disk, until the next removal of unused blobs.
 func (i *Installer) install(ctx context.Context, job *installation) (httpapi.PackView, error) {
 	digest, size := job.digest, job.size
+	if i.cfg.Level() < fsm.Level3 { // a node that has just joined does not know the level yet
+		catchUp, cancel := context.WithTimeout(ctx, commitTimeout)
+		err := i.cfg.CatchUp(catchUp)
+		cancel()
+		if err != nil {
+			return httpapi.PackView{}, err
+		}
+	}
 	r, info, err := i.openNew(ctx, digest, size, job.name)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)

@@ -105,7 +105,7 @@ func (s *Submitter) needPacksWrite(because string) *problem.Problem {
 		return s.TokenProblem
 	case s.Caller.Sub == "" && s.Claims == nil:
 		p := access.Unauthorized(auth.ErrMissing)
-		p.Detail = why + p.Detail
+		p.Message = why + p.Message
 		return p
 	}
 	p := problem.Forbidden(why + "Ask an administrator for it, then get a new token.")

@@ -17,7 +17,14 @@ var valuesExact = []string{wire.ValuesExact}
 func (c *Call) readValuesHeader() {
 	header := c.Request.Header[wire.ValuesHeader]
 	c.SendsTags = len(header) == 1 && strings.EqualFold(header[0], wire.ValuesExact)
-	if c.Exact = c.SendsTags && (c.Server.Level == nil || c.Server.Level() >= fsm.Level3); c.Exact {
+	c.allowTags(c.Server.Level == nil || c.Server.Level() >= fsm.Level3)
+}
+
+// allowTags sets Exact if the caller wants that, and the cluster has level 3. A value with tags proves that it
+// has, even if this node is behind and got the value from the leader.
+func (c *Call) allowTags(hasLevel3 bool) {
+	if hasLevel3 && c.SendsTags && !c.Exact {
+		c.Exact = true
 		c.Writer.Header()[wire.ValuesHeader] = valuesExact
 	}
 }
@@ -25,6 +32,7 @@ func (c *Call) readValuesHeader() {
 // Values returns stored arguments, a result or an item as the caller wants them. tagged says how they are stored:
 // tasks from before cluster level 3 have plain JSON.
 func (c *Call) Values(stored []byte, tagged bool) []byte {
+	c.allowTags(tagged)
 	switch {
 	case tagged == c.Exact:
 		return stored
@@ -36,6 +44,7 @@ func (c *Call) Values(stored []byte, tagged bool) []byte {
 
 // ValuesReader is Values for a large text. changed is false if the text keeps its length for sure.
 func (c *Call) ValuesReader(stored io.Reader, tagged bool) (r io.Reader, changed bool, err error) {
+	c.allowTags(tagged)
 	if tagged == c.Exact {
 		return stored, false, nil
 	}

@@ -31,7 +31,7 @@ const mapValues = (value, f) =>
   (Array.isArray(value) ? value.map((v) => f(v)) : Object.fromEntries(Object.entries(value).map(([k, v]) => [k, f(v)])));
 
 // These kinds only wrap a value, so their names would tell readers nothing.
-const wrappers = ["escaped", "converted", "shared", "scope"];
+const wrappers = ["escaped", "converted", "note", "shared", "scope"];
 const maxTuple = 60; // characters of a tuple that is written as in Python
 
 function untag(tree) {
