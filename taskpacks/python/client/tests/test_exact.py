@@ -8,6 +8,7 @@ import io
 import json
 import random
 import sys
+import tempfile
 import types
 import unittest
 import unittest.mock
@@ -160,6 +161,14 @@ class SizeTest(unittest.TestCase):
         file = encode(sent)["value"]["file"]
         sent[0] = 7
         self.assertEqual(file._buffer()[0], 7)
+
+    def test_mapped_file_is_read_in_chunks(self):
+        for sent in "a" + "\ud800€" * 400_000, b"abc" * 800_000, bytearray(b"abc" * 800_000):
+            tree = encode(sent, inline=1000)
+            with tempfile.TemporaryDirectory() as folder:
+                tree["value"]["file"] = File(tree["value"]["file"].save(folder))
+                got = decode(tree)
+            self.assertTrue(type(got) is type(sent) and got == sent)
 
     def test_repeated_parts_are_written_once(self):
         sent = []

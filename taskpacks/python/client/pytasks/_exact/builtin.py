@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import binascii
+import codecs
+import io
 import math
 import sys
 
@@ -11,13 +13,13 @@ from .tags import expect, refuse, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable
+    from typing import Any, Callable, Iterator
 
     from .reader import Reader
     from .tags import Tag
     from .writer import Writer
 
-CHUNK = 1 << 20  # of a long text, in characters
+CHUNK = 1 << 20  # of a long value, in characters or bytes
 NUMBERS = {"<f8": "d", "<i8": "q"}  # the type code of the module array for each dtype
 
 
@@ -60,8 +62,39 @@ def write_bytes(writer: Writer, value: bytes | bytearray) -> Tag:
     return writer.store(made, [value], "value.bin", "%d bytes" % len(value))
 
 
-def bytes_of(reader: Reader, made: Tag) -> bytes | memoryview:
-    return reader.content(made) if "as" in made else binascii.a2b_base64(expect(made["value"], str))
+def drain(reader: Reader, made: Tag) -> Iterator[memoryview]:
+    """Yields the data of a tag in chunks. If it is a whole mapped file, the memory of each goes back to the system, so
+    that a copy does not need twice as much."""
+    content = reader.content(made)
+    mapping: Any = content.obj
+    can_free = hasattr(mapping, "madvise") and "part" not in made
+    for start in range(0, len(content), CHUNK):
+        yield content[start:start + CHUNK]
+        if can_free:
+            mapping.madvise(sys.modules["mmap"].MADV_DONTNEED, start, min(CHUNK, len(content) - start))
+
+
+def read_bytes(reader: Reader, made: Tag) -> bytes:
+    if "as" not in made:
+        return binascii.a2b_base64(expect(made["value"], str))
+    copy = io.BytesIO()
+    copy.writelines(drain(reader, made))
+    return copy.getvalue()  # it takes over the buffer
+
+
+def read_bytearray(reader: Reader, made: Tag) -> bytearray:
+    copy = bytearray()
+    for chunk in drain(reader, made) if "as" in made else [read_bytes(reader, made)]:
+        copy += chunk
+    return copy
+
+
+def read_str(reader: Reader, made: Tag) -> str:
+    text, decoder = "", codecs.getincrementaldecoder("utf-8")("surrogatepass")
+    for chunk in drain(reader, made):
+        text += decoder.decode(chunk)  # CPython extends it in place
+    decoder.decode(b"", final=True)  # fails if the last character is incomplete
+    return text
 
 
 def write_numbers(writer: Writer, items: list[Any]) -> Tag | None:
@@ -147,8 +180,8 @@ WRITERS: dict[type, Callable[[Writer, Any], Any]] = {
     type(...): lambda writer, value: stand_in("ellipsis", "any", "..."),
 }
 READERS: dict[str, Callable[[Reader, Tag], Any]] = {
-    "bytearray": lambda reader, made: bytearray(bytes_of(reader, made)),
-    "bytes": lambda reader, made: bytes(bytes_of(reader, made)),
+    "bytearray": read_bytearray,
+    "bytes": read_bytes,
     "complex": read_complex,
     "dict": read_dict,
     "ellipsis": lambda reader, made: ...,
@@ -160,6 +193,6 @@ READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "range": lambda reader, made: range(*reader.items(made["range"])),
     "set": lambda reader, made: set(reader.items(made["value"])),
     "slice": lambda reader, made: slice(*reader.items(made["value"])),
-    "str": lambda reader, made: str(reader.content(made), "utf-8", "surrogatepass"),
+    "str": read_str,
     "tuple": lambda reader, made: tuple(reader.items(made["value"])),
 }
