@@ -18,6 +18,7 @@ from .sources import is_own
 from .values import is_namespace, reference_to, secret_in
 
 MAX_DEPTH = 8
+INLINE = 8 << 10  # bytes; larger values go into a file, which all calls share
 
 
 class NotData(Exception):
@@ -43,7 +44,7 @@ class Packer:
         if secret:
             raise Secret(secret)
         try:
-            return {"value": _exact.encode(value, name)}
+            return {"value": _exact.encode(value, name, INLINE)}
         except JSONError:
             pass
         kind = type(value)
@@ -59,7 +60,7 @@ class Packer:
         raise NotData(name)
 
     def pack_anyway(self, name: str, value: object) -> dict[str, Any]:
-        return {"value": _exact.encode(value, name)}
+        return {"value": _exact.encode(value, name, INLINE)}
 
     def pack_namespace(self, name: str, value: Any, used: AbstractSet[str] | None, depth: int) -> dict[str, Any]:
         """Leaves out the options that the task does not read, so that --verbose does not defeat the cache."""
