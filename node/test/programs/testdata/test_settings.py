@@ -79,9 +79,11 @@ class Inputs(ProgramTest):
                 from config import LOADED
                 from pytasks import task
                 STEPS = int(os.environ.get("STEPS", 10))
+                for name in "LOW", "HIGH":
+                    globals()[name] = os.environ.get(name)
                 HERE, PID = pathlib.Path(__file__).parent, os.getpid()
                 @task
-                def work(): return [STEPS, config.RATE, LOADED]
+                def work(): return [STEPS, config.RATE, LOADED, LOW]
                 @task
                 def own(): return (HERE / "config.py").exists() and PID == os.getpid()
                 @task
@@ -92,8 +94,8 @@ class Inputs(ProgramTest):
                     assert str(STEPS) not in str(checks.scripts())
             """,
         })
-        output, warnings = self.python("env.py", STEPS="5000", RATE="2.5", MODE="fast")
-        self.assertEqual(output, "[5000, 2.5, {'mode': 'fast'}] True None")
+        output, warnings = self.python("env.py", STEPS="5000", RATE="2.5", MODE="fast", LOW="a")
+        self.assertEqual(output, "[5000, 2.5, {'mode': 'fast'}, 'a'] True None")
         self.assertRegex(warnings, r'^pytasks: late reads the environment variable STEPS.*secrets=\["STEPS"\].*\n$')
 
     def test_secrets(self):
@@ -207,7 +209,13 @@ class Changes(ProgramTest):
             N, WORDS, HOUR = 3, ["a"], 60 * 60
             SQUARES = [n * n for n in range(N)]
             PATTERN, LOCK, log = re.compile("a"), threading.Lock(), logging.getLogger("x")
-            STEPS, seen = {}, collections.Counter()
+            STEPS = {}
+            seen = collections.Counter()
+            model = None
+            def load():
+                global model
+                model = threading.Event()
+            load()
             def step(fn):
                 STEPS[fn.__name__] = fn
                 return fn
@@ -218,7 +226,7 @@ class Changes(ProgramTest):
                 with LOCK:
                     log.debug("x")
                     seen[n] += 1
-                    return [N, WORDS, HOUR, SQUARES[n], PATTERN.pattern, STEPS["first"]()]
+                    return [N, WORDS, HOUR, SQUARES[n], PATTERN.pattern, STEPS["first"](), model.is_set()]
             if __name__ == "__main__":
                 print(len(SQUARES), work.submit(1).info()["args"])
         """})

@@ -72,6 +72,19 @@ class Changes:
             self.attributes.add(place.attr)
 
 
+def effects_of(statement: ast.stmt, sources: Sequence[Source]) -> Changes:
+    """Returns what a statement of the import may change, also through the functions that it names."""
+    changes = Changes()
+    changes.add(run_now(statement))
+    entered: set[str] = set()
+    while changes.mentioned - entered:
+        name = min(changes.mentioned - entered)
+        entered.add(name)
+        for node in (node for source in sources for node in source.makers.get(name, ())):
+            changes.add(ast.walk(node) if isinstance(node, DEFINITIONS) else ())
+    return changes
+
+
 def called_by_frameworks(statements: list[ast.stmt]) -> set[str]:
     """Returns the definitions that may run although no code names them, as tests and commands of click do."""
     definitions = [node for top in statements for node in same_scope(top) if isinstance(node, DEFINITIONS)]

@@ -11,7 +11,7 @@ from typing import Any, Callable, Iterable, Iterator, cast
 
 from .._parts import chain_of
 from .._uses import FUNCTIONS
-from .changes import Changes, changes_of
+from .changes import Changes, changes_of, effects_of
 from .reach import UNSET, Scope, Variable, attributes_of, read_code
 from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
 from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
@@ -64,6 +64,7 @@ class Origins:
         self.origins: dict[tuple[int, ...], Origin] = {}
         self.found: dict[frozenset[int], Changes] = {}
         self.inputs: dict[int, list[ast.stmt]] = {}
+        self.effects: list[tuple[Scope, ast.stmt, Changes]] | None = None
         self.scopes: list[Scope] = []  # the modules whose variables matter
 
     def source(self, scope: Scope) -> Source:
@@ -76,6 +77,7 @@ class Origins:
             if not any(scope is known for known in self.scopes):
                 self.scopes.append(scope)
                 self.found.clear()
+                self.effects = None
 
     def changes(self, skipped: frozenset[int] = frozenset()) -> Changes:
         if skipped not in self.found:
@@ -125,6 +127,24 @@ class Origins:
             if value is variable.value
         }
         return not changes.touched.isdisjoint(aliases | {name})
+
+    def of_side_effects(self, variable: Variable) -> Origin | None:
+        """Returns the origin of what other statements of the import may do to a variable, as setup() does with
+        "global N", and a decorator with a registry. The result is None if none of them can."""
+        if self.effects is None:
+            sources = [self.source(scope) for scope in self.scopes]
+            self.effects = [
+                (source.scope, node, effects_of(node, sources))
+                for source in sources for node in source.imported if not isinstance(node, (ast.Import, ast.ImportFrom))
+            ]
+        name, makers = variable.name, self.source(variable.scope).makers_of(variable.name)
+        origins = [
+            self.of_statements(scope, [node]) for scope, node, changes in self.effects if node not in makers and (
+                changes.sets_any or name in changes.assigned or name in changes.attributes
+                or name in changes.touched and not is_immutable(variable.value)
+            )
+        ]
+        return next((origin for origin in origins if origin.is_input or origin.chance), origins[0] if origins else None)
 
     def of_variable(self, variable: Variable) -> Origin:
         makers = self.source(variable.scope).makers_of(variable.path[0])

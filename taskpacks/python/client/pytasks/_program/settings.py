@@ -27,8 +27,11 @@ from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable
 from .sources import in_order
 from .syntax import DEFINITIONS, configures, same_scope
-from .values import fingerprint, has_secret_option, is_immutable, is_per_process, literal, looks_secret, reference_to
+from .values import (
+    fingerprint, has_secret_option, is_immutable, is_per_process, literal, looks_secret, reference_to, snapshot,
+)
 
+SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
 
 
@@ -69,7 +72,7 @@ class Look:
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.inputs = Origin()  # what those statements read from outside
         self.differing: list[Variable | None] = []  # None stands for a statement
-        self.watched: list[tuple[Variable, object]] = []  # variables that may change in place, with a fingerprint
+        self.watched: list[tuple[Variable, Callable[[object], object], object]] = []  # may change in place
         self.origins.watch(self.reach.scopes.values())
         self.add_library_options()
         done = 0
@@ -85,7 +88,10 @@ class Look:
     def is_outdated(self) -> bool:
         if self.reach.is_outdated():
             return True
-        return any(fingerprint(variable.value) != known for variable, known in self.watched)
+        for variable, read, known in self.watched:
+            if read(variable.value) != known:
+                return True
+        return False
 
     def add(self, variable: Variable) -> None:
         if self.cells is not None and variable.scope is self.main:
@@ -98,7 +104,11 @@ class Look:
 
     def watch(self, variable: Variable) -> None:
         if not is_immutable(variable.value) and not is_code(variable.value):
-            self.watched.append((variable, fingerprint(variable.value)))
+            known = fingerprint(variable.value)
+            if known is not None and known.size < SMALL:
+                self.watched.append((variable, snapshot, snapshot(variable.value)))
+            else:
+                self.watched.append((variable, fingerprint, known))
 
     def differs_from_cells(self, variable: Variable, cells: Definitions) -> bool:
         if len(variable.path) > 1:
@@ -115,14 +125,14 @@ class Look:
         source, value, is_member = self.origins.source(variable.scope), variable.value, len(variable.path) > 1
         makers = source.makers_of(variable.path[0])
         if not makers:
-            return not is_member and not source.is_set_by_import(variable.name) or self.is_changed(variable)
+            return self.is_changed(variable) if is_member else not self.is_side_effect(variable)
         if not is_member and reference_to(value) == (variable.module, variable.name):
             self.check_definition(variable, makers)
             return False
         constant = UNSET if is_member else source.constant(variable.name)
         if constant is not UNSET:
             if fingerprint(constant) != fingerprint(value) and repr(constant) != repr(value):
-                return True
+                return not self.is_side_effect(variable)
             if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
                 self.watch(variable)
             return False
@@ -136,6 +146,13 @@ class Look:
         if origin.machine or is_member and has_metaclass(variable):
             return self.is_changed(variable, by_name=True)
         return origin.chance and not is_code(value) or self.is_changed(variable)
+
+    def is_side_effect(self, variable: Variable) -> bool:
+        """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
+        origin = self.origins.of_side_effects(variable)
+        if origin is None or origin.is_input or origin.chance and not origin.machine:
+            return False
+        return not self.is_changed(variable, by_name=origin.machine)
 
     def is_changed(self, variable: Variable, by_name: bool = False) -> bool:
         first = self.settings.first.setdefault((id(variable.scope), variable.name), variable.value)
@@ -195,6 +212,9 @@ class Look:
             return fingerprint(variable.value) is not None
         is_constant = source.constant(variable.name) is not UNSET
         is_new = len(variable.path) == 1 and not source.makers_of(variable.name)
+        effects = self.origins.of_side_effects(variable)
+        if effects is not None:
+            return effects.is_input
         return (is_constant or is_new) and not self.origins.is_changed(variable)
 
     def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:

@@ -12,10 +12,9 @@ from .. import _runtime
 from .._parts import is_constant, is_main_check, statements
 from .._text import decode_source
 from . import project
-from .changes import Changes
 from .definitions import Cell, cells_of
 from .reach import UNSET, Scope
-from .syntax import bound_by, changed_by, run_now
+from .syntax import bound_by, changed_by
 
 
 class Source:
@@ -43,14 +42,6 @@ class Source:
         stars = [] if name in self.bound else self.makers.get("*", [])
         stars = [node for node in stars if any(name in inner for _, inner, _ in imports_in(node, self.scope))]
         return stars + self.makers.get(name, []) if stars or name in self.bound else []
-
-    def is_set_by_import(self, name: str) -> bool:
-        """Reports whether a function that the import calls may set a variable, with global or globals()."""
-        changes = Changes()
-        mentioned = {inner.id for node in self.imported for inner in run_now(node) if isinstance(inner, ast.Name)}
-        for node in self.imported:
-            changes.add(ast.walk(node) if getattr(node, "name", "") in mentioned else run_now(node))
-        return changes.sets_any or name in changes.assigned
 
     def constant(self, name: str) -> object:
         """Returns the value that the import gives a variable, if the source spells it out. Otherwise UNSET."""

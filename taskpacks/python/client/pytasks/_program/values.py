@@ -168,3 +168,11 @@ def fingerprint(value: object) -> Fingerprint | None:
     except Exception:
         return None
     return Fingerprint(hasher.hash.digest(), hasher.size)
+
+
+def snapshot(value: object) -> bytes | None:
+    """Is like fingerprint, for small values."""
+    try:
+        return pickle.dumps(value, 5)
+    except Exception:
+        return None
