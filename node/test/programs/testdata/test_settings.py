@@ -70,7 +70,8 @@ class Inputs(ProgramTest):
             "config.py": """
                 import os
                 RATE = float(os.getenv("RATE", 1))
-                def load(): return {"mode": os.environ["MODE"]}
+                def read(name): return os.environ[name]
+                def load(): return {"mode": read("MODE")}
                 LOADED = load()
             """,
             "env.py": """

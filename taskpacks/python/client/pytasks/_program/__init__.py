@@ -77,7 +77,8 @@ def is_main(name: str) -> bool:
     if not file:
         return name == NOTEBOOK and name not in sys.modules
     other = getattr(sys.modules.get(name), "__dict__", {}).get("__file__", file)
-    return bool(other == file) and (os.sep + os.path.splitext(str(file))[0]).endswith(os.sep + name.replace(".", os.sep))
+    stem = os.sep + os.path.splitext(str(file))[0]
+    return bool(other == file) and stem.endswith(os.sep + name.replace(".", os.sep))
 
 
 def apply(state: Dict[str, Dict[str, Any]]) -> None:

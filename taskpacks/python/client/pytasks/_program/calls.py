@@ -178,8 +178,8 @@ class Program:
                  " as an argument if that is fine, or use @task(secrets=[...])" % secret)
             return False
         if is_generator(value):
-            tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a seed"
-                 " to each call" % variable.name)
+            tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a"
+                 " seed to each call" % variable.name)
         if not is_made:
             return True
         content = fingerprint(value)
@@ -192,7 +192,8 @@ class Program:
 
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""
-        names = {name for name in self.origins.environment_of(self.reach.functions) if not MACHINE_VARIABLE.fullmatch(name)}
+        names = self.origins.environment_of(self.reach.functions)
+        names = {name for name in names if not MACHINE_VARIABLE.fullmatch(name)}
         for name in sorted(names):
             if name in os.environ and looks_secret(name, os.environ[name]):
                 names.remove(name)

@@ -93,7 +93,8 @@ def called_by_frameworks(statements: list[ast.stmt]) -> set[str]:
     for node in definitions:
         calls = (item if isinstance(item, ast.Call) else ast.Call(item, [], []) for item in node.decorator_list)
         decorators = set(map(called, calls))
-        if "task" not in decorators and (node.name not in named or decorators - PLAIN or getattr(node, "bases", ())):
+        has_bases = isinstance(node, ast.ClassDef) and node.bases
+        if "task" not in decorators and (node.name not in named or decorators - PLAIN or has_bases):
             found.add(node.name)
     return found
 

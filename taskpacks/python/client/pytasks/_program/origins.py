@@ -43,7 +43,9 @@ class Origin:
         self.arguments = False  # the command line, if there is one
         self.variables: set[str] = set()  # those of the environment that the caller has
         self.named: set[str] = set()  # all environment variables
-        self.typed = False  # standard input, or environment variables whose names are not in the source
+        self.typed = False  # standard input
+        self.computes_names = False  # of environment variables
+        self.words: set[str] = set()  # the strings and fields from which it may do that
         self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
         self.files = False
         self.machine = False
@@ -171,6 +173,12 @@ class Origins:
                         if (id(maker), calls) not in seen:
                             seen.add((id(maker), calls))
                             todo.append((home, maker, calls))
+            if origin.computes_names:
+                origin.named |= origin.words
+                origin.variables |= {
+                    name for name in os.environ if not MACHINE_VARIABLE.fullmatch(name)
+                    and any(is_part(word.upper(), name.upper()) for word in origin.words)
+                }
         return self.origins[key]
 
     def read_statement(
@@ -185,7 +193,8 @@ class Origins:
         origin.variables |= {name for name in variables if name in os.environ and not MACHINE_VARIABLE.fullmatch(name)}
         origin.machine |= any(MACHINE_VARIABLE.fullmatch(name) for name in variables)
         origin.named |= variables
-        origin.typed |= "" in variables
+        origin.computes_names |= "" in variables
+        origin.words |= {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
         for name in map(called, calls):
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
             origin.machine |= name in MACHINE
@@ -198,8 +207,10 @@ class Origins:
                 origin.typed = True
             if value is sys.argv or value is sys and "argv" in rest:
                 origin.arguments |= len(sys.argv) > 1
-            if isinstance(value, type) and chain in targets:  # pydantic reads the environment
-                origin.typed |= any(base.__name__ == "BaseSettings" for base in value.__mro__)
+            bases = value.__mro__ if isinstance(value, type) and chain in targets else ()
+            if any(base.__name__ == "BaseSettings" for base in bases):  # pydantic reads the environment
+                origin.computes_names = True
+                origin.words |= {field.upper() for base in bases for field in vars(base).get("__annotations__", ())}
             if isinstance(value, types.ModuleType) or chain[0].startswith("__"):
                 origin.machine |= not MACHINE.isdisjoint(chain) or value is sys and chain[-1] == "version"
             elif value is not UNSET and (chain in targets or is_called or not is_code(value)):
@@ -265,6 +276,11 @@ def has_metaclass(variable: Variable) -> bool:
     return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
 
 
+def is_part(word: str, name: str) -> bool:
+    """Reports whether code may make the name of an environment variable from a word, with a prefix or as one."""
+    return name == word or name.endswith("_" + word) or word.endswith("_") and name.startswith(word)
+
+
 def is_code(value: object) -> bool:
     return isinstance(value, (type, types.FunctionType, types.ModuleType))
 
@@ -285,6 +301,6 @@ def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:
         else:
             continue
         if chain and (chain[-1] in ("environ", "getenv") or scope.get(chain[-1]) is os.environ):
-            name = scope.get(key.id) if isinstance(key, ast.Name) else getattr(key, "value", None)
+            name = scope.get(key.id) if isinstance(key, ast.Name) and key.id.isupper() else getattr(key, "value", None)
             names.add(name if isinstance(name, str) else "")
     return names

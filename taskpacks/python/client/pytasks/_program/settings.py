@@ -244,6 +244,7 @@ class Look:
                 own.arguments |= isinstance(maker, DEFINITIONS) and whole.arguments
                 own.typed |= isinstance(maker, DEFINITIONS) and whole.typed
                 own.variables |= whole.variables if isinstance(maker, DEFINITIONS) else set()
+        own.variables |= whole.variables if own.computes_names else set()
         if own.typed or own.arguments and has_secret_option(sys.argv):
             return False
         self.inputs.arguments |= own.arguments
