@@ -103,7 +103,19 @@ func (r *Reader) Args(ctx context.Context, t *fsm.Task, args []byte, limit int) 
 // them. The error is ErrTooLarge if it would have more than limit bytes, and an *InputError if a
 // reference leads nowhere.
 func (r *Reader) Fill(ctx context.Context, w *fsm.Workflow, text *refs.Template, limit int) (*Filled, error) {
-	f := &filler{Reader: r, limit: limit, hasFile: map[string]bool{}}
+	filled, err := r.fill(ctx, w, text, limit, false)
+	if errors.Is(err, ErrTooLarge) && limit > firstTry { // results that fit as plain JSON must fit with tags, too
+		return r.fill(ctx, w, text, limit, true)
+	}
+	return filled, err
+}
+
+// firstTry is the highest limit with which callers try before they reserve memory for a higher one, in bytes.
+const firstTry = 1 << 20
+
+// fill is one try of Fill. For lean, see filler.
+func (r *Reader) fill(ctx context.Context, w *fsm.Workflow, text *refs.Template, limit int, lean bool) (*Filled, error) {
+	f := &filler{Reader: r, limit: limit, lean: lean, hasFile: map[string]bool{}}
 	var err error
 	f.JSON, err = text.Fill(nil, func(dst []byte, ref refs.Ref) ([]byte, error) {
 		f.JSON = dst
@@ -121,6 +133,7 @@ type filler struct {
 	*Reader
 	Filled
 	limit   int
+	lean    bool              // leave out the originals of converted values; see rawjson.WithoutOriginals
 	hasFile map[string]bool   // by digest
 	last    *fsm.Blob         // the blob that was loaded last, because many references may need it
 	content []byte            // of last
@@ -278,6 +291,9 @@ func (f *filler) addTask(ctx context.Context, t *fsm.Task, path string) error {
 	if err != nil {
 		return err
 	}
+	if f.lean && t.Tagged {
+		value = rawjson.WithoutOriginals(value)
+	}
 	return f.add(value, t.ResultFiles)
 }
 
@@ -291,7 +307,8 @@ func (f *filler) valueIn(ctx context.Context, t *fsm.Task, path string) ([]byte,
 		if value := f.Found.get(b, path); value != nil {
 			return value, nil
 		}
-		if path == "" && b.Size > int64(f.limit-len(f.JSON)) || f.MaxBlob > 0 && b.Size > f.MaxBlob {
+		mayShrink := path != "" || f.lean && t.Tagged
+		if !mayShrink && b.Size > int64(f.limit-len(f.JSON)) || f.MaxBlob > 0 && b.Size > f.MaxBlob {
 			return nil, ErrTooLarge
 		}
 		if !bytes.Equal(f.last.GetDigest(), b.Digest) {

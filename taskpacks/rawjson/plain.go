@@ -16,6 +16,18 @@ func Plain(text []byte) []byte {
 	return out
 }
 
+// WithoutOriginals is Plain for the tags of the kind "converted" only. Their value is what a task without exact
+// values has returned, and the rest of the tag keeps the original for parameters that declare its type. A text
+// with a lossy tag stays as it is.
+func WithoutOriginals(text []byte) []byte {
+	if _, lossy := findTagWith(text, `"lossy"`); lossy || !HasTags(text) {
+		return text
+	}
+	v := plainView{only: convertedKind}
+	out, _ := v.convert(nil, text, true)
+	return out
+}
+
 // PlainReader is Plain for a text that may be too large for memory.
 func PlainReader(r io.Reader) io.Reader {
 	return &convertedReader{from: r, convert: new(plainView).convert}
@@ -102,6 +114,8 @@ func (s *inString) next(c byte) bool {
 
 // plainView converts a text in parts. It reads each byte once, and does not recurse.
 type plainView struct {
+	only string // if set, tags of other kinds stay
+
 	depth    int // of the arrays and objects that are open
 	tags     []openTag
 	skipping bool // the value of the last tag has ended, and its other members are dropped
@@ -155,7 +169,11 @@ func (v *plainView) convert(out, part []byte, last bool) (_ []byte, used int) {
 				flush(i)
 				return out, i
 			}
-			if v.depth++; n > 0 {
+			if v.depth++; n > 0 && v.only != "" && string(kind) != v.only {
+				v.isData, i = string(kind) == escapedKind, i+n-1
+				continue
+			}
+			if n > 0 {
 				flush(i)
 				v.tags = append(v.tags, openTag{v.depth, kind})
 				v.isData = string(kind) == escapedKind

@@ -8,8 +8,8 @@ import "bytes"
 //	{"$pytasks": "float", "value": null, "as": "float", "text": "inf"}
 //
 // Its first key is "$pytasks", with the kind, and its second key is "value", with readable JSON that may
-// contain more tags. Only Python knows the kinds. The one exception is "escaped", whose value is an object that
-// looks like a tag, but is data.
+// contain more tags. Only Python knows what the kinds mean. One exception is "escaped", whose value is an
+// object that looks like a tag, but is data. For the other one, see WithoutOriginals.
 
 const (
 	// TagKey is the first key of a tag.
@@ -21,11 +21,12 @@ const (
 	// A list of pairs of digits grows by 6.
 	MaxGrowth = 8
 
-	quotedTagKey = `"` + TagKey + `"`
-	escapedKind  = "escaped"
-	escapeHead   = `{"$pytasks":"escaped","value":`
-	maxKind      = 64 // bytes
-	maxLayers    = 16 // tags directly around one value; each costs a pass over the value
+	quotedTagKey  = `"` + TagKey + `"`
+	escapedKind   = "escaped"
+	convertedKind = "converted"
+	escapeHead    = `{"$pytasks":"escaped","value":`
+	maxKind       = 64 // bytes
+	maxLayers     = 16 // tags directly around one value; each costs a pass over the value
 )
 
 // Tag is a tag in a JSON text. Its fields are parts of that text.

@@ -27,6 +27,7 @@ var views = []struct{ text, plain, readable string }{
 	{escaped, tuple, tuple},
 	{`{"$pytasks":"escaped","value":{"$pytasks":"a","value":` + inf + `}}`,
 		`{"$pytasks":"a","value":null}`, `{"$pytasks":"a","value":inf}`},
+	{`{"$pytasks":"converted","value":[1,2],"exact":` + tuple + `}`, `[1,2]`, `[1,2]`},
 	// These are not tags.
 	{`{"$pytasks":1,"value":2}`, `{"$pytasks":1,"value":2}`, `{"$pytasks":1,"value":2}`},
 	{`{"$pytasks":"a"}`, `{"$pytasks":"a"}`, `{"$pytasks":"a"}`},
@@ -148,6 +149,9 @@ func FuzzPlain(f *testing.F) {
 		}
 		if out := inTwo(new(escaper).convert); !bytes.Equal(out, wrapped) {
 			t.Errorf("cut at %d: the escaped text is %s, want %s", at, out, wrapped)
+		}
+		if lean := WithoutOriginals(text); !json.Valid(lean) {
+			t.Errorf("without originals, the text is %s", lean)
 		}
 		want := slowPlain(compact.Bytes(), false)
 		if err := json.Compact(&got, plain); err != nil || !bytes.Equal(got.Bytes(), want) {
