@@ -2,7 +2,7 @@
 """Compares what large values cost in pytasks and in Dask, and tiny calls in Executor and ProcessPoolExecutor.
 
 Each way to make the calls has a client process of its own, and they take turns. A round has new random content, and
-its results are checked. The tables show medians, without the first round, which starts the workers.
+its results are checked. The tables show medians, without the first rounds, which start the workers of all nodes.
 
 CPU time is that of the client, the servers and the workers. For pytasks, it includes the copies that nodes finish after
 the answer. Dask is measured with the value as an argument, like the others, and with scatter. The last column says how
@@ -200,7 +200,7 @@ class Client:
         self.rounds.setdefault(case, []).append((cpu - before, wall, grown))
 
     def medians(self, case: str) -> list[float]:
-        return [statistics.median(column) for column in zip(*self.rounds[case][1:])]
+        return [statistics.median(column) for column in zip(*self.rounds[case])]
 
 
 @contextlib.contextmanager
@@ -271,8 +271,10 @@ def compare(case: str, clients: list[Client], rounds: int) -> None:
         clients = [client for client in clients if client.way not in unused]
     if case == "80 MB array":
         rounds = min(rounds, 5)  # each leaves 1.3 GB on the disk
-    for _ in range(rounds + 1):
+    for number in range(-1 if case in (TINY, "80 MB array") else -4, rounds):
         for client in clients:
+            if number == 0:
+                client.rounds.clear()
             client.measure(case)
     others = [client.medians(case)[0] for client in clients if "node" not in client.way]
     print("%-24s %8s %8s %14s %8s" % (case, "CPU ms", "wall ms", "CPU ratios", "memory"))
@@ -283,7 +285,7 @@ def compare(case: str, clients: list[Client], rounds: int) -> None:
     sys.stdout.flush()
 
 
-def main(rounds: str = "7", only: str = "") -> None:
+def main(rounds: str = "9", only: str = "") -> None:
     for module in ("numpy", "pandas", "distributed"):
         if importlib.util.find_spec(module) is None:
             print("skipped: %s has no module %s" % (sys.executable, module))
