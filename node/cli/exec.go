@@ -203,7 +203,7 @@ func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		}
 		o.run.Inputs = append(o.run.Inputs, t)
 	}
-	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, Warn: c.warn}
+	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, SkipsBlank: o.run.SkipBlank, Warn: c.warn}
 	for i := range sources {
 		if err := reader.Read(&sources[i]); err != nil {
 			return err

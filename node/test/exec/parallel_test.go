@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,9 +23,8 @@ var names = []string{
 	"back\\slash", "tab\tbed", "\xff\xfe.bin", "größe.txt", ".hidden", "d.d/no-extension", "d.d/sub dir/x.y", "{}", "#", "~", "a=b",
 }
 
-// dotWarning is what pytasks says if {//} is the working directory.
-const dotWarning = "warning: on the node, the folder . has only the files that the command names; " +
-	"to send all of it, add --input .\n"
+// advice matches the warnings about arguments that are probably mistakes: blank lines, spaces, and the folder ".".
+var advice = regexp.MustCompile(`(?m)^warning: (line \d+ of |on the node, the folder \. ).*\n`)
 
 // listing describes all files in a folder, without their times.
 func listing(t *testing.T, dir string) map[string]string {
@@ -105,7 +105,7 @@ func TestLikeParallel(t *testing.T) {
 		if got.status != 0 { // only pytasks lists the failures
 			got.stderr, _, _ = strings.Cut(got.stderr, "pytasks: these commands have failed")
 		}
-		got.stderr = strings.TrimPrefix(got.stderr, dotWarning)
+		got.stderr = advice.ReplaceAllString(got.stderr, "")
 		if got != want {
 			t.Errorf("%.60q:\ngot  %v\nwant %v", test.args, got, want)
 		}

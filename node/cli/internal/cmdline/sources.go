@@ -88,9 +88,10 @@ func Array(text string) (values []string, err error) {
 
 // Reader reads lists of arguments.
 type Reader struct {
-	Stdin io.Reader
-	Null  bool // NUL separates the values, instead of a line break
-	Warn  func(string)
+	Stdin      io.Reader
+	Null       bool // NUL separates the values, instead of a line break
+	SkipsBlank bool // the caller leaves out blank values
+	Warn       func(string)
 
 	usedStdin bool
 }
@@ -133,7 +134,22 @@ func (r *Reader) Read(s *Source) error {
 	if len(data) > 0 {
 		s.Values = strings.Split(strings.TrimSuffix(string(data), separator), separator)
 	}
+	if !r.Null {
+		r.checkSpaces(s.Values, name)
+	}
 	return nil
+}
+
+// checkSpaces points out lines that are arguments as in GNU parallel, but are often mistakes.
+func (r *Reader) checkSpaces(lines []string, name string) {
+	isBlank := func(line string) bool { return strings.TrimSpace(line) == "" }
+	if i := slices.IndexFunc(lines, isBlank); i >= 0 && !r.SkipsBlank {
+		r.Warn(fmt.Sprintf("line %d of %s is blank, and gets a command, too; -r leaves such lines out", i+1, name))
+	}
+	endsInSpace := func(line string) bool { return !isBlank(line) && strings.TrimRight(line, " \t") != line }
+	if i := slices.IndexFunc(lines, endsInSpace); i >= 0 {
+		r.Warn(fmt.Sprintf("line %d of %s ends with a space, which is part of the argument", i+1, name))
+	}
 }
 
 // plainLines undoes what editors on Windows do to a list. Other bytes stay, because names need not be UTF-8.
@@ -147,12 +163,11 @@ func (r *Reader) plainLines(data []byte, name string) ([]byte, error) {
 	switch {
 	case bytes.IndexByte(data, 0) >= 0:
 		return nil, fmt.Errorf("%s contains the character NUL; if that separates the arguments, add -0", name)
-	case lines > 0 && windows == lines:
+	case windows > 0:
 		r.Warn(name + " has Windows line ends; the carriage returns are not part of the arguments")
 		return bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n")), nil
-	case windows > 0 || lines == 0 && bytes.IndexByte(data, '\r') >= 0:
-		return nil, fmt.Errorf("%s has mixed line ends, or only carriage returns; end each line in the same way, "+
-			"or separate the arguments with NUL and add -0", name)
+	case lines == 0 && bytes.IndexByte(data, '\r') >= 0:
+		return nil, fmt.Errorf("%s has only carriage returns as line ends; save it with line feeds", name)
 	}
 	return data, nil
 }

@@ -57,12 +57,13 @@ func TestRead(t *testing.T) {
 		says string // in the error or the warning
 	}{
 		{text: ""},
-		{text: " a \n\n\xff", want: []string{" a ", "", "\xff"}},
+		{text: " a\n\n\xff", want: []string{" a", "", "\xff"}, says: "line 2 of standard input is blank"},
+		{text: "a \n", want: []string{"a "}, says: "ends with a space"},
 		{text: "a\nb\r\x00c\x00", null: true, want: []string{"a\nb\r", "c"}},
 		{text: "\ufeffa\r\nb", want: []string{"a", "b"}, says: "Windows line ends"},
 		{text: "\xff\xfea\x00\n\x00\xe9\x00", want: []string{"a", "é"}},
 		{text: "a\x00b\x00", says: "add -0"},
-		{text: "a\r\nb\n", says: "mixed line ends"},
+		{text: "a\r\nb\n", want: []string{"a", "b"}, says: "Windows line ends"},
 		{text: "a\rb\r", says: "only carriage returns"},
 	} {
 		said, s := "", Source{File: "-"}
