@@ -102,9 +102,18 @@ func planUpgrade(level uint32, servers []raft.Server, peers map[string]peer, del
 	return u
 }
 
-// raise raises the level of the log if that is due. It must not run during a configuration change,
-// which could add a member that cannot apply the new level.
+// raise raises the level of the log as far as that is due, so that a new cluster does not serve requests at
+// an older level. It must not run during a configuration change, which could add a member that cannot apply
+// the new level.
 func (c *Cluster) raise(ctx context.Context) {
+	for before := uint32(0); c.logLevel() > before; {
+		before = c.logLevel()
+		c.raiseOnce(ctx)
+	}
+}
+
+// raiseOnce raises the level by one if that is due.
+func (c *Cluster) raiseOnce(ctx context.Context) {
 	u := c.UpgradeStatus()
 	if c.cfg.Levels.RaiseEntry == nil || u.Next == u.Level || len(u.BlockedBy) > 0 || time.Now().Before(u.RaiseAt) {
 		return

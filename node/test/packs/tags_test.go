@@ -48,6 +48,9 @@ func TestTags(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3)
+	if a := ps[2].Request(200, "GET", "/ping", "", exactValues...); a.Header.Get(wire.ValuesHeader) == "" {
+		t.Error("a new cluster is ready, but takes no tags yet")
+	}
 	ps[0].CLI("pack", "install", harness.WriteFolder(t, "v", "main.py", exactPack), "--addr", ps[0].URL)
 	ps.WaitPackReady("v", 3)
 	for name, test := range map[string]func(*testing.T, *harness.Process){
