@@ -256,6 +256,26 @@ class Changes(ProgramTest):
             "pytasks: work uses connection", "pytasks: work uses generator",
         ])
 
+    def test_proxy(self):
+        """The client must not touch an object such as Flask's request."""
+        self.write({"proxy.py": """
+            import os
+            from pytasks import task
+            class Proxy:
+                @property
+                def __class__(self): raise RuntimeError("outside of a request")
+                def __getattr__(self, name): raise RuntimeError("outside of a request")
+                def __call__(self): return 1
+            request = Proxy()
+            other, MODE = request, os.environ.get("MODE")
+            @task
+            def work(): return request() + other()
+            if __name__ == "__main__":
+                import checks
+                checks.same(work), checks.same_call(work)
+        """})
+        self.quiet("proxy.py", MODE="a")
+
     def test_counter_continues(self):
         self.write({"counter.py": """
             import os

@@ -142,7 +142,10 @@ def analyse(files, notebook=None):
     origins = Origins(lambda scope: scope is notebook or scope.get("__file__") and file_of(scope) in paths,
                       lambda scope: scope is not notebook and file_of(scope) in paths)
     has_inputs = any(re.search(INPUTS, content) for content in files.code().values())
-    plans = origins.plans(files.path_of) if has_inputs else {}
+    try:
+        plans = origins.plans(files.path_of) if has_inputs else {}
+    except RecursionError:  # the code is nested too deeply
+        plans = {}
     return origins, {"plans": plans} if plans else {}
 
 

@@ -21,7 +21,7 @@ from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .sources import cell_of, file_of, is_own, own_scopes
 from .syntax import Chain
-from .values import fingerprint, has_secret_option, is_per_process, looks_secret, reference_to, secret_in
+from .values import fingerprint, has_secret_option, is_per_process, is_proxy, looks_secret, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
@@ -161,7 +161,7 @@ class Program:
             if variable.name in self.definitions.sources:
                 return False
         is_made = is_member or bool(self.origins.source(variable.scope).makers_of(variable.name))
-        if isinstance(value, types.ModuleType) or is_made and is_per_process(value):
+        if is_made and is_proxy(value) or isinstance(value, types.ModuleType) or is_made and is_per_process(value):
             return False
         if is_made and reference_to(value) == (variable.module, variable.name):
             return False

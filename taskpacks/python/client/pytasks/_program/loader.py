@@ -8,6 +8,7 @@ from __future__ import annotations
 import __future__
 import ast
 import linecache
+import sys
 import types
 from importlib.machinery import SourceFileLoader
 from importlib.util import decode_source
@@ -80,6 +81,8 @@ class Loader(SourceFileLoader):
                 if optional is not True and isinstance(node, FUNCTIONS) and node.decorator_list:
                     raise  # it may be a task, and "there is no such task" would not say why
                 self.leave_out(node, scope, err)
+                if isinstance(err, SystemExit):  # argparse has printed an error
+                    print("pytasks: the worker skips line %d of %s" % (node.lineno, self.shown), file=sys.stderr)
 
     def statements(self) -> Iterator[tuple[int, ast.stmt, types.CodeType]]:
         """Yields each statement with its line in the file, and its code."""

@@ -15,7 +15,7 @@ from .changes import Changes, changes_of, effects_of
 from .reach import UNSET, Scope, Variable, attributes_of, read_code
 from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
 from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
-from .values import is_immutable
+from .values import is_immutable, is_proxy
 
 # Code with these names gives each process or machine its own answer, and means to.
 MACHINE = frozenset((
@@ -203,6 +203,7 @@ class Origins:
         for chain in sorted(chains_in(nodes)):
             home, rest = self.resolve(scope, chain)
             value = home.get(rest[0], UNSET)
+            value = UNSET if is_proxy(value) else value
             if chain in targets and chain in (("input",), ("getpass",), ("getpass", "getpass")) or "stdin" in chain:
                 origin.typed = True
             if value is sys.argv or value is sys and "argv" in rest:
@@ -223,7 +224,7 @@ class Origins:
 
     def resolve(self, scope: Scope, chain: Chain) -> tuple[Scope, Chain]:
         """Returns the scope of config and ("N",) for config.N."""
-        while len(chain) > 1 and isinstance(scope.get(chain[0]), types.ModuleType):
+        while len(chain) > 1 and issubclass(type(scope.get(chain[0])), types.ModuleType):
             inner = attributes_of(scope[chain[0]])
             if not self.is_sent(inner) and inner.get("__file__", "") is not None or chain[1].startswith("__"):
                 break
@@ -282,7 +283,7 @@ def is_part(word: str, name: str) -> bool:
 
 
 def is_code(value: object) -> bool:
-    return isinstance(value, (type, types.FunctionType, types.ModuleType))
+    return issubclass(type(value), (type, types.FunctionType, types.ModuleType))
 
 
 def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:

@@ -125,8 +125,8 @@ class Reach:
             variable.attributes = None
         elif variable.attributes is not None:
             variable.attributes.add(rest[0])
-        if isinstance(variable.value, types.ModuleType):
-            self.use_module(variable.value, tuple(rest))
+        if issubclass(type(variable.value), types.ModuleType):
+            self.use_module(scope[name], tuple(rest))
 
     def use_module(self, module: types.ModuleType, chain: Chain) -> None:
         inner = vars(module)
@@ -139,7 +139,7 @@ class Reach:
             self.use(inner, chain)
         else:  # as in getattr(config, name)
             for name, value in list(inner.items()):
-                if not isinstance(value, types.ModuleType):
+                if not issubclass(type(value), types.ModuleType):
                     self.use(inner, (name,))
 
     def note(self, scope: Scope, path: Chain, value: object) -> Variable:

@@ -28,7 +28,8 @@ from .reach import UNSET, Reach, Scope, Variable
 from .sources import in_order
 from .syntax import DEFINITIONS, configures, same_scope
 from .values import (
-    fingerprint, has_secret_option, is_immutable, is_per_process, literal, looks_secret, reference_to, snapshot,
+    fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, literal, looks_secret, reference_to,
+    snapshot,
 )
 
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
@@ -80,9 +81,14 @@ class Look:
             variables = list(self.reach.variables.values())[done:]
             done += len(variables)
             for variable in variables:
-                self.add(variable)
+                try:
+                    self.add(variable)
+                except RecursionError:  # the code is nested too deeply
+                    tell("%s uses %s, which may differ on the cluster" % (self.fn.__name__, variable.name))
         for variable in filter(None, self.differing):  # only now are all uses of its attributes known
             self.add_value(variable)
+            if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
+                self.watch(variable)
         self.check_environment()
 
     def is_outdated(self) -> bool:
@@ -100,7 +106,6 @@ class Look:
             differs = self.differs_from_import(variable)
         if differs:
             self.differing.append(variable)
-            self.watch(variable)
 
     def watch(self, variable: Variable) -> None:
         if not is_immutable(variable.value) and not is_code(variable.value):
@@ -126,6 +131,8 @@ class Look:
         makers = source.makers_of(variable.path[0])
         if not makers:
             return self.is_changed(variable) if is_member else not self.is_side_effect(variable)
+        if is_proxy(value):
+            return False
         if not is_member and reference_to(value) == (variable.module, variable.name):
             self.check_definition(variable, makers)
             return False
@@ -161,8 +168,11 @@ class Look:
     def name_of(self, scope: Scope) -> str:
         return "__main__" if scope is self.main else str(scope["__name__"])
 
+    def key_of(self, variable: Variable) -> str:
+        return "%s:%s" % (self.name_of(variable.scope), variable.name)
+
     def add_value(self, variable: Variable) -> None:
-        key = "%s:%s" % (self.name_of(variable.scope), variable.name)
+        key = self.key_of(variable)
         origin = self.origins.of_variable(variable)
         hidden = sorted(name for name in origin.variables if looks_secret(name, os.environ.get(name, "")))
         try:

@@ -94,6 +94,12 @@ def is_immutable(value: object) -> bool:
     return type(value) in ATOMS or isinstance(value, (range, pathlib.PurePath, re.Pattern))
 
 
+def is_proxy(value: object) -> bool:
+    """Reports whether an object stands for another, as Flask's request and Django's settings do. Merely looking at it,
+    even with isinstance, may run code or fail."""
+    return any("__class__" in vars(base) for base in type(value).__mro__[:-1])
+
+
 def is_per_process(value: object) -> bool:
     """Reports whether a copy of a value would be wrong or useless: a logger, or a marker such as object()."""
     kind = type(value)
