@@ -5,7 +5,9 @@ argument (array, 1), only the 1 is converted. A worker loads this file only for 
 
 from __future__ import annotations
 
+import collections
 import collections.abc as abc
+import copy
 import typing
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
@@ -68,8 +70,9 @@ class DeclaredReader(TypeReader):
         if origin is typing.Union and kind["kind"] != "any":
             return union(kind, change, parts, type(None) in args)
         if origin is typing.Literal:
-            return Adopter(lambda value: any(type(value) is type(v) and value == v for v in args), as_json(kind, change))
-        if origin is None or origin is type(None):
+            members = [(type(member), member) for member in args]
+            return Adopter(lambda value: (type(value), value) in members, as_json(kind, change))
+        if kind["kind"] == "null":
             return Adopter(lambda value: value is None, as_json(kind, change))
         if not isinstance(origin, type) or origin is object or origin is typing.Any:
             return ANYTHING
@@ -117,7 +120,13 @@ def container(origin: type, args: Tuple[Any, ...], change: Convert, parts: List[
             value = convert(value)
         elif is_mapping and isinstance(value, abc.Mapping) and all(map(parts[0].matches, value)):
             changed = {key: parts[-1](inner) for key, inner in value.items()}
+            if type(value) in (collections.defaultdict, collections.OrderedDict) and isinstance(value, origin):
+                made = copy.copy(value)  # keeps the factory
+                made.update(changed)
+                return made
             return changed if isinstance(changed, origin) else getattr(change, "make")(changed)
+        elif origin is collections.deque and type(value) is origin:
+            return collections.deque(map(parts[0], value), getattr(value, "maxlen"))
         return by_parts(dict if is_mapping else list, change)(value)
 
     return Adopter(matches, change_parts, origin if is_mapping else (origin, list, tuple))

@@ -90,10 +90,11 @@ class Converters:
         self.positional = [p for p, _ in kinds[:last + 1]]
         self.rest = next((p.name for p in self.positional if p.kind == p.VAR_POSITIONAL), None)
         self.tagged = {}  # a TaggedParameter for each one that has got tags
+        self.objects = {}  # those that are several arguments of the current call, by their numbers
 
     def call(self, values, has_tags, messages):
         """Converts arguments and runs the task. It adds warnings for the caller to messages."""
-        converted = {}
+        converted, self.objects = {}, {}
         for name in self.named:  # in the order of the parameters, which the cache relies on
             if name in values:
                 value = values.pop(name)
@@ -110,7 +111,7 @@ class Converters:
                 if name in converted or p is not None and p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY):
                     raise ArgumentError("there are two values for %s" % name)
             converted[name] = value
-        task = self.task
+        task, self.objects = self.task, {}
         if not self.positional:
             return task.run(converted)
         if not task.wrapper_is_known:
@@ -135,7 +136,7 @@ class Converters:
                     p = self.parameters[parameter]
                     hint = object if p.annotation is p.empty else hint_in(self.task.fn, p.annotation)
                     self.tagged[parameter] = TaggedParameter(self.task.name, p, hint, self.is_exact, convert)
-                return self.tagged[parameter].read(value, messages)
+                return self.tagged[parameter].read_once(value, messages, self.objects)
             return convert(value) if convert else value
         except Exception as err:
             raise ArgumentError("the value of %s cannot be used: %s" % (name, message_of(err))) from err

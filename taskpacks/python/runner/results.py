@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 from pytasks._json import JSONError
 from pytasks._passing import converted
 from pytasks._passing.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
-from pytasks._values import encode, to_json
+from pytasks._values import SIMPLIFIERS, encode, to_json
 
 from .errors import ResultError
 from .files import ResultFiles
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
     from typing import Any, Callable, Iterator
 
 MAX_RESULT = 64 << 20  # if the node does not say, in bytes
+PATH_TAG = '{"%s":"path","value":' % TAG
 SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file
 
 
@@ -39,7 +42,8 @@ class Results:
         try:
             text = self.choose(value)
         except JSONError as err:
-            advice = ". With @task(exact=True), it can be sent" if self.could_be_exact(value) else ""
+            is_advised = "use pytasks.File" not in str(err) and self.could_be_exact(value)
+            advice = ". With @task(exact=True), it can be sent" if is_advised else ""
             raise ResultError(str(err) + advice) from None
         except RecursionError:
             raise ResultError("the result cannot be written as JSON: it has too many levels") from None
@@ -56,12 +60,14 @@ class Results:
     def choose(self, value: Any) -> str:
         if not self.request.get("tags"):
             return self.without_tags(value)
-        if type(value) in SCALARS and (type(value) is not str or len(value) < SMALL_ITEM and value.isascii()):
-            return converted.tag_floats(self.text_of(value))
-        text = ""
+        text = self.text_of(value) if converted.is_small_json(value) else ""
+        if text and not converted.needs_tags(text) and len(text) <= self.limit:
+            return text
         for text in self.exact_forms(value) if self.is_exact else self.converted_forms(value):
             if len(text) <= self.limit:
                 break
+        if self.is_exact and PATH_TAG in text:
+            refuse_own_paths(text)
         return text  # if it is too long, the node says so
 
     def without_tags(self, value: Any) -> str:
@@ -163,3 +169,14 @@ class Results:
         if file._path is not None:
             self.returned(file._path)
         return self.files.send(file)
+
+
+def refuse_own_paths(text: str) -> None:
+    """Raises an error if exact JSON has the path of a file that ends with the task."""
+    check, decoder = SIMPLIFIERS["pathlib.PurePath"][0], json.JSONDecoder()
+    for rest in text.split(PATH_TAG)[1:]:
+        try:
+            if rest.startswith('"'):
+                check(decoder.raw_decode(rest)[0])
+        except JSONError as err:
+            raise JSONError("a Path in the result %s" % err) from None

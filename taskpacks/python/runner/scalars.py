@@ -50,7 +50,7 @@ def constructor(cls: Any, names: Dict[str, str]) -> Callable[[Dict[str, Any]], A
             if not hasattr(made, name):
                 raise TypeError("%s has no field %s" % (cls.__name__, name))
             if converted.convert(getattr(made, name)) != converted.convert(values[name]):
-                raise ValueError("%s computes its field %s, and gets another value: leave it out" % (cls.__name__, name))
+                raise ValueError("%s computes another value for its field %s: leave it out" % (cls.__name__, name))
         return made
 
     return make
@@ -69,7 +69,7 @@ def read_special_dict(cls: Any, kind: Kind, convert: Convert) -> Tuple[Kind, Cal
 
 
 def convert_items(values: Dict[str, Any], kind: Kind, convert_key: Convert, convert: Convert) -> Dict[Any, Any]:
-    """Converts a JSON object to a dict whose keys have this kind. A key that is no string is JSON, such as 7 or [1,2]."""
+    """Converts a JSON object to a dict whose keys have this kind. Other keys than strings are JSON, as in "7"."""
     items = {}
     for text, value in values.items():
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any, Callable, List, Optional, Set
+from typing import Any, Callable, Dict, List, Optional, Set
 
 from pytasks._exact import DecodeError, decode
 from pytasks._passing.annotations import read_annotation
@@ -32,6 +32,14 @@ class TaggedParameter:
         self.kind, self.adopt = reader.read(hint)
         self.classes = reader.classes
 
+    def read_once(self, tree: Any, messages: List[str], objects: Dict[int, Any]) -> Any:
+        """Is like read, but returns the value of an earlier argument if the caller has passed that object again."""
+        value = self.read(tree, messages)
+        if kind_of(tree) != "note" or "object" not in tree:
+            return value
+        first = objects.setdefault(tree["object"], value)
+        return first if type(first) is type(value) and self.adopt.matches(first) else value
+
     def read(self, tree: Any, messages: List[str]) -> Any:
         """Returns the value for the function. It adds a warning to messages if that lacks something."""
         kinds = kinds_in(tree, set())
@@ -55,7 +63,7 @@ class TaggedParameter:
 
     def decode(self, tree: Any, messages: List[str]) -> Any:
         def lacks(name: str) -> None:
-            message = "%s has an instance of %s, which the pack has not loaded: it gets only the data." % (self.title, name)
+            message = "%s has an instance of %s, which the pack lacks: it gets only the data." % (self.title, name)
             if message not in messages:
                 messages.append(message)
 

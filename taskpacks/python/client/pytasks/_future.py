@@ -14,7 +14,7 @@ from . import _runtime, _waits
 from ._failures import ClusterError, explain_type, failure_of
 from ._json import loads
 from ._lost import Loss, Reporter, log
-from ._passing.received import Received, readable
+from ._passing.received import Received, readable, without_tags
 from ._values import Tagged
 from ._watcher import before_blocking
 
@@ -83,7 +83,7 @@ class TaskFuture(concurrent.futures.Future):
             if self.request != refused:
                 return True
         try:
-            err = explain_type(err, self.request)
+            err = explain_type(err, without_tags(self.request))
         except (ValueError, RecursionError):
             pass  # the value cannot be shown
         self.fail(err)

@@ -54,7 +54,13 @@ def read(future, position, cancel):
     nodes, backoff, needs_result = future.queue.nodes, Backoff(), False
     try:
         while end is None:  # the connection may break
-            response = nodes.open("GET", future._path("/items?follow=1"))
+            try:
+                response = nodes.open("GET", future._path("/items?follow=1"))
+            except ClusterError as err:
+                if err.code != "no_items":
+                    raise
+                end = {"status": "SUCCESS", "code": err.code, "message": str(err)}
+                break
             try:
                 count = 0  # the items of this attempt
                 for lines in response.lines():

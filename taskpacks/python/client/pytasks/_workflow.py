@@ -24,7 +24,7 @@ from ._future import FINAL, SKIPPED
 from ._json import loads
 from ._options import MAP_OPTIONS
 from ._passing.arguments import STEP_TEXT, has_item, share
-from ._passing.received import readable
+from ._passing.received import readable, without_tags
 from ._progress import Bar
 from ._queue import use_installed
 from ._script import _scripts as scripts, locate, script_in
@@ -229,7 +229,8 @@ class Workflow:
     def _explain(self, err):
         """Adds the step and its line to an error of the cluster."""
         for fault, step in self._faults(err):
-            better = explain_type(type(err)(fault["message"], err.code, err.status, [fault]), step._request)
+            refusal = type(err)(fault["message"], err.code, err.status, [fault])
+            better = explain_type(refusal, without_tags(step._request))
             return type(err)("%s, step %s: %s" % (step._line, step.name, better), err.code, err.status, err.errors)
         return err
 

@@ -6,7 +6,8 @@ and adds two kinds of tags:
 - "converted" belongs to a task that is not exact. Callers and parameters without a type get its value as JSON, but with
   NaN and infinity. A declared parameter gets the value itself, which is in "exact" if "value" lacks something. "json"
   replaces "value" for Python if that has null for NaN.
-- "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is from Python.
+- "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is
+  from Python. Arguments with the same number in "object" are one object.
 
 converted.py writes JSON, arguments.py writes the arguments of a call, and received.py reads. fetch.py downloads
 large results, and support.py finds out whether a cluster takes tags at all."""

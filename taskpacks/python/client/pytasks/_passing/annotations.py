@@ -6,6 +6,7 @@ import functools
 import re
 from typing import NamedTuple
 
+NAMED = r"<(?:class|enum|flag) '(.*?)'>|ForwardRef\('(.*?)'\)"
 UNDECLARED = {"", "Any", "object", "Optional", "None", "NoneType"}
 JSON_NAMES = UNDECLARED | {"Union", "Literal", "bool", "int", "float", "str", "list", "List", "dict", "Dict"}
 # A parameter with only these types converts an array. Its pack may not have numpy, which a file would need.
@@ -25,7 +26,9 @@ class Annotation(NamedTuple):
 
 @functools.lru_cache(maxsize=1024)
 def read_annotation(text: str) -> Annotation:
-    text = re.sub(r"<(?:class|enum|flag) '(.*?)'>|ForwardRef\('(.*?)'\)", r"\1\2", text)
+    # An annotation in quotes may name an alias for a union.
+    bare = set(re.findall(r"(?<![\w.])\w+(?![\w.])", re.sub(r"<.*?>|Literal\[.*?\]", "", text)))
+    text = re.sub(NAMED, lambda match: match[1] or match[2] or "", text)
     text = re.sub(r"(?:\w+\.)+", "", re.sub(r"Literal\[.*?\]", "Literal", text))
     names = set(re.findall(r"\w+", text))
     outside = re.sub(r"\b(?:Optional|Union)\[", "", text)
@@ -33,5 +36,5 @@ def read_annotation(text: str) -> Annotation:
         outside = re.sub(r"\[[^\[\]]*\]", "", outside)
     outer = frozenset(re.findall(r"\w+", outside))
     is_union = bool(re.search(r"Union\[|\|", re.sub(r"\| None\b|\bNone \||Union\[\w+, NoneType\]", "", text)))
-    is_ambiguous = is_union and not names <= JSON_NAMES
-    return Annotation(not names <= UNDECLARED, is_ambiguous, outer <= NOT_ARRAYS and names <= NOT_ARRAYS, outer)
+    is_ambiguous = is_union and not names <= JSON_NAMES or not bare <= NOT_ARRAYS | {"File", "Path", "bytes"}
+    return Annotation(not names <= UNDECLARED, is_ambiguous, names <= NOT_ARRAYS, outer)

@@ -1,10 +1,11 @@
 """Writes the arguments of a call.
 
-An exact task gets every value exactly, and another task those of its declared parameters. The worker knows the types, so
-it decides whether a value has the declared one. This side knows only the text of each annotation."""
+An exact task gets every value exactly, and another task those of its declared parameters. The worker knows the types,
+so it decides whether a value has the declared one. This side knows only the text of each annotation."""
 
 from __future__ import annotations
 
+import collections
 import inspect
 import itertools
 import json
@@ -16,14 +17,15 @@ from .._json import JSONError, loads
 from .._values import dump, encode
 from . import converted
 from .annotations import NOT_ARRAYS, Annotation, read_annotation
-from .converted import SCALARS, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap
+from .converted import (
+    SCALARS, SMALL_TEXT, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap,
+)
 
 Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
 
 MAX_TEXT = 63 << 20  # of one argument; nodes take 64 MiB of arguments at most
 SHARED_TEXT = 32 << 10  # a longer argument of all calls of a map becomes a file
 STEP_TEXT = 8 << 10  # the same in a workflow, where all of them together may have 16 KiB
-SMALL_TEXT = 2 << 10  # a shorter argument is never worth a file
 ENCODE_AGAIN = 1200  # the cluster may delete a file after an hour, so a map sends it again; in seconds
 
 
@@ -35,10 +37,13 @@ class Shared:
         self.written: dict[Any, tuple[str, float]] = {}  # its JSON and the time of that, by parameter
 
 
+def is_small(value: Any) -> bool:
+    return type(value) in SCALARS and (type(value) is not str or len(value) < SMALL_TEXT)
+
+
 def share(value: Any, max_text: int = SHARED_TEXT) -> Any:
     """Returns a Shared for a value, unless writing it takes no time."""
-    is_small = type(value) in SCALARS and (type(value) is not str or len(value) < SMALL_TEXT)
-    return value if is_small else Shared(value, max_text)
+    return value if is_small(value) else Shared(value, max_text)
 
 
 def share_repeated(calls: Iterator[Call], found: list[Shared]) -> Iterator[Call]:
@@ -46,7 +51,7 @@ def share_repeated(calls: Iterator[Call], found: list[Shared]) -> Iterator[Call]
     first = list(itertools.islice(calls, 2))
     values = [[*args, *named.values()] for args, named in first]
     pairs = zip(*values) if len(first) == 2 else ()
-    repeated = {id(one): share(one) for one, other in pairs if one is other and share(one) is not one}
+    repeated = {id(one): share(one) for one, other in pairs if one is other and not is_small(one)}
     found += repeated.values()
     if not repeated:
         yield from itertools.chain(first, calls)
@@ -62,6 +67,9 @@ def has_item(value: Any) -> bool:
         value = converted.convert_outside(value)
     parts = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple, set)) else ()
     return any(has_item(part) for part in parts if type(part) not in SCALARS)
+
+
+IMMUTABLE = SCALARS | {bytes, tuple, Shared}
 
 
 class Parameters:
@@ -97,11 +105,15 @@ class Parameters:
             raise ClusterError(
                 "%s is exact, which this cluster does not support yet. Upgrade all of its nodes." % self.type
             )
-        if self.is_simple and SCALARS.issuperset(map(type, arguments.values())):
-            text: str = encode(arguments, "arguments", floats=True)
-            if len(text) < SHARED_TEXT and "NaN" not in text and "Infinity" not in text and "\\ud" not in text:
+        if self.is_simple and converted.is_small_json(arguments):
+            text: str = dump(arguments)
+            if not converted.needs_tags(text):
                 return text
         writer = Writer(self, cluster._queue.nodes)
+        if self.is_exact:
+            values = [*arguments.values(), *arguments.get(str(self.rest), ())]
+            ids = collections.Counter(id(value) for value in values if type(value) not in IMMUTABLE)
+            writer.objects = {key: n for n, (key, count) in enumerate(ids.items()) if count > 1}
         members = []
         for name, value in arguments.items():
             if name == self.rest:
@@ -127,6 +139,7 @@ class Writer:
         self.parameters, self.nodes = parameters, nodes
         self.name = self.where = ""  # of the current argument: its parameter, and what errors call it
         self.noun = "arguments"
+        self.objects: dict[int, int] = {}  # a number for each object that is several arguments, by its id
 
     def takes_tags(self) -> bool:
         return self.parameters.reads_tags and bool(self.nodes.takes_tags())
@@ -135,6 +148,8 @@ class Writer:
         self.name = name if name in self.parameters.names else "**"
         self.where = "arguments[%s]%s" % (json.dumps(name), index)
         annotation = self.parameters.annotations.get(self.name) or read_annotation("")
+        if id(value) in self.objects:
+            return wrap("note", self.choose(value, annotation, MAX_TEXT), ',"object":%d' % self.objects[id(value)])
         if type(value) is not Shared:
             return self.choose(value, annotation, MAX_TEXT)
         key = self.nodes, annotation, self.parameters.is_exact
@@ -175,7 +190,8 @@ class Writer:
         # The node compares the JSON with the declared type. That would refuse a subclass, or an array without axes.
         is_instance = any(cls.__name__ in annotation.outer - NOT_ARRAYS for cls in type(value).__mro__)
         kind = "note" if self.parameters.is_exact else "converted"
-        if is_instance and text.startswith('{"%s":' % converted.TAG) and '"$from"' not in text and '"$item"' not in text:
+        has_references = '"$from"' in text or '"$item"' in text
+        if is_instance and text.startswith('{"%s":' % converted.TAG) and not has_references:
             return wrap(kind, text, ',"as":"any"')
         return text if self.parameters.is_exact and not annotation.is_ambiguous else wrap(kind, text)
 

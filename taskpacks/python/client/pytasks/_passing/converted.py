@@ -23,6 +23,9 @@ FLOAT_TAGS = {
     for word, text in (("NaN", "nan"), ("Infinity", "inf"), ("-Infinity", "-inf"))
 }
 MAX_GROWTH = 1 << 20  # of a text by FLOAT_TAGS, in bytes; beyond it, a file is cheaper
+TEXTS = frozenset((str,))
+FEW = 100  # parts of a small value
+SMALL_TEXT = 2 << 10  # a shorter text is never worth a file
 SAMPLE = 200  # items from which is_huge estimates
 SHARED = "a list or dict that occurs twice"
 KEYS = "a dict whose keys are not all strings"
@@ -32,7 +35,8 @@ NUMPY_SCALARS = "biufU"
 
 def passes_through(cls: type) -> bool:
     """Reports whether a class is File or a placeholder of a workflow, which the cluster understands."""
-    return any(base.__name__ in ("File", "Placeholder") and base.__module__.startswith("pytasks") for base in cls.__mro__)
+    names = ("File", "Placeholder")
+    return any(base.__name__ in names and base.__module__.partition(".")[0] == "pytasks" for base in cls.__mro__)
 
 
 def not_json(value: Any, only_losses: bool = False) -> str:
@@ -50,7 +54,7 @@ def not_json(value: Any, only_losses: bool = False) -> str:
             for inner in dict(zip(map(type, level), level)).values():
                 cls = type(inner)
                 if cls not in PLAIN and not passes_through(cls) and not (only_losses and is_numpy_scalar(inner)):
-                    return "%s %s" % ("an" if cls.__name__[:1] in "AEIOUaeiou" else "a", cls.__name__)
+                    return "%s %s" % ("an" if re.match("[AEIOUaeiou]|nd", cls.__name__) else "a", cls.__name__)
         containers = [inner for inner in level if type(inner) is list or type(inner) is dict]
         by_id = dict(zip(map(id, containers), containers))
         if len(by_id) < len(containers) or not seen.isdisjoint(by_id):
@@ -63,6 +67,31 @@ def not_json(value: Any, only_losses: bool = False) -> str:
         lists = [inner for inner in containers if type(inner) is list] if list in types else []
         level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
     return found
+
+
+def is_small_json(value: Any) -> bool:
+    """Reports whether a value is short and has only the types of JSON, each list and dict once. Most values do."""
+    todo, seen = [value], set()
+    for inner in todo:
+        cls = type(inner)
+        if cls is str:
+            if len(inner) > SMALL_TEXT:
+                return False
+        elif cls is list or cls is dict:
+            if id(inner) in seen or len(todo) + len(inner) > FEW:
+                return False
+            seen.add(id(inner))
+            if cls is dict and not TEXTS.issuperset(map(type, inner)):
+                return False
+            todo += inner if cls is list else inner.values()
+        elif cls not in SCALARS:
+            return False
+    return True
+
+
+def needs_tags(text: str) -> bool:
+    """Reports whether small JSON may need more care: for floats, surrogates, or keys that mean something to nodes."""
+    return "NaN" in text or "Infinity" in text or "\\ud" in text or '"$' in text
 
 
 def is_numpy_scalar(value: Any) -> bool:

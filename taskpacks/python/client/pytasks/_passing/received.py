@@ -7,7 +7,8 @@ import sys
 import threading
 import warnings
 
-from .._json import JSONError
+from .._json import JSONError, loads
+from .._values import dump
 from .converted import SCALARS, TAG, convert
 
 TYPE_CHECKING = False
@@ -40,6 +41,11 @@ def readable(tree: Any) -> Any:
     if kind == "float":
         return float(tree["text"])
     return each_part(tree["value"], readable) if kind == "escaped" else readable(tree["value"])
+
+
+def without_tags(request: str) -> str:
+    """Returns the JSON of a call as an error shows it."""
+    return str(dump(readable(loads(request)))) if '"%s"' % TAG in request else request
 
 
 def as_json(tree: Any) -> Any:
@@ -109,7 +115,7 @@ class Received:
         return decode(exact_tree(tree), missing=self.lacks)
 
     def lacks(self, name: str) -> None:
-        message = "this program has not loaded the class %s, so it gets only the data of its instances: import it" % name
+        message = "this program has not loaded the class %s, so it gets only the data of instances: import it" % name
         if message not in self.messages:
             self.messages.append(message)
 

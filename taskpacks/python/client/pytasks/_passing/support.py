@@ -1,7 +1,9 @@
-"""Finds out whether a cluster takes tags. Its nodes say so in a header of each answer, once all of them are upgraded."""
+"""Finds out whether a cluster takes tags. Its nodes say so in a header of each answer, once all are upgraded."""
 
 from __future__ import annotations
 
+import json
+import time
 from typing import Any
 
 from .._backoff import Backoff
@@ -12,28 +14,37 @@ STALE = "Pytasks-Stale"  # the header of a node that could not catch up with a l
 
 
 def ask(nodes: Any) -> None:
-    """Sends requests until nodes.has_tags is right. A node that has just started does not know the cluster's level."""
+    """Sends requests until nodes.has_tags is right. A node that has just started does not know the cluster's level, and
+    a new cluster needs a moment to reach its own."""
     backoff = Backoff()
-    is_stale(nodes, "/whoami")
+    get(nodes, "/whoami")
     while not nodes.has_tags:
-        was_stale = is_stale(nodes, "/packs")  # for this route, a node catches up first
-        is_stale(nodes, "/whoami")
-        if nodes.has_tags or not was_stale:
+        is_stale, cluster = get(nodes, "/cluster")  # for this route, a node catches up first
+        get(nodes, "/whoami")  # the header of the other answer may be from before that
+        if nodes.has_tags or not is_stale and not is_due(cluster.get("upgrade")):
             return
         if backoff.elapsed >= nodes.patience:
-            raise ClusterError("The cluster has no leader. Check that most of its nodes run.", "no_leader", 503)
+            if is_stale:
+                raise ClusterError("The cluster has no leader. Check that most of its nodes run.", "no_leader", 503)
+            return
         backoff.pause()
 
 
-def is_stale(nodes: Any, path: str) -> bool:
-    """Sends a request, of which only the headers of the answer matter."""
-    def read(response: Any) -> bool:
-        response.finish()
-        return response.response.getheader(STALE) is not None
+def is_due(upgrade: Any) -> bool:
+    """Reports whether the cluster is about to raise its level."""
+    now = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
+    return bool(upgrade) and not upgrade.get("waiting_for") and upgrade.get("at", "") <= now
+
+
+def get(nodes: Any, path: str) -> tuple[bool, Any]:
+    """Returns whether the answer to a request is stale, and its JSON. That is empty if the caller may not read it."""
+    def read(response: Any) -> tuple[bool, Any]:
+        return response.response.getheader(STALE) is not None, json.loads(response.finish())
 
     try:
-        return bool(nodes.open("GET", path, read=read))
+        answer: tuple[bool, Any] = nodes.open("GET", path, read=read)
     except ClusterError as err:
         if is_temporary(err):
             raise
-        return False  # the caller may not read it
+        return False, {}
+    return answer
