@@ -104,7 +104,7 @@ class Results:
                 % (self.request["task"], lost)
             )
         if text and len(text) <= self.limit + 5 * text.count("Infinity"):  # it becomes null if need be
-            if self.request.get("step") and not_json(value):
+            if self.request.get("step") and (not_json(value) or converted.has_many_floats(text)):
                 yield self.text_of(self.with_originals(value))
             text, self.files = converted.escape(text), files
             if self.request.get("step") and lost:
@@ -124,12 +124,16 @@ class Results:
     def with_originals(self, value: Any) -> Any:
         """Returns the tree of a converted value in which each converted part also has its exact form. The next step of
         a workflow may declare the type of any part."""
-        if type(value) is float and value - value != 0:
+        if is_not_finite(value):
             return self.original(value, SMALL_ITEM)
         if type(value) in SCALARS or converted.passes_through(type(value)):
             return value
         tree = converted.convert_outside(value)
-        if type(tree) is list and not set(map(type, tree)) <= {str, int}:
+        if type(tree) is list and self.has_many_floats(tree):
+            numbers = self.original(tree, SMALL_ITEM)
+            nulls = [None if is_not_finite(item) else item for item in tree]
+            tree = {TAG: "converted", "value": nulls, "json": numbers, "lossy": True}
+        elif type(tree) is list and not set(map(type, tree)) <= {str, int}:
             tree = list(map(self.with_originals, tree))
         elif type(tree) is dict:
             tree = converted.escape_dict({key: self.with_originals(inner) for key, inner in tree.items()})
@@ -139,6 +143,12 @@ class Results:
             return tree
         exact = self.original(value, self.inline())
         return tree if exact is None else {TAG: "converted", "value": tree, "exact": exact}
+
+    def has_many_floats(self, items: list[Any]) -> bool:
+        """Reports whether the tags for a list of scalars would take much of the room that the next step has for all of
+        its arguments. Then the list goes into a file, and a workflow cannot pick its items."""
+        most = self.limit // 16 // len(converted.FLOAT_TAGS["NaN"])
+        return len(items) > most and SCALARS.issuperset(map(type, items)) and sum(map(is_not_finite, items)) > most
 
     def original(self, value: Any, inline: int) -> Any:
         """Returns the exact tree of a value, or None if it has none."""
@@ -169,6 +179,10 @@ class Results:
         if file._path is not None:
             self.returned(file._path)
         return self.files.send(file)
+
+
+def is_not_finite(value: Any) -> bool:
+    return type(value) is float and value - value != 0
 
 
 def refuse_own_paths(text: str) -> None:

@@ -88,6 +88,12 @@ class LargeTest(Case):
             passed = pick.submit(5, double.submit(np.arange(MANY)))
         self.assertEqual([step.result() for step in (shared, *picked, passed)], [[1, 2], 0.5, 0.5, 10])
 
+    def test_steps_with_many_infinities_fit_into_the_arguments(self):
+        with workflow("infinities"):
+            lists = [repeat.submit(math.inf, count) for count in (20_000, 20_001)]
+            both = echo.submit(lists)
+        self.assertTrue(both.result() == [[math.inf] * 20_000, [math.inf] * 20_001])
+
     def test_download_does_not_hold_up_other_results(self):
         began, proceed, buffer = threading.Event(), threading.Event(), File._buffer
 
