@@ -144,6 +144,21 @@ class Inputs(ProgramTest):
             self.assertIn(value[:4], self.cli("run", "site.main.declared", "--wait"))
             self.assertIn("deve", self.cli("run", "site.main.undeclared", "--wait"))
 
+    def test_command_line_in_a_function(self):
+        self.write({"words.py": """
+            import sys
+            from sys import argv
+            from pytasks import task
+            @task
+            def work(): return sys.argv[1:] + argv[1:]
+            if __name__ == "__main__":
+                print(work.remote())
+        """})
+        self.assertEqual(self.quiet("words.py", "a"), "['a', 'a']")
+        output, warnings = self.python("words.py", "--password=hunter2")
+        self.assertNotIn("hunter2", output)
+        self.assertIn("work reads sys.argv, which is not sent", warnings)
+
     def test_options_of_the_decorator(self):
         self.write({"limit.py": """
             import sys

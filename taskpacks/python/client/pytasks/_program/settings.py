@@ -5,6 +5,7 @@ calls have none. It is an object with these members:
 
     values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
     again    statements of the import that the worker runs again with these values, because their results are no data
+    argv     the options of the program, if a function reads them
     code     the script's release, if the values name its code, which the cache would not know otherwise"""
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ class Look:
         self.reach.add([settings.task.fn])
         self.values: dict[str, dict[str, Any]] = {}
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
+        self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
         self.differing: list[Variable | None] = []  # None stands for a statement
         self.watched: list[tuple[Variable, Callable[[object], object], object]] = []  # may change in place
@@ -133,6 +135,8 @@ class Look:
             return self.is_changed(variable) if is_member else not self.is_side_effect(variable)
         if is_proxy(value):
             return False
+        if value is sys.argv:
+            return len(sys.argv) > 1 and not has_secret_option(sys.argv)
         if not is_member and reference_to(value) == (variable.module, variable.name):
             self.check_definition(variable, makers)
             return False
@@ -298,14 +302,20 @@ class Look:
 
     def check_environment(self) -> None:
         if self.cells is None and len(sys.argv) > 1 and self.reach.reads_command_line():
-            tell(self.fn.__name__ + " reads sys.argv, which the cluster lacks: read it at the top level of the file")
+            if has_secret_option(sys.argv):
+                tell("%s reads sys.argv, which is not sent, because an option looks like a secret: use secrets= in"
+                     " @task" % self.fn.__name__)
+            else:
+                self.argv = Variable(vars(sys), ("argv",), sys.argv)
+                self.differing.append(self.argv)
+                self.watch(self.argv)
         for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
             if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
                 tell('%s reads the environment variable %s, and does not get your value: read it at the top level of'
                      ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
-        if not self.values and not self.again:
+        if not self.values and not self.again and not self.argv:
             return ""
         if not nodes.takes_tags():
             self.explain_upgrade()
@@ -325,6 +335,8 @@ class Look:
             reads = {chain[0] for scope, node in steps for _, chain in self.origins.of_statements(scope, [node]).reads}
             ids = [entry["id"] for key, entry in sorted(values.items()) if key.partition(":")[2].split(".")[0] in reads]
             again["id"] = digest(json.dumps([again, ids]))
+        if self.argv:
+            members["argv"] = sys.argv[1:]
         if self.packer.names_code and "version" not in self.settings.task.spec():
             members["code"] = self.settings.release
         return members

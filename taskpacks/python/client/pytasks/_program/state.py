@@ -83,6 +83,8 @@ class Variables:
             del self.layers[next(iter(self.layers))]
         if settings is None:
             return
+        if "argv" in settings:
+            sys.argv = [sys.argv[0], *settings["argv"]]  # the worker restores it after the call
         values = settings.get("values", {})
         members = [key for key in values if "." in key.partition(":")[2]]
         for key in values.keys() - members:
