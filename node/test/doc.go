@@ -10,6 +10,7 @@
 //	tasks      what a task can ask for, slots, priorities, overload, large arguments
 //	options    each option of a task in each place where users can set it
 //	packs      installing, updating and running packs of every kind
+//	programs   which code and which variables of a Python program reach the workers
 //	executor   Executor, Pool and joblib, also with the tests of CPython and joblib
 //	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading

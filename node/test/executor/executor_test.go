@@ -61,6 +61,7 @@ func TestCallerWithAnotherPython(t *testing.T) {
 
 // TestExecutor runs the other programs in testdata, which are tests in Python.
 func TestExecutor(t *testing.T) {
+	t.Parallel()
 	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, numpy, test.test_concurrent_futures")
 	for _, file := range []string{"cpython.py", "interface.py", "large.py", "programs.py"} {
@@ -74,6 +75,7 @@ func TestExecutor(t *testing.T) {
 
 // TestExecutorSurvivesLeader kills the leader, which also runs calls and is the node that the program talks to.
 func TestExecutorSurvivesLeader(t *testing.T) {
+	t.Parallel()
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--slots", "2")

@@ -85,6 +85,7 @@ class Process:
         if not self.is_initialized:
             notes["started"] = [str(os.getpid())]
             inherit(setup.settings)
+            self.observer.callers_folders = setup.settings["folders"]
         changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
         if changed and setup.variables is not None:
             self.apply(unpack(setup.variables, notes)[-1], changed)

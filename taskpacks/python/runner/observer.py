@@ -3,12 +3,15 @@ their caller learns of it."""
 
 from __future__ import annotations
 
+import builtins
 import functools
 import hashlib
+import io
 import os
 import pickle
 import sys
 import types
+from os import listdir  # the original
 from typing import Any, Callable, Dict, List, Tuple
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
@@ -22,17 +25,20 @@ class Observer:
         self.size = 0
         self.missing: Dict[str, None] = {}
         self.folder = ""  # where the task has started
+        self.callers_folders: Tuple[str, ...] = ()  # other absolute paths are those that libraries try
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
             raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
             raw.write = functools.partial(self.write, fd, raw.write)
         for name in "stat", "lstat", "listdir", "scandir":
-            self.watch(name)
+            Watched(self, os, name)
+        for module in builtins, io:
+            Watched(self, module, "open")
 
     def start(self) -> None:
         self.is_on, self.output, self.size, self.missing, self.folder = True, [], 0, {}, os.getcwd()
 
     def stop(self) -> Tuple[List[Tuple[int, bytes]], List[str]]:
-        """Returns the output with its file descriptors, and the relative paths that the calls have missed."""
+        """Returns the output with its file descriptors, and the paths that the calls have missed."""
         for stream in sys.stdout, sys.stderr:
             try:
                 stream.flush()
@@ -54,38 +60,43 @@ class Observer:
             self.size += count
         return count
 
-    def watch(self, name: str) -> None:
-        """Wraps a function of os. Opening a missing file raises an error, but os.path.exists and glob would just give
-        another answer than on the caller's machine."""
-        original = getattr(os, name)
-
-        @functools.wraps(original)
-        def watched(*args: Any, **kwargs: Any) -> Any:
-            path = args[0] if args else kwargs.get("path")
-            try:
-                result = original(*args, **kwargs)
-            except (FileNotFoundError, PermissionError):
-                if kwargs.get("dir_fd") is None:
-                    self.note(path)
-                raise
-            if name in ("listdir", "scandir") and path in (None, ".", self.folder) and not listdir(self.folder):
-                self.note(".")
-            return result
-
-        listdir = getattr(os.listdir, "__wrapped__", os.listdir)
-        watched.__module__ = "os"  # for pickle
-        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks:
-            if original in functions:
-                functions.add(watched)
-        setattr(os, name, watched)
-
     def note(self, path: Any) -> None:
         if self.is_on and len(self.missing) < MAX_MISSING and isinstance(path, (str, bytes, os.PathLike)):
             text = os.fsdecode(path)
             if text.startswith(self.folder + os.sep):
                 text = text[len(self.folder) + 1:]
-            if text and not os.path.isabs(text):
+            if text and (not os.path.isabs(text) or text.startswith(self.callers_folders)):
                 self.missing[text] = None
+
+
+class Watched:
+    """Replaces a function that looks at a path. os.path.exists, glob, or code that catches FileNotFoundError would
+    otherwise give another answer than on the caller's machine, and nobody would know. This is no function, because
+    that would become a method where a class has it as an attribute."""
+
+    def __init__(self, observer: Observer, module: Any, name: str) -> None:
+        self.observer, self.name, self.original = observer, name, getattr(module, name)
+        functools.update_wrapper(self, self.original)
+        self.__module__ = module.__name__
+        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks:
+            if self.original in functions:
+                functions.add(self)
+        setattr(module, name, self)
+
+    def __reduce__(self) -> str:
+        return self.name
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        path = args[0] if args else kwargs.get("path", kwargs.get("file"))
+        try:
+            result = self.original(*args, **kwargs)
+        except (FileNotFoundError, PermissionError):
+            if kwargs.get("dir_fd") is None:
+                self.observer.note(path)
+            raise
+        if self.name in ("listdir", "scandir") and str(path or ".") in (".", self.observer.folder) and not listdir():
+            self.observer.note(".")
+        return result
 
 
 class Generators:

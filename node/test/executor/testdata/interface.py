@@ -10,12 +10,14 @@ import itertools
 import logging
 import multiprocessing
 import os
+import pathlib
 import pickle
 import random
 import sys
 import time
 import types
 import unittest
+import unittest.mock
 import uuid
 import warnings
 from concurrent.futures.process import BrokenProcessPool
@@ -69,6 +71,8 @@ def talk():
 
 def touch():
     open("made.txt", "w").close()
+    with contextlib.suppress(FileNotFoundError):
+        pathlib.Path("large.py").read_text()
     return os.path.exists("interface.py"), glob.glob("*.csv")
 
 
@@ -185,6 +189,17 @@ class ExecutorTest(unittest.TestCase):
         self.assertEqual(list(self.pool().map(abs, range(100_000))), list(range(100_000)))
         self.assertLess(len(self.tasks()), 1000)
 
+    def test_the_next_map_starts_with_chunks(self):
+        pool = self.pool(3)
+        for _ in range(20):
+            self.assertEqual(list(pool.map(abs, range(75))), list(range(75)))
+        self.assertLess(len(self.tasks()), 20 * 75 / 4)
+
+    def test_closure_of_a_library_sees_the_globals_here(self):
+        closure = eval("lambda: ADDED_LATER", vars(glob))
+        with unittest.mock.patch.object(glob, "ADDED_LATER", 5, create=True):
+            self.assertEqual(self.pool(1).submit(closure).result(), 5)
+
     def test_slow_calls_after_fast_ones_do_not_share_a_task(self):
         spans = list(self.pool(4).map(span, [0] * 2000 + [0.6] * 4))
         self.assertEqual(len({id for _, _, id in spans[-4:]}), 4)
@@ -265,7 +280,8 @@ class ExecutorTest(unittest.TestCase):
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             self.pool(1).submit(touch).result()
-        self.assertRegex("\n".join(str(warning.message) for warning in caught), r"made\.txt.*\n.*for interface\.py")
+        messages = "\n".join(str(warning.message) for warning in caught)
+        self.assertRegex(messages, r"made\.txt.*\n.*for large\.py, interface\.py")
 
     def test_files(self):
         file = pytasks.File(__file__)

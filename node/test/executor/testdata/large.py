@@ -102,7 +102,7 @@ class LargeTest(unittest.TestCase):
 
     def test_a_call_that_has_waited_sends_its_file_again(self):
         array = numpy.ones(100_000)
-        upload = store.Store(pytasks.cluster._queue.nodes).place([memoryview(array).cast("B")])
+        upload = store.Upload(pytasks.cluster._queue.nodes, pytasks.File._of_buffers([array], "array"))
         upload.sent_at -= 2 * store.KEPT
         self.assertEqual(upload.reference(), upload.json)
         upload.sent_at -= 2 * store.KEPT

@@ -60,6 +60,15 @@ if __name__ == "__main__":
     print(total.remote(4))
 """, "14\n")
 
+    def test_without_a_file(self):
+        code = HEAD + "FACTOR = 2\nclass Box: pass\ndef f(x):\n    return Box(), square(x) * FACTOR\n"
+        code += "box, result = pytasks.Executor().submit(f, 3).result()\nprint(type(box) is Box, result)"
+        self.assertEqual(subprocess.check_output([sys.executable, "-B", "-c", code], text=True), "True 18\n")
+
+    def test_a_refused_call_that_nobody_waits_for(self):
+        _, err = self.start("pytasks.Executor(priority=77).submit(print)").communicate()
+        self.assertRegex(err, "a call of print was not submitted: .*priority")
+
     def test_local(self):
         self.check("""
 if __name__ == "__main__":
@@ -70,8 +79,9 @@ if __name__ == "__main__":
     def test_no_cluster_fails_all_calls_at_once(self):
         self.check("""
 if __name__ == "__main__":
+    pool = pytasks.Executor(1)
     with pytasks.local():
-        pool = pytasks.Executor(1)
+        pool.submit(square, 1).result()
     futures = [pool.submit(square, n) for n in range(100)]
     print({type(future.exception()).__name__ for future in futures})
 """, "{'ClusterError'}\n")

@@ -60,8 +60,8 @@ class Submitter:
         thread = threading.Thread(target=self.run, name="pytasks submit", daemon=True)
         try:
             thread.start()
-        except RuntimeError:
-            if threading.main_thread().is_alive():
+        except RuntimeError as err:
+            if threading.main_thread().is_alive() and "interpreter shutdown" not in str(err):
                 raise
             return
         self.thread = thread
@@ -204,6 +204,8 @@ class Submitter:
 
 def use_installed(request, err):
     """Returns the error for a task whose code the caller may not send. request is the task as JSON."""
+    if '"args":{"workers":' in request[:400] and ".call." in _future.type_in(request):
+        return err  # the call of an Executor has no installed code
     text = (
         "%s Your program has to send its own copy of the code for this call. If the pack is installed, call cluster.%s"
         " instead."

@@ -1,7 +1,8 @@
 """Pickles lambdas, closures and local classes as compiled code, with cloudpickle.
 
 cloudpickle alone would copy the global variables of a function for each call. Then a seeded generator would give every
-call the same number, and a cache would never be used. So here, a function gets the variables of its real module."""
+call the same number, and a cache would never be used. So a function of the program gets the variables of its
+real module, which CodeTracker keeps current."""
 
 from __future__ import annotations
 
@@ -27,7 +28,7 @@ def dump(values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Ins
     pickler = cloud_pickler()
     if pickler is None:
         raise pickle.PicklingError(
-            "%s cannot be found by its name: define it with def or class at the top level of a file, or install"
+            "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
             " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
         )
     return Pickled(values, apart, inspect, pickler)
@@ -38,6 +39,8 @@ def cloud_pickler() -> Optional[type]:
     cloudpickle = find_cloudpickle()
     if cloudpickle is None:
         return None
+    from .._program.sources import is_own
+
     base: Any = cloudpickle.CloudPickler
 
     class Pickler(Recorder, base):  # type: ignore[misc]
@@ -47,7 +50,8 @@ def cloud_pickler() -> Optional[type]:
             self.named.append(obj)
             if isinstance(obj, types.FunctionType):
                 module = str(obj.__globals__.get("__name__"))
-                if getattr(sys.modules.get(module), "__dict__", None) is obj.__globals__:
+                scope = getattr(sys.modules.get(module), "__dict__", None)
+                if scope is obj.__globals__ and is_own(obj.__globals__):
                     return new_function, (obj.__code__, module), state_of(obj), None, None, set_state
             return base.reducer_override(self, obj)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import hashlib
 import logging
+import os
 import sys
 import threading
 import types
@@ -13,7 +14,9 @@ from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 
 from .. import _runtime
 from .._program.calls import program_of
-from . import by_value
+from .._program.definitions import cells_of
+from .._program.sources import file_of
+from . import by_value, pickling
 from .envelope import Setup
 from .jobs import Code
 from .pickling import Parcel, is_atom
@@ -64,6 +67,9 @@ class CodeTracker:
         self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
+        main = vars(sys.modules["__main__"])
+        if not hasattr(_runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
+            pickling.without_source.add("__main__")  # python -c, or a program from standard input
 
     def knows(self, named: Iterable[Any]) -> bool:
         return all(self.has(obj) for obj in named)
@@ -146,6 +152,8 @@ def key_of(obj: Any) -> Any:
 def settings() -> Dict[str, Any]:
     """Returns the settings of the interpreter that the workers of a local pool would inherit."""
     found: Dict[str, Any] = {"recursion_limit": sys.getrecursionlimit(), "log_level": int(logging.root.level)}
+    folders = {os.path.join(path, "") for path in (os.path.expanduser("~"), os.path.abspath(sys.path[0]))}
+    found["folders"] = tuple(sorted(folders - {os.sep}))
     for handler in logging.root.handlers:
         if type(handler) is logging.StreamHandler and type(handler.formatter) is logging.Formatter:
             formatter = handler.formatter

@@ -17,12 +17,12 @@ from typing import Any, Deque, Dict, List, Optional, Set, Tuple
 from urllib.parse import quote
 
 from .. import _cancel, _queue, _runtime, _waits
-from .._failures import ClusterError, TaskFailed
+from .._failures import ClusterError
 from .._future import FINAL, TaskFuture
-from .._lost import log
+from .._lost import Loss, log
 from . import answers, capacity, display
 from .envelope import Answer, Request, seal, unseal
-from .jobs import LONGEST, Call, Calls
+from .jobs import LONGEST, Call, Calls, unsent
 from .store import Store, Upload
 
 FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cluster
@@ -30,6 +30,8 @@ TASKS_PER_SLOT = 2  # one runs, and one waits at the node
 SHORT_TASKS_PER_SLOT = 16  # for tasks that take less time than their way through the cluster
 SHORT = 0.005  # seconds
 STREAK = 32  # after so many short tasks in a row, the next ones are expected to be short
+TOO_OLD = "This cluster cannot run Executor, Pool or joblib yet: upgrade all its nodes, and wait for cluster level 3."
+MAX_UNSENT = 100
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
 
@@ -45,13 +47,15 @@ class Dispatcher:
     """Its thread exists only while there is work. Outcomes are delivered from that thread, without the lock."""
 
     def __init__(
-        self, cluster: Any, store: Store, reader: answers.Reader, workers: str, max_workers: Optional[int],
-        options: Dict[str, Any], breaks: bool,
+        self, store: Store, reader: answers.Reader, workers: str, max_workers: Optional[int], options: Dict[str, Any],
+        breaks: bool,
     ) -> None:
-        self.cluster, self.store, self.workers = cluster, store, workers
+        self.store, self.workers = store, workers
+        self.queue: Any = None  # that of the cluster; set before the first call
         self.max_workers, self.options, self.breaks = max_workers, options, breaks
         self.reader = reader
-        self.window, self.streak = max_workers or FIRST_WINDOW, 0
+        self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
+        self.streak = 0
         self.wait_at_exit = True
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
@@ -72,7 +76,7 @@ class Dispatcher:
                 thread.start()
                 self.thread = thread
                 active.add(self)
-            elif len(self.running) < self.window:
+            elif len(self.running) < self.window and not (job.paused_at and job.is_growing):
                 self.changed.notify_all()
         if error is not None:  # it has happened while the caller prepared the calls
             self.drop(error, job)
@@ -131,6 +135,8 @@ class Dispatcher:
                 while self.jobs and not self.jobs[0].waiting:
                     self.jobs.popleft().is_listed = False
                 can_send = bool(self.jobs) and len(self.running) < self.window and self.broken is None
+                pause = self.jobs[0].pause() if can_send else 0.0
+                can_send = can_send and not pause
                 if can_send or self.finished:
                     break
                 if not self.running and not self.jobs:
@@ -138,10 +144,10 @@ class Dispatcher:
                     active.discard(self)
                     self.changed.notify_all()
                     return False
-                self.changed.wait()
+                self.changed.wait(pause or None)
             if can_send:
                 job = self.jobs[0]
-                chunk = Chunk(job, job.take(self.window))
+                chunk = Chunk(job, job.take(self.slots))
                 if not job.begin():
                     return True
                 self.running.add(chunk)
@@ -157,11 +163,13 @@ class Dispatcher:
 
     def resize(self) -> None:
         each = SHORT_TASKS_PER_SLOT if self.streak >= STREAK else TASKS_PER_SLOT
-        self.window = each * capacity.slots(self.store.nodes, self.options)
+        self.slots = capacity.slots(self.store.nodes, self.options)
+        self.window = each * self.slots
 
     def send(self, chunk: Chunk) -> None:
         try:
-            task = self.cluster._submit(self.request_for(chunk))
+            task = TaskFuture(self.queue, self.request_for(chunk))
+            self.queue.submitter.add(task)
         except Exception as err:
             if self.claim(chunk):
                 self.fail(chunk, err)
@@ -257,11 +265,15 @@ class Dispatcher:
 
     def fail(self, chunk: Chunk, error: BaseException, was_queued: bool = False) -> None:
         """Handles a task that has no answer."""
+        if not was_queued and isinstance(error, ClusterError) and error.status not in REFUSES_ALL:
+            error = error if self.store.nodes.takes_tags() else ClusterError(TOO_OLD, "upgrade_needed", 503)
         crash = answers.crash_in(error, chunk.job.name)
         if crash is not None and self.breaks:
             self.abort(crash)
+        if not was_queued and len(unsent) < MAX_UNSENT:
+            unsent[id(error)] = error.with_traceback(None), chunk.job.name
         guard(chunk.job.fail, chunk.calls, crash or error)
-        if isinstance(error, ClusterError) and not isinstance(error, TaskFailed) and not was_queued:
+        if isinstance(error, ClusterError) and not was_queued:
             self.drop(error, None if error.status in REFUSES_ALL else chunk.job)
 
 
@@ -301,11 +313,16 @@ def at_exit() -> None:
     finish_all(isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1"))
 
 
-def at_end_of_task(has_failed: bool) -> None:
-    """The token of the next task in this process may belong to another user."""
-    if _runtime.current().id:
+def before_flush(has_failed: bool) -> None:
+    """Runs at the end of the program or of a task. A local pool would have run the calls that the cluster has refused,
+    so it reports those whose error the program has not looked at."""
+    if _runtime.current().id:  # the token of the next task in this process may belong to another user
         finish_all(has_failed)
         _cancel.wait_for_cancelling()
+    errors = list(unsent.values())
+    if errors and all(error.__traceback__ is None for error, _ in errors):
+        Loss("a call of " + errors[0][1], errors[0][0])
+    unsent.clear()
 
 
 def wait_at_exit() -> None:
@@ -318,6 +335,7 @@ try:  # where concurrent.futures waits: before all functions of atexit, and also
     getattr(threading, "_register_atexit")(at_exit)
 except AttributeError:
     pass  # Python 3.8
-_queue.before_flush.append(at_end_of_task)
+_queue.before_flush.append(before_flush)
 if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=active.clear)
+    os.register_at_fork(after_in_child=unsent.clear)

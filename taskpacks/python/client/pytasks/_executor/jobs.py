@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import collections
 import concurrent.futures
+import math
+import time
 from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
 
 from .envelope import MAX_FILES, Setup
@@ -12,11 +14,15 @@ from .pickling import Parcel
 TARGET = 0.2  # how long an automatic chunk should take, in seconds
 LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
 SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
+TRUSTED = 8  # after so many maps of a function, the next one is expected to be like the last
 GROWTH = 16  # a chunk has at most so many times the calls that have been measured
 MAX_CALLS = 50_000  # in an automatic chunk
 MAX_BYTES = 4 << 20  # no more calls join a task after so many
 
 Deliver = Callable[[int, List[Any], Dict[int, BaseException]], None]
+
+# Why tasks were not submitted, with the function's name, by the id of the error. One that was raised has a traceback.
+unsent: Dict[int, Tuple[BaseException, str]] = {}
 
 
 class Code(NamedTuple):
@@ -36,6 +42,20 @@ class Call(NamedTuple):
     files: int = 0
 
 
+class Cost:
+    """How long the calls of a function take."""
+
+    def __init__(self) -> None:
+        self.jobs = 0
+        self.measured = 0  # how many have run
+        self.seconds = 0.0  # for one of the latest
+
+    def add(self, count: int, seconds: float) -> None:
+        latest = max(seconds / count, 1e-7)
+        self.seconds = max(latest, (latest + self.seconds) / 2)  # reacts to slow calls at once
+        self.measured += count
+
+
 class Calls:
     """Calls that a Session runs. Its lock guards waiting."""
 
@@ -50,30 +70,40 @@ class Calls:
         self.waiting: Deque[Call] = collections.deque()
         self.is_listed = False  # the session knows that calls are waiting
         self.is_cancelled = False
-        self.measured = 0  # how many calls have run
-        self.seconds = 0.0  # what a call has taken lately
+        self.count = 0  # of the calls so far
+        self.cost = Cost()
+        self.is_growing = False  # a thread is adding calls
+        self.paused_at = 0.0
 
     def begin(self) -> bool:
         """Is called before calls are sent. Returns False if nobody wants them any more."""
         return True
 
     def measure(self, count: int, seconds: float) -> None:
-        latest = max(seconds / count, 1e-7)
-        self.seconds = max(latest, (latest + self.seconds) / 2)  # reacts to slow calls at once
-        self.measured += count
+        self.cost.add(count, seconds)
 
-    def next_size(self, window: int) -> int:
-        """Returns how many calls the next task gets. window is the number of tasks that can be under way."""
-        if self.chunksize or not self.measured:
+    def next_size(self, slots: int) -> int:
+        """Returns how many calls the next task gets. slots is the number of tasks that can run at once."""
+        seconds, measured = self.cost.seconds, self.cost.measured
+        if self.chunksize or not measured:
             return self.chunksize or 1
-        share = -(-len(self.waiting) // window)  # leaves work for the other workers
-        least = min(SHORTEST / self.seconds, self.measured / window / 4)
-        return max(1, int(min(max(share, least), TARGET / self.seconds, self.measured * GROWTH, MAX_CALLS)))
+        share = math.ceil(len(self.waiting) / slots / 2)  # gets smaller, so that the workers finish together
+        least = SHORTEST / seconds
+        if self.cost.jobs < TRUSTED:  # these calls may be slower than the last, so each worker gets some
+            least = min(least, math.ceil(self.count / slots))
+        return max(1, int(min(max(share, least), TARGET / seconds, measured * GROWTH, MAX_CALLS)))
 
-    def take(self, window: int) -> List[Call]:
+    def pause(self) -> float:
+        """Returns how many seconds to wait for more calls, because those so far are not worth a task."""
+        if not self.is_growing or self.chunksize or not 0 < len(self.waiting) * self.cost.seconds < SHORTEST:
+            return 0.0
+        self.paused_at = self.paused_at or time.monotonic()
+        return max(0.0, self.paused_at + SHORTEST - time.monotonic())
+
+    def take(self, slots: int) -> List[Call]:
         """Removes the calls for the next task, and returns them."""
-        count, waiting = self.next_size(window), self.waiting
-        first = waiting.popleft()
+        count, waiting = self.next_size(slots), self.waiting
+        first, self.paused_at = waiting.popleft(), 0.0
         calls, size, files = [first], first.size, first.files
         while waiting and len(calls) < count and size < MAX_BYTES and files < MAX_FILES:
             call = waiting[0]
@@ -95,6 +125,22 @@ class Calls:
 
 class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
     seconds = 0.0  # how long the call took on the worker
+
+    def result(self, timeout: Optional[float] = None) -> Any:
+        try:
+            return super().result(timeout)
+        finally:
+            self._acknowledge()
+            del self  # the traceback of its exception would keep it alive
+
+    def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
+        error = super().exception(timeout)
+        self._acknowledge()
+        return error
+
+    def _acknowledge(self) -> None:
+        if unsent and self.done() and not self.cancelled() and id(super().exception()) in unsent:
+            unsent.clear()
 
 
 class Single(Calls):

@@ -32,6 +32,8 @@ LOCAL_MODULES = frozenset(
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
 )
 
+without_source: set[str] = set()  # modules of this program whose functions can travel only as compiled code
+
 Place = Callable[[List[Any]], Any]  # turns a list of buffers into bytes or a file
 Inspect = Callable[[Any], object]  # raises an error for an object that must not be pickled
 
@@ -93,7 +95,7 @@ class Recorder:
         if cls in self.ordinary:
             return NotImplemented
         if issubclass(cls, (types.FunctionType, type)):
-            if has_name(obj):
+            if has_name(obj) and obj.__module__ not in without_source:
                 self.named.append(obj)
             elif obj not in SINGLETON_TYPES:
                 return self.by_value(obj)

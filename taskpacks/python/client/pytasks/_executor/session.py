@@ -16,13 +16,13 @@ from . import capacity, dispatch, display
 from .answers import Reader, Wrap
 from .code import CodeTracker
 from .envelope import weigh
-from .jobs import Call, Calls, Code, Deliver, Future, Single
+from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
 from .pickling import Inspect, Pickled, is_atom
 from .store import Store
 
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
-BATCH = 1000  # how many calls of a map are handed to the dispatcher together, at most
-SLOW_ITEMS = 0.001  # if the items of a map take longer than this, they are handed over at once, in seconds
+BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
+SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are handed over at once, in seconds
 REFUSED = {  # the options of tasks that make no sense here
     "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
     "id": "each task needs an id of its own. Use tags",
@@ -60,18 +60,25 @@ class Session:
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or os.urandom(16).hex()
         self.closed, self.process, self.wrap = False, os.getpid(), wrap
-        chosen = cluster._chosen()
-        self.store = Store(chosen._queue.nodes, inspect)
+        self.costs: Dict[str, Cost] = {}  # by the name of the function: an optimiser maps it again and again
+        self.store = Store(inspect)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child
         )
         is_single = max_workers == 1 and max_tasks_per_child is None
         reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False)
         self.dispatcher = dispatch.Dispatcher(
-            chosen, self.store, reader, self.workers, max_workers and int(max_workers),
-            {"timeout": NO_TIMEOUT, **given}, breaks,
+            self.store, reader, self.workers, max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}, breaks
         )
-        dispatch.wait_at_exit()
+
+    def connect(self) -> None:
+        """Chooses the cluster at the first use: a program may create its pool before it calls pytasks.connect."""
+        if self.dispatcher.queue is None:
+            queue = cluster._queue
+            self.store.nodes, self.dispatcher.queue = queue.nodes, queue
+            dispatch.wait_at_exit()
+        elif _runtime.current().id:
+            cluster._queue  # takes the token of the current task
 
     @property
     def broken(self) -> Optional[BaseException]:
@@ -88,6 +95,7 @@ class Session:
 
     def slots(self) -> int:
         """Returns how many calls can run at once."""
+        self.connect()
         return self.dispatcher.max_workers or capacity.slots(self.store.nodes, self.dispatcher.options)
 
     def check_open(self) -> None:
@@ -104,6 +112,7 @@ class Session:
                 "the cluster imports this file, so it must not use a pool outside of functions:"
                 ' put such calls below `if __name__ == "__main__":`'
             )
+        self.connect()
 
     def submit(
         self, fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], name: Optional[str] = None
@@ -176,7 +185,8 @@ class Job(Calls):
         fresh: bool,
     ) -> None:
         super().__init__(name or display.name_of(fn), deliver, chunksize)
-        self.session, self.count = session, 0
+        self.session, self.cost = session, session.costs.setdefault(self.name, self.cost)
+        self.cost.jobs += 1
         self.code: Any = None
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
@@ -192,7 +202,7 @@ class Job(Calls):
         between the items, so that an object that comes again has not changed."""
         ready: List[Call] = []
         unchanged: Optional[Dict[Any, Any]] = {} if stable else None
-        began = time.monotonic()
+        began, self.is_growing = time.monotonic(), True
         try:
             for item in items:
                 self.count += 1
@@ -207,7 +217,8 @@ class Job(Calls):
                     ready, calls, began = [], ready, time.monotonic()
                     self.session.dispatcher.add(self, calls)
         finally:
-            if ready:
+            self.is_growing = False
+            if ready or self.waiting:  # also ends a pause
                 self.session.dispatcher.add(self, ready)
 
     def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:

@@ -52,8 +52,9 @@ class Seen:
 class Store:
     """It is safe to use from several threads."""
 
-    def __init__(self, nodes: Any, inspect: Optional[Inspect] = None) -> None:
-        self.nodes, self.inspect = nodes, inspect
+    def __init__(self, inspect: Optional[Inspect] = None) -> None:
+        self.inspect = inspect
+        self.nodes: Any = None  # set before the first call
         self.lock = threading.Lock()
         self.seen: collections.OrderedDict[Any, Seen] = collections.OrderedDict()  # oldest first; guarded by lock
         self.large: set[int] = set()  # the ids of values whose pickles were large; only a hint
