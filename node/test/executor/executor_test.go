@@ -54,6 +54,7 @@ func needModules(t *testing.T, modules string) {
 // TestCallerWithAnotherPython compares values and exceptions with those of local calls. .ci/pythons.py sets
 // PYTASKS_TEST_CALLER, so that the program has another Python than the node.
 func TestCallerWithAnotherPython(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	python := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
 	run(t, program(t, python, harness.StartCluster(t, 1), "values.py"))
