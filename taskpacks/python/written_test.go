@@ -36,6 +36,9 @@ func TestWrittenFilesAreNamed(t *testing.T) {
 		{`write("before") and 1 / 0`, "before"},
 		{`write(*["%02d" % i for i in range(30)])`, strings.Join(many, ", ") + " and more"},
 		{`os.remove(write("gone"))`, ""},
+		{`File(write("forgotten", "out/returned"))`, "forgotten"},
+		{`(File(write(name)) for name in "ab")`, ""},
+		{`File(write("a")).name`, "a"},
 		{`os.mkdir("empty"), os.symlink("/usr", "link"), os.mkfifo("pipe")`, ""},
 		{`write(os.environ["TMPDIR"] + "/temporary")`, ""},
 	}
