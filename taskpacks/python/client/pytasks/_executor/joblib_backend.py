@@ -15,13 +15,12 @@ import sys
 import threading
 import warnings
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Callable, Dict, List, Optional
+from typing import Any, Callable, Dict, List, Optional, Set
 
 from .display import name_of
 from .joblib_worker import Caught, Outcome, current_settings, find_class, run_batch
 from .session import Session
 
-NAME = "pytasks"  # in joblib's table of backends
 WATCHED_BATCHES = 4  # in so many batches, the worker checks whether a call only works by changing its inputs
 MAX_WARNINGS = 10_000  # that are kept for the end of a loop
 
@@ -48,15 +47,13 @@ def joblib_backend(n_jobs: Optional[int] = None, **options: Any) -> Any:
 
 @functools.lru_cache(maxsize=None)
 def backend_class() -> Any:
-    """Combines Backend with joblib's classes, and registers the result."""
+    """Combines Backend with joblib's classes."""
     try:
         parallel = importlib.import_module("joblib.parallel")
     except ModuleNotFoundError as err:
         raise ModuleNotFoundError("pytasks.joblib_backend needs joblib: pip install joblib", name=err.name) from err
     bases = Backend, parallel.AutoBatchingMixin, parallel.ParallelBackendBase
-    cls = type(parallel.ParallelBackendBase)("PytasksBackend", bases, {"__module__": __name__})
-    parallel.register_parallel_backend(NAME, cls)
-    return cls
+    return type(parallel.ParallelBackendBase)("PytasksBackend", bases, {"__module__": __name__})
 
 
 def check_n_jobs(n_jobs: int) -> None:
@@ -178,7 +175,7 @@ class Loop:
         self.has_ended = False
         self.batches = 0
         self.warnings: List[Caught] = []
-        self.changer = ""  # a function whose changes were lost
+        self.differences: Set[str] = set()  # sentences for the program
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
         """Each function and argument is an argument of the task, so that the session finds those that calls share."""
@@ -187,6 +184,7 @@ class Loop:
         values = [value for function, args, kwargs in calls for value in (function, *args, *kwargs.values())]
         self.batches += 1
         finish = functools.partial(self.finish, batch, name, callback)
+        future: Any
         try:
             future = self.session.submit(
                 run_batch, (self.settings, shapes, self.batches <= WATCHED_BATCHES, *values), {}, name=name
@@ -202,8 +200,7 @@ class Loop:
             outcome: Outcome = future.result()
             batch.results = outcome.values
             self.warnings += outcome.warnings[:MAX_WARNINGS - len(self.warnings)]
-            if outcome.has_lost_changes:
-                self.changer = name
+            self.differences.update(name + " " + text for text in outcome.differences)
             self.measure(len(batch.results), future.seconds)
         except BaseException as err:
             batch.error = standard_error(err)
@@ -224,17 +221,12 @@ class Loop:
         self.abort()  # joblib 1.2 does not abort if the first items cannot be read
         caught, self.warnings = self.warnings, []
         for one in caught:
-            cls = next(filter(None, map(find_class, one.classes)))
+            cls = next(cls for cls in map(find_class, one.classes) if cls)
             registry = registries.setdefault(one.filename, {})
             module = one.module or one.filename
             warnings.warn_explicit(one.text, cls, one.filename, one.lineno, module, registry)
-        name, self.changer = self.changer, ""
-        if name:
-            warnings.warn(
-                "%s returned None and changed its arguments or global variables, but on the cluster those are copies, "
-                'so the changes are lost. Return the values, or use Parallel(require="sharedmem")' % name,
-                RuntimeWarning, stacklevel=3,
-            )
+        for text in sorted(self.differences):
+            warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
 class SharedArrayError(pickle.PicklingError):

@@ -20,6 +20,16 @@ MAX_WARNINGS = 100  # of one batch
 NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
 NEED_HANDLER = ("call", "log")  # the function that numpy would call is in the caller's process
 
+# These follow the name of a function.
+LOST_CHANGES = (
+    "returned None and changed its arguments or global variables, but on the cluster those are copies, so the changes "
+    'are lost. Return the values, or use Parallel(require="sharedmem")'
+)
+LOST_SEED = (
+    "drew from the global generator of numpy.random. Your seed does not reach the workers, so the results differ from "
+    "run to run: pass a seed or a random_state"
+)
+
 ClassName = Tuple[str, str]  # a module and a qualified name; the other side may lack the class
 Shape = Tuple[int, Tuple[str, ...]]  # of a call: the number of its positional arguments, and the names of the others
 
@@ -31,6 +41,7 @@ class Settings(NamedTuple):
     sklearn: Dict[str, Any]  # its configuration, where that is not the default
     numpy: Dict[str, str]  # how it handles floating-point errors, where that is not the default
     nesting_level: int  # of a Parallel inside the call
+    is_seeded: bool  # the program has called numpy.random.seed
 
 
 class Caught(NamedTuple):
@@ -46,12 +57,12 @@ class Caught(NamedTuple):
 class Outcome(NamedTuple):
     values: List[Any]
     warnings: List[Caught]
-    has_lost_changes: bool  # a call has changed its inputs and returned None
+    differences: List[str]  # why the calls may not have done what they do in the caller's process
 
 
 def current_settings(nesting_level: int) -> Settings:
     filters = [(action, text, name_of(cls), module, line) for action, text, cls, module, line in warnings.filters]
-    settings = Settings(filters, {}, {}, nesting_level)
+    settings = Settings(filters, {}, {}, nesting_level, getattr(global_generator(), "_seed_seq", "") is None)
     if "sklearn" in sys.modules:
         config = sys.modules["sklearn"].get_config()
         defaults = getattr(sys.modules.get("sklearn._config"), "_global_config", {})
@@ -60,6 +71,27 @@ def current_settings(nesting_level: int) -> Settings:
         handling = sys.modules["numpy"].geterr().items()
         settings.numpy.update(item for item in handling if item not in NUMPY_DEFAULTS and item[1] not in NEED_HANDLER)
     return settings
+
+
+def global_generator() -> Any:
+    """Returns what numpy.random draws from, or None. numpy.random.seed sets its attribute _seed_seq to None."""
+    return getattr(getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None), "_bit_generator", None)
+
+
+@contextlib.contextmanager
+def watch_draws(is_seeded: bool, differences: List[str]) -> Iterator[None]:
+    """Notes if the calls depend on the seed of the caller: they draw numbers without setting a seed of their own."""
+    if not is_seeded or not installed("numpy.random") or not hasattr(global_generator(), "_seed_seq"):
+        yield
+        return
+    generator = global_generator()
+    state = generator.state
+    if generator._seed_seq is None:  # from an earlier call; only __init__ can set it again
+        generator.__init__()
+        generator.state = state
+    yield
+    if generator._seed_seq is not None and pickle.dumps(generator.state) != pickle.dumps(state):
+        differences.append(LOST_SEED)
 
 
 def installed(name: str) -> Any:
@@ -110,22 +142,23 @@ def run_batch(settings: Settings, shapes: Sequence[Shape], watch: bool, *values:
     """values has, for each call, the function and then all arguments. With watch, this checks whether the first call
     only works by changing its inputs."""
     results: List[Any] = []
-    at, has_lost_changes = 0, False
+    differences: List[str] = []
+    at = 0
     caught: List[warnings.WarningMessage] = []
     try:
-        with applied(settings) as caught:
+        with applied(settings) as caught, watch_draws(settings.is_seeded, differences):
             for count, names in shapes:
                 call = values[at:at + 1 + count + len(names)]
                 at += len(call)
                 before = fingerprint(call) if watch and not results else None
                 results.append(call[0](*call[1:1 + count], **dict(zip(names, call[1 + count:]))))
-                if before is not None and results[0] is None:
-                    has_lost_changes = fingerprint(call) != before
+                if before is not None and results[0] is None and fingerprint(call) != before:
+                    differences.append(LOST_CHANGES)
     except BaseException:
         for warning in caught[:MAX_WARNINGS]:  # they may explain the error
             warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)
         raise
-    return Outcome(results, describe(caught), has_lost_changes)
+    return Outcome(results, describe(caught), differences)
 
 
 def describe(caught: List[warnings.WarningMessage]) -> List[Caught]:
@@ -134,9 +167,9 @@ def describe(caught: List[warnings.WarningMessage]) -> List[Caught]:
         return []
     if len(caught) > MAX_WARNINGS:
         caught = list({(str(one.message), one.category, one.filename, one.lineno): one for one in caught}.values())
-    modules = {
-        vars(module).get("__file__"): name for name, module in list(sys.modules.items())
-        if type(module) is types.ModuleType
+    modules = {  # a lazy module would load itself if we asked it for an attribute
+        object.__getattribute__(module, "__dict__").get("__file__"): name for name, module in list(sys.modules.items())
+        if issubclass(type(module), types.ModuleType)
     }
     return [
         Caught(str(one.message), list(map(name_of, one.category.__mro__)), one.filename, one.lineno,

@@ -119,12 +119,11 @@ class Pool:
         callback: Callback = None, error_callback: Callback = None,
     ) -> MapResult:
         """Starts a starmap. callback gets the list of results, or error_callback an exception."""
-        as_tuples = functools.partial(map, tuple)
         return self._map(func, iterable, as_tuples, chunksize, MapResult(self, callback, error_callback))
 
     def imap(self, func: Callable[[Any], Any], iterable: Iterable[Any], chunksize: Optional[int] = None) -> Any:
         """Returns an iterator over the results, in order. iterable may be endless. Unless chunksize is above 1, the
-        iterator has the method next(timeout)."""
+        iterator has the method next(timeout). With chunksize=1, no result waits for a later call of its chunk."""
         return self._imap(func, iterable, chunksize, ordered=True)
 
     def imap_unordered(
@@ -255,6 +254,10 @@ def check_chunksize(chunksize: Optional[int]) -> int:
     if operator.index(chunksize) < 1:
         raise ValueError("Chunksize must be 1+, not %r" % chunksize)
     return operator.index(chunksize)
+
+
+def as_tuples(items: Iterable[Iterable[Any]]) -> Arguments:
+    return (tuple(item) for item in items)
 
 
 def chunks(func: Callable[[Any], Any], size: int, items: Iterator[Any]) -> Arguments:

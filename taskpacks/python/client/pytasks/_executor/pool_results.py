@@ -94,9 +94,10 @@ class AsyncResult(multiprocessing.pool.AsyncResult):  # type: ignore[type-arg]  
         return self._value
 
     def _finish(self, success: bool, value: Any) -> None:
-        pool, callback = self._pool, self._callback if success else self._error_callback
-        if pool is None:
+        owner, callback = self._pool, self._callback if success else self._error_callback
+        if owner is None:
             return
+        pool = owner
 
         def settle() -> None:
             self._success, self._value, self._is_ready, self._pool = success, value, True, None
