@@ -1,0 +1,149 @@
+package pools
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/node/client"
+	"pytasks/node/test/harness"
+)
+
+// python has Debian's modules.
+const python = "/usr/bin/python3"
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// start returns a cluster whose Python has these modules.
+func start(t *testing.T, nodes int, cpus string, modules ...string) harness.Cluster {
+	t.Helper()
+	for _, module := range modules {
+		check := fmt.Sprintf("import importlib.util as u; exit(not u.find_spec(%q))", module)
+		if exec.Command(python, "-I", "-c", check).Run() != nil {
+			t.Skipf("%s lacks the module %s", python, module)
+		}
+	}
+	return harness.StartCluster(t, nodes, "--cpus", cpus, "--python", python)
+}
+
+// program returns the command for a program in testdata. It runs in a copy of that folder.
+func program(t *testing.T, p *harness.Process, args ...string) *exec.Cmd {
+	t.Helper()
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS("testdata")); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B"}, args...)...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+p.URL, "OPENBLAS_NUM_THREADS=1", "OMP_NUM_THREADS=1",
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	return cmd
+}
+
+// run runs a program in testdata, which must succeed, and logs the end of its output.
+func run(t *testing.T, p *harness.Process, args ...string) {
+	t.Helper()
+	out, err := program(t, p, args...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	t.Log(harness.LastLines(string(out), 30))
+}
+
+func TestPool(t *testing.T) {
+	p := start(t, 1, "4", "multiprocessing")[0]
+	if testing.Short() {
+		run(t, p, "pool_cases.py", "Basics")
+		return
+	}
+	run(t, p, "pool_cases.py")
+}
+
+func TestPoolWithTestsOfCPython(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	run(t, start(t, 1, "4", "test._test_multiprocessing")[0], "cpython_suite.py")
+}
+
+func TestJoblib(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	run(t, start(t, 1, "2", "sklearn")[0], "joblib_cases.py")
+}
+
+func TestJoblibWithItsOwnTests(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	run(t, start(t, 1, "2", "joblib", "numpy", "pytest")[0], "joblib_suite.py")
+}
+
+// TestGridSearchLosesLeader kills the leader, which is also the only node that the program was told
+// about. The program compares its results with those of a local search.
+func TestGridSearchLosesLeader(t *testing.T) {
+	harness.SkipIfShort(t)
+	ps := start(t, 3, "1", "sklearn")
+	ps.WaitAllRunTasks()
+	leader := ps.Leader()
+	other := ps.Without(leader)[0]
+	fits := func(status string) (tasks []client.Task, err error) {
+		var page struct{ Items []client.Task }
+		err = other.GetJSON("/task?limit=1000&tag=search&status="+status, &page)
+		return page.Items, err
+	}
+
+	cmd := program(t, leader, "grid_search.py")
+	var out strings.Builder
+	cmd.Stdout, cmd.Stderr = &out, &out
+	killed, err := cmd.StdinPipe() // the program holds back its last fits until this is closed
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if cmd.ProcessState == nil {
+			cmd.Wait()
+			t.Log(out.String())
+		}
+	})
+	var before []client.Task
+	harness.Eventually(t, 2*time.Minute, "some fits have finished", func() (err error) {
+		if before, err = fits("SUCCESS"); err == nil && len(before) < 3 {
+			err = fmt.Errorf("%d have", len(before))
+		}
+		return err
+	})
+	leader.Kill()
+	killed.Close()
+
+	if err := cmd.Wait(); err != nil || !strings.Contains(out.String(), "the results are equal") {
+		t.Fatalf("%v\n%s", err, out.String())
+	}
+	after, err := fits("SUCCESS")
+	if err != nil || len(after) <= len(before) || !strings.HasSuffix(after[0].Type, "._fit_and_score") {
+		t.Errorf("%d fits had finished before the kill, and afterwards there are %+v, %v", len(before), after, err)
+	}
+}
+
+// TestJoblibPage runs the program in the manual, which needs a Python with scikit-learn.
+func TestJoblibPage(t *testing.T) {
+	harness.SkipIfShort(t)
+	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/guide/joblib.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, code, _ := strings.Cut(string(page), "```python\n")
+	code, _, _ = strings.Cut(code, "```")
+	cmd := program(t, start(t, 1, "2", "sklearn")[0], "search.py")
+	if err := os.WriteFile(filepath.Join(cmd.Dir, "search.py"), []byte(code), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "{'gamma': 0.001}\n" {
+		t.Errorf("the program printed %s, %v", out, err)
+	}
+}

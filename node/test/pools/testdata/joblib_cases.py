@@ -1,0 +1,189 @@
+"""Tests of pytasks.joblib_backend that joblib's own do not cover."""
+
+import faulthandler
+import os
+import tempfile
+import time
+import unittest
+import warnings
+
+import joblib
+import numpy
+import pytasks
+import sklearn
+from joblib import Parallel, delayed
+from joblib.externals.loky.process_executor import TerminatedWorkerError
+from sklearn.datasets import load_iris
+from sklearn.ensemble import RandomForestClassifier
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.linear_model import LogisticRegression
+from sklearn.model_selection import GridSearchCV, cross_val_score
+
+FACTOR = 1
+collected = []
+
+
+class Mine(UserWarning):
+    pass
+
+
+def node(_=None):
+    return pytasks.current().node
+
+
+def scaled(x):
+    return FACTOR * x
+
+
+def collect(x):
+    collected.append(x)
+
+
+def fill(out, index):
+    out[index] = index
+
+
+def complain():
+    warnings.warn("look out", Mine)
+
+
+def draw(seed=None):
+    if seed is not None:
+        numpy.random.seed(seed)
+    return numpy.random.rand()
+
+
+def settings():
+    return sklearn.get_config()["assume_finite"], numpy.geterr()["divide"]
+
+
+def nested():
+    return [type(Parallel(n_jobs=2)._backend).__name__, *Parallel(n_jobs=2)(delayed(abs)(x) for x in (-1, -2))]
+
+
+def tasks(tag):
+    return [task.info() for task in pytasks.cluster.tasks(tag=tag)]
+
+
+class Backend(unittest.TestCase):
+    def setUp(self):
+        self.addCleanup(pytasks.joblib_backend().unregister)
+
+    def test_where_calls_run(self):
+        for options, is_remote in [
+            ({}, True), ({"n_jobs": -1}, True), ({"n_jobs": -9}, True), ({"n_jobs": 3}, True),
+            ({"prefer": "threads"}, True), ({"n_jobs": 1}, False), ({"n_jobs": 2, "require": "sharedmem"}, False),
+            ({"n_jobs": 2, "backend": "threading"}, False),
+        ]:
+            self.assertEqual(Parallel(**options)([delayed(node)()]) != [""], is_remote, options)
+        self.assertEqual((joblib.effective_n_jobs(None), joblib.effective_n_jobs(-1)), (2, 2))
+
+    def test_bad_arguments(self):
+        self.assertRaises(TypeError, pytasks.joblib_backend, cpus=1)
+        self.assertRaises(ValueError, pytasks.joblib_backend, 0)
+
+    def test_scikit_learn_gives_the_local_results(self):
+        def run():
+            X, y = load_iris(return_X_y=True)
+            forest = RandomForestClassifier(8, random_state=1)
+            search = GridSearchCV(forest, {"max_depth": [1, 3]}, cv=2, n_jobs=-1)
+            return cross_val_score(search, X, y, cv=2).tolist(), forest.fit(X, y).feature_importances_.tolist()
+
+        with joblib.parallel_backend("sequential"):
+            want = run()
+        self.assertEqual(run(), want)
+
+    def test_nested_loops_stay_in_their_worker(self):
+        self.assertEqual(Parallel()([delayed(nested)()]), [["ThreadingBackend", 1, 2]])
+
+    def test_each_loop_sees_current_variables(self):
+        global FACTOR
+        with Parallel() as parallel:
+            for FACTOR in 2, 3, 1:
+                self.assertEqual(parallel(delayed(scaled)(x) for x in (1, 2)), [FACTOR, 2 * FACTOR])
+
+    def test_loop_in_the_iterator_of_another(self):
+        inner = (Parallel()([delayed(abs)(-x)])[0] for x in range(3))
+        self.assertEqual(Parallel()(delayed(str)(x) for x in inner), ["0", "1", "2"])
+
+    def test_settings_reach_all_batches(self):
+        with sklearn.config_context(assume_finite=True), numpy.errstate(divide="raise"):
+            self.assertEqual(set(Parallel()(delayed(settings)() for _ in range(20))), {(True, "raise")})
+        self.assertEqual(set(Parallel()(delayed(settings)() for _ in range(4))), {(False, "warn")})
+
+    def test_warnings(self):
+        with self.assertWarnsRegex(Mine, "look out"):
+            Parallel()([delayed(complain)()])
+        data = load_iris(return_X_y=True)
+        with self.assertWarns(ConvergenceWarning):
+            cross_val_score(LogisticRegression(max_iter=1), *data, cv=2)
+        with warnings.catch_warnings(), self.assertRaises(ConvergenceWarning):
+            warnings.simplefilter("error", ConvergenceWarning)
+            cross_val_score(LogisticRegression(max_iter=1), *data, cv=2, error_score="raise")
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("ignore", Mine)
+            Parallel()([delayed(complain)()])
+        self.assertEqual(caught, [])
+
+    def test_lost_changes_are_reported(self):
+        out = numpy.zeros(4)
+        for call in lambda x: delayed(fill)(out, x), delayed(collect), delayed(lambda x: fill(out, x)):
+            with self.assertWarnsRegex(RuntimeWarning, "changes are lost"):
+                Parallel(prefer="threads")(map(call, range(4)))
+        Parallel(require="sharedmem")(delayed(fill)(out, x) for x in range(4))
+        self.assertEqual(out.tolist(), [0, 1, 2, 3])
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", RuntimeWarning)
+            Parallel()(delayed(time.sleep)(0) for _ in range(4))
+
+    def test_lost_seed_is_reported(self):
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", RuntimeWarning)
+            self.assertEqual(len(set(Parallel()(delayed(draw)() for _ in range(8)))), 8)
+            numpy.random.seed(1)
+            self.assertEqual(Parallel()(map(delayed(draw), range(4))), list(map(draw, range(4))))
+        with self.assertWarnsRegex(RuntimeWarning, "draw drew from the global generator"):
+            Parallel()([delayed(draw)()])
+
+    def test_writable_memmap_is_refused(self):
+        with tempfile.NamedTemporaryFile() as file:
+            out = numpy.memmap(file.name, "float64", "w+", shape=4)
+            out[:] = 2
+            for call in (
+                delayed(fill)(out, 1), delayed(len)({"deep": [out[1:]]}), delayed(fill)(numpy.asarray(out)[1:], 1),
+                delayed(lambda: fill(out, 1))(),
+            ):
+                self.assertRaisesRegex(Exception, "writable memmap " + file.name, Parallel(), [call])
+            for mode in "rc":
+                self.assertEqual(Parallel()([delayed(sum)(numpy.memmap(file.name, "float64", mode))]), [8])
+
+    def test_shared_array_travels_once(self):
+        data = numpy.arange(200_000.0)
+        with pytasks.joblib_backend(tags=["shared"]):
+            self.assertEqual(Parallel(batch_size=2)(delayed(numpy.take)(data, x) for x in range(12)), list(range(12)))
+        sent = tasks("shared")
+        self.assertEqual({task["type"].rpartition(".")[2] for task in sent}, {"take"})
+        files = [file for task in sent for file in task["args"]["data"]["files"]]
+        self.assertEqual((len(sent), len(files), len(set(map(repr, files)))), (6, 6, 1))
+
+    def test_short_calls_share_tasks(self):
+        with pytasks.joblib_backend(tags=["short"]):
+            self.assertEqual(Parallel()(delayed(abs)(-x) for x in range(5000)), list(range(5000)))
+        self.assertLess(len(tasks("short")), 500)
+
+    def test_error_of_the_iterator(self):
+        self.assertRaises(ZeroDivisionError, Parallel(), (delayed(abs)(1 / (x - 30)) for x in range(40)))
+
+    def test_crash(self):
+        self.assertRaises(TerminatedWorkerError, Parallel(), [delayed(os._exit)(1)])
+
+    def test_error_stops_the_other_calls(self):
+        with pytasks.joblib_backend(tags=["aborted"]):
+            self.assertRaises(TypeError, Parallel(), (delayed(time.sleep)(x) for x in ["a", *[600] * 20]))
+        while {task["status"] for task in tasks("aborted")} != {"FAILURE", "REVOKED"}:
+            time.sleep(0.05)
+
+
+if __name__ == "__main__":
+    faulthandler.dump_traceback_later(240, exit=True)
+    unittest.main()
