@@ -173,6 +173,7 @@ class Loop:
         self.session, self.measure = session, measure
         self.settings = current_settings(nesting_level)  # now, because later batches come from another thread
         self.has_ended = False
+        self.error: Optional[BaseException] = None  # one that joblib does not know of
         self.batches = 0
         self.warnings: List[Caught] = []
         self.differences: Set[str] = set()  # sentences for the program
@@ -208,8 +209,11 @@ class Loop:
             # joblib 1.2 would submit the next batch after an error, and learns of the error from get.
             if callback is not None and not self.has_ended and (batch.error is None or hasattr(callback, "status")):
                 callback(batch)
-        except BaseException as err:  # from the program's iterator: joblib 1.2 would return a shorter list
+        except BaseException as err:  # from the program's iterator: before 1.4, joblib would return a shorter list
             batch.error = err
+            if hasattr(callback, "status"):  # joblib 1.3 has read the batch already
+                self.error = err
+                getattr(callback, "parallel")._aborting = True
         batch.ended.set()
 
     def abort(self) -> None:
@@ -227,6 +231,8 @@ class Loop:
             warnings.warn_explicit(one.text, cls, one.filename, one.lineno, module, registry)
         for text in sorted(self.differences):
             warnings.warn(text, RuntimeWarning, stacklevel=3)
+        if self.error is not None:
+            raise self.error
 
 
 class SharedArrayError(pickle.PicklingError):
