@@ -16,6 +16,7 @@ EXCLUDED = {  # patterns for the names of tests
     "test_auto_memmap_on_arrays_from_generator": "expects arrays to arrive as numpy.memmap; ours keep their class",
     "test_memmapping_leaks": "looks for loky's files in temp_folder",
     "test_threadpool_limitation_in_child*": "expects loky's numbers of threads; ours follow the option cpu",
+    "test_multiple_generator_call_separated_gc": "expects one loop to break another, as they share an executor in loky",
     "test_loky_reuse_workers": "compares the executors of loky",
     "test_*dask*": "is about Dask's backend",
     "test_initializer_*": "uses a parameter that only loky and multiprocessing have",
