@@ -116,17 +116,18 @@ def container(origin: type, args: Tuple[Any, ...], change: Convert, parts: List[
         return parts[0] is ANYTHING or all(map(parts[0].matches, items))
 
     def change_parts(value: Any) -> Any:
+        is_deque = origin is collections.deque and type(value).__name__ == "deque"
         if all(part is ANYTHING for part in parts):
             value = convert(value)
         elif is_mapping and isinstance(value, abc.Mapping) and all(map(parts[0].matches, value)):
             changed = {key: parts[-1](inner) for key, inner in value.items()}
             if type(value) in (collections.defaultdict, collections.OrderedDict) and isinstance(value, origin):
-                made = copy.copy(value)  # keeps the factory
+                made: Any = copy.copy(value)  # keeps the factory
                 made.update(changed)
                 return made
             return changed if isinstance(changed, origin) else getattr(change, "make")(changed)
-        elif origin is collections.deque and type(value) is origin:
-            return collections.deque(map(parts[0], value), getattr(value, "maxlen"))
+        elif is_deque:
+            return collections.deque(map(parts[0], value), value.maxlen)
         return by_parts(dict if is_mapping else list, change)(value)
 
     return Adopter(matches, change_parts, origin if is_mapping else (origin, list, tuple))

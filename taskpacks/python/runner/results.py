@@ -187,7 +187,8 @@ def is_not_finite(value: Any) -> bool:
 
 def refuse_own_paths(text: str) -> None:
     """Raises an error if exact JSON has the path of a file that ends with the task."""
-    check, decoder = SIMPLIFIERS["pathlib.PurePath"][0], json.JSONDecoder()
+    check: Any = SIMPLIFIERS["pathlib.PurePath"][0]
+    decoder = json.JSONDecoder()
     for rest in text.split(PATH_TAG)[1:]:
         try:
             if rest.startswith('"'):
