@@ -138,14 +138,15 @@ func (c *Catalog) updateReleases(packs []*fsm.Pack) {
 				calls := taskpacks.CallSpec(p.Name)
 				unlisted = map[string]*taskpacks.Spec{calls.Name: calls}
 			}
-			releases[key] = releaseSpecs{index: r.InstalledIndex, unlisted: unlisted, specs: sync.OnceValue(func() map[string]*taskpacks.Spec {
+			read := sync.OnceValue(func() map[string]*taskpacks.Spec {
 				specs := map[string]*taskpacks.Spec{}
 				for _, s := range validSpecs(infoOf(r, p.Name, c.log).Specs, c.log) {
 					s.Settings = r.Script && r.Kind == taskpacks.PackPython
 					specs[s.Name] = s
 				}
 				return specs
-			})}
+			})
+			releases[key] = releaseSpecs{index: r.InstalledIndex, specs: read, unlisted: unlisted}
 		}
 	}
 	c.releases.Store(&releases)
