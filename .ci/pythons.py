@@ -34,7 +34,7 @@ QUICK = [
 ]
 ALL = [[*GO_TEST, RUNNER, CLIENT]]
 # A program with the Python in PYTASKS_TEST_CALLER calls a node that has the python3 on the PATH.
-MIXED = [*GO_TEST, "./node/test/packs", "-run", "^TestCallerWithAnotherPython$"]
+MIXED = [*GO_TEST, "./node/test/packs", "./node/test/executor", "-run", "^TestCallerWithAnotherPython$"]
 
 
 class Python(NamedTuple):
