@@ -60,7 +60,7 @@ func readJob(args json.RawMessage) (*Job, error) {
 	case strings.Contains(string(job.Command), "\x00"):
 		return nil, errors.New("a command cannot contain the character NUL")
 	case job.Dir != "" && !filepath.IsLocal(string(job.Dir)):
-		return nil, fmt.Errorf("dir %q: use a relative path without ..", job.Dir)
+		return nil, fmt.Errorf("dir %q: use a relative path that stays inside its folder", job.Dir)
 	case slices.ContainsFunc(job.Env, isWrong) || slices.ContainsFunc(job.Locale, isWrong):
 		return nil, errors.New("write environment variables as KEY=value")
 	case !umaskText.MatchString(job.Umask):
