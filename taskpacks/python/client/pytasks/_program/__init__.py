@@ -7,6 +7,7 @@ carries the global variables that its functions use.
     project.py      finds the program's own modules, wherever they are
     definitions.py  takes definitions out of a notebook, or out of a script that must not run
     reach.py        finds the variables that a function uses
+    texts.py        finds those that it names in a text
     origins.py      finds out whether the worker's import gives a variable the same value
     calls.py        puts these together for an Executor, whose variables are pickled
     settings.py     does so for @task, whose variables must be data

@@ -171,6 +171,8 @@ class Program:
             if is_own_kind or is_member and has_metaclass(variable):
                 return self.origins.is_changed(variable, by_name=True)
         secret = secret_in(variable.name, value)
+        if variable.is_guess and (secret or not is_made and not callable(value) and fingerprint(value) is None):
+            return False
         if secret and self.origins.source(variable.scope).constant(variable.name) is not UNSET:
             return self.origins.is_changed(variable)
         if secret and (origin.variables or is_from_environment(value)):

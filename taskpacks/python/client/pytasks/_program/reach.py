@@ -7,12 +7,12 @@ import dis
 import enum
 import functools
 import itertools
-import re
 import sys
 import types
 from typing import Any, Callable, Dict, Iterable, Iterator
 
 from .syntax import Chain
+from .texts import modules_named_by, named_by
 
 Scope = Dict[str, Any]  # the variables of a module
 
@@ -30,6 +30,7 @@ class Variable:
         self.module: str = scope["__name__"]
         self.name = ".".join(path)
         self.attributes: set[str] | None = set()  # those that the code reads; None if it uses the whole object
+        self.is_guess = False  # whether nothing but a computed text may name it: see texts.py
 
     def read(self) -> object:
         """Returns the value that it has now, or UNSET."""
@@ -112,7 +113,7 @@ class Reach:
         self.scopes.setdefault(scope["__name__"], scope)
         return scope
 
-    def use(self, scope: Scope, chain: Chain) -> None:
+    def use(self, scope: Scope, chain: Chain, is_guess: bool = False) -> None:
         """Adds a global variable. chain has its name, and the attributes that the code reads from it."""
         name, *rest = chain
         if name.startswith("__") and name.endswith("__") or not name.isidentifier():
@@ -120,27 +121,29 @@ class Reach:
         if name not in scope:
             self.undefined += [] if hasattr(builtins, name) else [(scope, name)]
             return
+        is_new = (id(scope), (name,)) not in self.variables
         variable = self.note(scope, (name,), scope[name])
+        variable.is_guess = is_guess and (is_new or variable.is_guess)
         if not rest:
             variable.attributes = None
         elif variable.attributes is not None:
             variable.attributes.add(rest[0])
         if issubclass(type(variable.value), types.ModuleType):
-            self.use_module(scope[name], tuple(rest))
+            self.use_module(scope[name], tuple(rest), is_guess)
 
-    def use_module(self, module: types.ModuleType, chain: Chain) -> None:
+    def use_module(self, module: types.ModuleType, chain: Chain, is_guess: bool = False) -> None:
         inner = vars(module)
         if self.enter(inner) is None:
             if chain and "__file__" not in inner or chain and inner["__file__"] is None:  # a namespace package
                 below = inner.get(chain[0])
                 if isinstance(below, types.ModuleType):
-                    self.use_module(below, chain[1:])
-        elif chain:
-            self.use(inner, chain)
+                    self.use_module(below, chain[1:], is_guess)
+        elif chain and chain[0] != "__dict__":
+            self.use(inner, chain, is_guess)
         else:  # as in getattr(config, name)
             for name, value in list(inner.items()):
                 if not issubclass(type(value), types.ModuleType):
-                    self.use(inner, (name,))
+                    self.use(inner, (name,), is_guess)
 
     def note(self, scope: Scope, path: Chain, value: object) -> Variable:
         key = id(scope), path
@@ -205,7 +208,14 @@ class Reach:
         chains, imports, names = read_code(fn.__code__)
         for chain in chains:
             self.use(own, chain)
+        for chain, is_guess in named_by(fn.__code__, own):
+            self.use(own, chain, is_guess)
+        if "import_module" in names or "__import__" in names or ("sys", "modules") in (chain[:2] for chain in chains):
+            for module in modules_named_by(fn.__code__, own):
+                self.use_module(module, (), is_guess=True)
         for module in imported_by(own, imports):
+            if not {"getattr", "vars", "__dict__"}.isdisjoint(names):
+                self.use_module(module, (), is_guess=True)
             for name in sorted(vars(module).keys() & names) if self.enter(vars(module)) is not None else ():
                 self.use(vars(module), (name,))
 
@@ -278,8 +288,6 @@ def read_code(code: types.CodeType) -> tuple[list[Chain], list[tuple[int, str]],
         if isinstance(constant, types.CodeType):
             inner = read_code(constant)
             chains, imports, names = chains + inner[0], imports + inner[1], names + inner[2]
-        elif isinstance(constant, str) and {"eval", "globals"} & set(code.co_names):
-            chains += [(word,) for word in re.findall(r"\w+", constant)]
     return chains, imports, names
 
 

@@ -30,7 +30,7 @@ from .sources import in_order
 from .syntax import DEFINITIONS, configures, same_scope
 from .values import (
     fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, literal, looks_secret, reference_to,
-    snapshot,
+    secret_in, snapshot,
 )
 
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
@@ -102,6 +102,8 @@ class Look:
         return False
 
     def add(self, variable: Variable) -> None:
+        if variable.is_guess and (is_proxy(variable.value) or secret_in(variable.name, variable.value)):
+            return
         if self.cells is not None and variable.scope is self.main:
             differs = self.differs_from_cells(variable, self.cells)
         else:
@@ -203,7 +205,7 @@ class Look:
                 tell('%s looks like a secret, and others can read it in the arguments of %s: add secrets=["NAME"] to'
                      ' @task, and read os.environ["NAME"] in the function' % (err, self.fn.__name__))
                 self.values[key] = self.packer.pack_anyway(variable.name, value)
-            elif not is_per_process(value) or variable.name not in self.cells.sources:
+            elif not variable.is_guess and (not is_per_process(value) or variable.name not in self.cells.sources):
                 raise ValueError(
                     "%s uses the variable %s, a %s of this session: pass it as an argument, or create it inside the"
                     " function" % (self.cells.absent.get(variable.name, self.fn.__name__), variable.name,
