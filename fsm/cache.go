@@ -134,7 +134,7 @@ func (a *applier) useCache(t *Task) error {
 	if err != nil {
 		return err
 	}
-	found := result.GetStatus() == Status_SUCCESS && a.isFresh(result, t)
+	found := result.GetStatus() == Status_SUCCESS && a.isFresh(result, t) && t.mayCopy(result)
 	c := a.index.calls[t.waitKey()]
 	isRunning := c != nil && c.runner != nil
 	switch {
@@ -151,6 +151,9 @@ func (a *applier) isFresh(result, t *Task) bool {
 	maxAge := t.Cache.Options.MaxAgeMs
 	return maxAge == 0 || result.Cache.ComputedMs+maxAge > a.now
 }
+
+// mayCopy reports whether t can have the outcome of an equal task. A task from before Level3 cannot have tags.
+func (t *Task) mayCopy(from *Task) bool { return t.Tagged || !from.Tagged }
 
 // copyOutcome ends t with the outcome of an equal task.
 func (a *applier) copyOutcome(t, from *Task) {
@@ -183,7 +186,7 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 			return answered, err
 		}
 		t := old.clone()
-		if outcome != nil && (outcome.Status != Status_SUCCESS || a.isFresh(outcome, t)) {
+		if outcome != nil && t.mayCopy(outcome) && (outcome.Status != Status_SUCCESS || a.isFresh(outcome, t)) {
 			a.copyOutcome(t, outcome)
 		} else {
 			t.Status, t.Cache = Status_PENDING, &TaskCache{Options: t.Cache.Options}

@@ -137,3 +137,17 @@ func TestCacheKept(t *testing.T) {
 	m.ok(submit(task(32, cached("b", maxAge(5*time.Hour)))))
 	m.is(scheduled, 0, k(32)) // the result is too old, so it waits for task 31
 }
+
+// TestCacheTags checks that a task from before Level3 runs itself if the equal one has tags: its readers would
+// take them for data.
+func TestCacheTags(t *testing.T) {
+	m := cacheMachine(t)
+	tagged := func(n *NewTask) { n.Tagged = true }
+	m.ok(submit(task(1, cached("a"), func(n *NewTask) { n.DelayMs = 1000 })), levelRaise(Level3))
+	m.ok(submit(task(2, cached("a"), tagged), task(3, cached("b"), tagged), task(4, cached("b"))))
+	m.run(k(2), true)
+	m.run(k(3), true)
+	m.now += 1000
+	m.ok(tick(10))
+	m.is(pending, 0, k(1), k(4))
+}

@@ -58,11 +58,19 @@ func (m *model) share(t *Task) {
 		return
 	}
 	runner, _ := m.sameCall(t)
-	if result := m.tasks[m.outcomes[callOf(t)]]; result.GetStatus() == Status_SUCCESS && m.young(result, t) {
+	if result := m.outcomeFor(t); result.GetStatus() == Status_SUCCESS && m.young(result, t) {
 		m.copyOutcome(t, result)
 	} else if runner != nil {
 		t.Status, t.Cache.Waiting = Status_SCHEDULED, true
 	}
+}
+
+// outcomeFor returns the task whose outcome t can copy, or nil.
+func (m *model) outcomeFor(t *Task) *Task {
+	if o := m.tasks[m.outcomes[callOf(t)]]; t.Tagged || !o.GetTagged() {
+		return o
+	}
+	return nil
 }
 
 func (m *model) young(result, t *Task) bool {
@@ -122,7 +130,7 @@ func (m *model) answerOne() bool {
 		return false
 	}
 	m.change(ts[0], func(t *Task) {
-		if o := m.tasks[m.outcomes[callOf(t)]]; o != nil && (o.Status != Status_SUCCESS || m.young(o, t)) {
+		if o := m.outcomeFor(t); o != nil && (o.Status != Status_SUCCESS || m.young(o, t)) {
 			m.copyOutcome(t, o)
 		} else {
 			t.Status, t.Cache.Waiting = Status_PENDING, false
