@@ -112,6 +112,7 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 		return nil, err
 	}
 	defer f.Keep(b)()
+	f.blobs.used.forget(fsm.ActorFrom(ctx).GetUser(), blob.Digest(b.Digest))
 	if err := f.blobs.replicateRef(ctx, b); err != nil {
 		return nil, err
 	}

@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"crypto/sha256"
 	"errors"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,4 +55,30 @@ func TestMakeRoom(t *testing.T) {
 		hasTasks = true
 		check(3*unit, true, "too_many_requests", "ba")
 	})
+}
+
+// TestUploadedAgainMakesNoRoom: a value that its owner has sent again is for a task that is still to come.
+func TestUploadedAgainMakesNoRoom(t *testing.T) {
+	const unit = fsm.MinUploadSize
+	c := newTestCluster(t)
+	has := int64(0)
+	queue := c.queue(func(cmd *fsm.Command) {
+		if has = unit; cmd.GetFilePut().End {
+			has = 0
+		}
+	})
+	files := NewFiles(c.nodes["a"], queue.Queue, fileState{fsm.Level3}, 1<<20)
+	files.Quota = NewQuota(unit, 1<<30, func(string) (int64, int64) { return has, has })
+	digest := sha256.Sum256([]byte("value"))
+	task := &fsm.Task{Owner: "ann", Status: fsm.Status_SUCCESS}
+	task.Files = []*fsm.File{{Blob: &fsm.Blob{Digest: digest[:], Size: 5}, Type: taskpacks.ValueType}}
+	c.nodes["a"].Observe(fsm.Changes{Tasks: []fsm.Change{{Old: &fsm.Task{}, New: task}}})
+
+	ctx := fsm.WithActor(t.Context(), &fsm.Actor{User: "ann"})
+	if _, err := files.Upload(ctx, strings.NewReader("value")); err != nil {
+		t.Fatal(err)
+	}
+	if err := files.MakeRoom(ctx, unit, false); err == nil {
+		t.Error("the new upload was ended to make room")
+	}
 }
