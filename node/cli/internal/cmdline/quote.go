@@ -3,13 +3,11 @@ package cmdline
 import (
 	"errors"
 	"fmt"
-	"path"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
-	"mvdan.cc/sh/v3/expand"
 	"mvdan.cc/sh/v3/syntax"
 )
 
@@ -170,6 +168,10 @@ func placeOf(stack []syntax.Node) (p place) {
 			if child == n.Hdoc {
 				p.inHereDocument(n, near)
 			}
+			if near && (child == n.Hdoc || n.Op == syntax.WordHdoc) && runsInput(stack[i-1]) {
+				p.inDocument, p.indirect = false, false
+				p.only, p.why = plainText, otherShell
+			}
 		default:
 			if near {
 				p.inside(n, child)
@@ -220,35 +222,12 @@ func (p *place) inside(n, child syntax.Node) {
 	case *syntax.ExtGlob:
 		p.only, p.why = plainText, "it is part of a pattern"
 	case *syntax.CallExpr:
-		if word, ok := child.(*syntax.Word); ok && p.only == nil && !isOnlyMarker(word) {
+		if word, ok := child.(*syntax.Word); ok && p.only == nil {
 			p.inCall(n, word)
 		}
 	}
 	if arithmetic {
 		p.only, p.why = number, "bash computes with it, so it must be a whole number"
-	}
-}
-
-var (
-	shells      = []string{"sh", "bash", "dash", "ksh", "zsh"}
-	shellOption = regexp.MustCompile(`^-[a-z]*c[a-z]*$`)
-)
-
-// inCall notes whether a shell reads a word again: as an argument of eval, or as the command of sh -c.
-func (p *place) inCall(call *syntax.CallExpr, word *syntax.Word) {
-	isShell := func(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
-	switch i := slices.Index(call.Args, word); {
-	case i < 1:
-	case constant(call.Args[0]) == "eval":
-		p.only, p.why = plainText, "eval would run it as code"
-	case shellOption.MatchString(constant(call.Args[i-1])) && slices.ContainsFunc(call.Args[:i], isShell):
-		config := NewScanner("/", nil).config
-		config.ReadDir2 = nil
-		if fields, err := expand.Fields(&config, word); err == nil && len(fields) == 1 {
-			p.script = restoreBytes(fields[0])
-		} else {
-			p.only, p.why = plainText, `another shell would run it as code; pass it on instead: sh -c 'echo "$1"' sh {}`
-		}
 	}
 }
 

@@ -34,6 +34,8 @@ func TestArgumentsStayText(t *testing.T) {
 		`sh -c 'printf %s "<{}>"'`, `env A=1 /bin/bash -ec "printf '<%s>' {}"`, `sh -c "sh -c 'printf %s \"<{}>\"'"`,
 		"sh -c 'x=`printf \"<%s>\" {}`; printf %s \"$x\"'", `sh -c 'printf "<%s>" "$1"' sh {}`,
 		`case {} in {}) printf '<%s>' {};; esac`, `a=(x {}); printf '<%s>' "${a[1]}"`,
+		`bash -c -- 'printf "<%s>" {}'`, `bash -Ec -o pipefail 'printf "<%s>" {}'`, `(trap 'printf "<%s>" {}' EXIT)`,
+		`echo 'printf %s "$2"' | bash /dev/stdin -config '<{}>'`, `sh -c '"$@"' sh bash -c 'printf "<%s>" {}'`,
 	} {
 		template := mustParse(t, Options{}, text)
 		var script, want strings.Builder
@@ -57,7 +59,8 @@ func TestArgumentsStayText(t *testing.T) {
 func TestUnsafePlaces(t *testing.T) {
 	for text, safe := range map[string]string{
 		`echo $(( {} * 2 ))`: "-21", `(( {} ))`: "1", `[[ {} -gt 1 ]]`: "7", `a[{}]=1`: "0", `echo ${x:{}}`: "2",
-		`sh -c 'echo $(({}))'`: "1", `eval cat x{}`: "a",
+		`sh -c 'echo $(({}))'`: "1", `eval cat x{}`: "a", `eval cat {}`: "a", `command eval "cat {}"`: "a",
+		"bash -e <<END\ncat {}\nEND": "a", `sh <<<"cat {}"`: "a",
 		"cat <<'END'\n{}\nEND": "a", `echo "{}`: "a",
 	} {
 		template := mustParse(t, Options{}, text)
@@ -87,6 +90,8 @@ func TestCommand(t *testing.T) {
 		{[]string{"echo", "$x;", "{}"}, Options{Quote: true, Sources: 2}, []string{"a b", "c"}, "'echo' '$x;' 'a b' c"},
 		{nil, Options{}, []string{"echo a; echo b"}, "echo a; echo b"},
 		{[]string{"sh -c {}"}, Options{}, []string{"echo a"}, "sh -c 'echo a'"},
+		{[]string{"eval {}"}, Options{}, []string{"echo a"}, "eval 'echo a'"},
+		{[]string{"sh run.sh <<<{}"}, Options{}, []string{"a b"}, "sh run.sh <<<'a b'"},
 	} {
 		if got, err := mustParse(t, test.o, test.words...).Command(7, test.args); got != test.want {
 			t.Errorf("%q: got %q, %v, want %q", test.words, got, err, test.want)
