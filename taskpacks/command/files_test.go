@@ -102,6 +102,7 @@ func TestShell(t *testing.T) {
 		{`{"command": "printf 'a\\377'; echo $A >&2", "env": ["A=b"]}`, `{"exit":0,"stdout":{"text":{"base64":"Yf8="}},"stderr":{"text":"b\n"}}`, ""},
 		{`{"command": "rm ../a; mkdir b", "dir": "x/y", "umask": "077", "files": {"entries": [{"path": "../a"}]}}`,
 			`{"exit":0,"files":{"entries":[{"path":"b","kind":"folder","mode":448},{"path":"../a","kind":"deleted"}]}}`, ""},
+		{`{"command": "echo a > >(sleep 0.1; cat)"}`, `{"exit":0,"stdout":{"text":"a\n"}}`, ""},
 		{`{"command": "echo a; exit 3"}`, `{"exit":3,"stdout":{"file":stdout:"a\n"}}`, "exited with status 3"},
 		{`{"command": "echo a; kill $$"}`, `{"exit":143,"signal":15,"stdout":{"file":stdout:"a\n"}}`, "signal 15"},
 		{`{"command": "echo a; head -c 200000 /dev/zero >big"}`, `{"exit":0,"stdout":{"file":stdout:"a\n"}}`, "big: too large"},

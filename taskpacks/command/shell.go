@@ -14,11 +14,15 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/program"
 )
+
+// linger is how long a job waits for processes that outlive bash. In `tee >(gzip >a.gz)`, gzip usually does.
+const linger = 5 * time.Second
 
 // shell runs each Job with bash. Other shells read the same command differently, so there is no fallback.
 type shell struct {
@@ -107,6 +111,10 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 	if err == nil && out.Exit != 0 {
 		err = exitError(out)
 	}
+	if out.CutShort {
+		notes = append(notes, Text(fmt.Sprintf("processes in the background were killed %v after their command had "+
+			"ended, so their output may be incomplete; end the command with wait, or stop them", linger)))
+	}
 	o := &Outcome{Exit: out.Exit, Signal: out.Signal, Notes: notes}
 	if o.Signal != 0 {
 		o.Exit = 128 + o.Signal
@@ -129,6 +137,7 @@ func (s *shell) program(ctx context.Context, job *Job) (p process.Program, notes
 		script = "umask " + job.Umask + "; " + script
 	}
 	p.Argv = []string{s.bash, "--norc", "-c", "--", script, "bash"}
+	p.Linger = linger
 	call, _ := taskpacks.CallFrom(ctx)
 	for _, v := range job.Locale {
 		if _, name, _ := strings.Cut(string(v), "="); s.hasLocale(ctx, name) {

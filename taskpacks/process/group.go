@@ -30,6 +30,7 @@ type group struct {
 	done       chan struct{}              // closed when all processes of the group are gone
 
 	hitThreadLimit int  // see cgroup.threadLimitHit; set before done is closed
+	cutShort       bool // see Output.CutShort; set before exited is closed
 	disconnected   bool // it closed its connection to the node and did not exit, so the node killed it
 
 	mu    sync.Mutex
@@ -50,15 +51,29 @@ func (h *Host) watch(g *group) {
 	go g.reap()
 }
 
-// wait waits for the process and kills the rest of its group.
-func (g *group) wait() {
+// wait waits for the process, and at most linger for the rest of its group. Then it kills that.
+func (g *group) wait(linger time.Duration) {
 	defer close(g.exited)
 	g.status = waitFor(g.pid, func() {
+		g.cutShort = linger > 0 && !g.awaitOthers(linger)
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.ended = true
 		syscall.Kill(-g.pid, syscall.SIGKILL)
 	})
+}
+
+// awaitOthers reports whether the processes of the group other than its leader have ended in time.
+func (g *group) awaitOthers(limit time.Duration) bool {
+	end := time.Now().Add(limit)
+	isOther := func(pid int) bool { return pid != g.pid }
+	for pause := time.Millisecond; slices.ContainsFunc(members(g.pid), isOther); pause = min(2*pause, 50*time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+		time.Sleep(pause)
+	}
+	return true
 }
 
 // reap waits until all processes of the group are gone.

@@ -21,6 +21,9 @@ type Output struct {
 	FD4    []byte // what the program wrote to file descriptor 4
 	Stderr []byte // the last 4 KiB of what went to the log
 	Signal int    // the signal that ended the program; 0 if it exited
+
+	// CutShort means that other processes still ran after Program.Linger, and were killed.
+	CutShort bool
 }
 
 // Streams are the standard input, output and error of a program. If a writer fails, the program is
@@ -126,7 +129,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	stdinWriter.Close() // a process outside the group may hold the other end
 	copying.Wait()
 	<-log.ended
-	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall())}
+	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall()), CutShort: g.cutShort}
 	if g.status.Signaled() {
 		out.Signal = int(g.status.Signal())
 	}

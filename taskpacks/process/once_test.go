@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"pytasks/taskpacks"
 )
@@ -120,5 +121,24 @@ func TestStreamsByName(t *testing.T) {
 	out, err := newHost(t, Config{}).RunOnce(t.Context(), p, []byte("in\n"))
 	if got, want := string(out.Stdout)+string(out.Stderr)+string(out.FD4), "in\nsaid\nfour\n"; err != nil || got != want {
 		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}
+
+// TestOnceLinger checks that a process in the background may finish, and that the caller learns if it did not.
+func TestOnceLinger(t *testing.T) {
+	h := newHost(t, Config{})
+	run := func(seconds string, linger time.Duration) Output {
+		script := "{ sleep " + seconds + "; printf late; } &"
+		out, err := h.RunOnce(t.Context(), Program{Argv: []string{"/bin/sh", "-c", script}, Stdout: true, Linger: linger}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+	if out := run("0.05", time.Hour); string(out.Stdout) != "late" || out.CutShort {
+		t.Errorf("got %q and CutShort %v, want the output", out.Stdout, out.CutShort)
+	}
+	if out := run("3600", time.Millisecond); len(out.Stdout) > 0 || !out.CutShort {
+		t.Errorf("got %q and CutShort %v, want the process killed", out.Stdout, out.CutShort)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/machine"
@@ -44,6 +45,8 @@ type Program struct {
 	// Threads is how many threads its libraries should start if it runs for no task. 0 leaves that to
 	// them, and most start one for each CPU of the machine.
 	Threads int
+	// Linger is how long the other processes of its group may still run when it has exited.
+	Linger time.Duration
 
 	resources resources // of the call that it runs for
 }
@@ -122,7 +125,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		}
 		started <- err
 		if err == nil {
-			g.wait()
+			g.wait(p.Linger)
 		}
 	})
 	err = <-started
