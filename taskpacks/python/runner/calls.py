@@ -85,7 +85,6 @@ class Process:
         if not self.is_initialized:
             notes["started"] = [str(os.getpid())]
             inherit(setup.settings)
-            self.observer.callers_folders = setup.settings["folders"]
         changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
         if changed and setup.variables is not None:
             self.apply(unpack(setup.variables, notes)[-1], changed)
@@ -166,7 +165,7 @@ class Batch:
     def __init__(self, process: Process, request: Request) -> None:
         self.process, self.worker, self.request = process, process.worker, request
         self.values: List[Any] = []
-        self.notes: Dict[str, List[str]] = {}
+        self.notes: Dict[str, Any] = {}
         self.size = 0  # of the values, in bytes
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
@@ -177,8 +176,8 @@ class Batch:
         try:
             seconds = self.run_calls()
         finally:
-            output, missing = observer.stop()
-        self.notes.update(written=self.worker.process.written.names(), missing=missing)
+            output = observer.stop()
+        self.notes.update(files=self.worker.process.file_notes())
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
         if self.error is not None:
             raise CallsFailed(with_answer(self.worker, self.error, answer))

@@ -1,5 +1,6 @@
 """Describes exceptions for the node, with tracebacks that show only the pack's code."""
 
+import errno
 import os
 import sys
 
@@ -33,7 +34,12 @@ def describe_error(pack, err, whose):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:
         message = message_of(err)
-        if isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
+        if isinstance(err, OSError) and pack.modules.contains(err.filename):
+            if is_refused(err):
+                message += READ_ONLY_HINT
+            elif pack.script and isinstance(err, FileNotFoundError):
+                message += INCLUDE_HINT
+        elif isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
             message += SANDBOX_HINT
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
@@ -79,6 +85,15 @@ SANDBOX_HINT = (
     ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile."
     " For others, start the nodes with --task-read or --task-write"
 )
+READ_ONLY_HINT = (
+    ". On a node, the folder with the code is read-only. Return the content or a pytasks.File, or use a shared disk"
+    " and start the nodes with --task-write"
+)
+INCLUDE_HINT = ". If this file is beside the script on your machine, add it to the list include in the script's header"
+
+
+def is_refused(err):
+    return isinstance(err, PermissionError) or err.errno == errno.EROFS
 
 
 def is_outside(path):

@@ -1,21 +1,15 @@
-"""Notes what the calls of an Executor print, which files they miss and which random numbers they draw, so that
-their caller learns of it."""
+"""Notes what the calls of an Executor print and which random numbers they draw, so that their caller learns of it."""
 
 from __future__ import annotations
 
-import builtins
 import functools
 import hashlib
-import io
-import os
 import pickle
 import sys
 import types
-from os import listdir  # the original
-from typing import Any, Callable, Dict, List, Tuple
+from typing import Any, Callable, List, Tuple
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
-MAX_MISSING = 50
 
 
 class Observer:
@@ -23,22 +17,15 @@ class Observer:
         self.is_on = False
         self.output: List[Tuple[int, bytearray]] = []
         self.size = 0
-        self.missing: Dict[str, None] = {}
-        self.folder = ""  # where the task has started
-        self.callers_folders: Tuple[str, ...] = ()  # other absolute paths are those that libraries try
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
             raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
             raw.write = functools.partial(self.write, fd, raw.write)
-        for name in "stat", "lstat", "listdir", "scandir":
-            Watched(self, os, name)
-        for module in builtins, io:
-            Watched(self, module, "open")
 
     def start(self) -> None:
-        self.is_on, self.output, self.size, self.missing, self.folder = True, [], 0, {}, os.getcwd()
+        self.is_on, self.output, self.size = True, [], 0
 
-    def stop(self) -> Tuple[List[Tuple[int, bytes]], List[str]]:
-        """Returns the output with its file descriptors, and the paths that the calls have missed."""
+    def stop(self) -> List[Tuple[int, bytes]]:
+        """Returns the output with its file descriptors."""
         for stream in sys.stdout, sys.stderr:
             try:
                 stream.flush()
@@ -48,7 +35,7 @@ class Observer:
         output = [(fd, bytes(data)) for fd, data in self.output]
         if self.size > MAX_OUTPUT:
             output.append((2, b"\npytasks: the output of a task is cut off after %d MiB\n" % (MAX_OUTPUT >> 20)))
-        return output, list(self.missing)
+        return output
 
     def write(self, fd: int, write: Callable[[Any], int], data: Any) -> int:
         count = write(data)
@@ -59,44 +46,6 @@ class Observer:
                 self.output[-1][1].extend(bytes(data)[:min(count, MAX_OUTPUT - self.size)])
             self.size += count
         return count
-
-    def note(self, path: Any) -> None:
-        if self.is_on and len(self.missing) < MAX_MISSING and isinstance(path, (str, bytes, os.PathLike)):
-            text = os.fsdecode(path)
-            if text.startswith(self.folder + os.sep):
-                text = text[len(self.folder) + 1:]
-            if text and (not os.path.isabs(text) or text.startswith(self.callers_folders)):
-                self.missing[text] = None
-
-
-class Watched:
-    """Replaces a function that looks at a path. os.path.exists, glob, or code that catches FileNotFoundError would
-    otherwise give another answer than on the caller's machine, and nobody would know. This is no function, because
-    that would become a method where a class has it as an attribute."""
-
-    def __init__(self, observer: Observer, module: Any, name: str) -> None:
-        self.observer, self.name, self.original = observer, name, getattr(module, name)
-        functools.update_wrapper(self, self.original)
-        self.__module__ = module.__name__
-        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks:
-            if self.original in functions:
-                functions.add(self)
-        setattr(module, name, self)
-
-    def __reduce__(self) -> str:
-        return self.name
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        path = args[0] if args else kwargs.get("path", kwargs.get("file"))
-        try:
-            result = self.original(*args, **kwargs)
-        except (FileNotFoundError, PermissionError):
-            if kwargs.get("dir_fd") is None:
-                self.observer.note(path)
-            raise
-        if self.name in ("listdir", "scandir") and str(path or ".") in (".", self.observer.folder) and not listdir():
-            self.observer.note(".")
-        return result
 
 
 class Generators:

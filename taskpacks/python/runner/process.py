@@ -73,6 +73,12 @@ class ProcessState:
         self.worker = worker
         worker.process = self
         self.written = WrittenFiles()
+        self.lost_files = None  # those that the call has written and not returned, once they are known
+        self.watcher = None
+        if worker.pack.script:  # an installed pack does not expect the files of its callers
+            from .watched import Watcher
+
+            self.watcher = Watcher(worker.pack)
         self.why_retired = ""
         # True in a worker that belongs to one Executor. As in a local pool, what its initializer sets must last.
         self.keeps_changes = False
@@ -132,6 +138,23 @@ class ProcessState:
         self.call_variables = variables
         if self.moves_tempdir and "tempfile" in sys.modules:
             sys.modules["tempfile"].tempdir = request["tmp"]
+        self.lost_files = None
+        if self.watcher:
+            self.watcher.start(request)
+
+    def file_notes(self, continues=False):
+        """Returns what the caller needs to find out whether a local call would have seen or left other files."""
+        if not self.watcher or self.watcher.request is None:
+            return {}
+        notes = self.watcher.take(continues)
+        if not continues:
+            self.lost_files = self.written.names()
+        return dict(notes, written=self.lost_files) if self.lost_files else notes
+
+    def messages(self, task, continues):
+        """Returns the file_notes of a @task, as messages for its result or its next item."""
+        notes = self.file_notes(continues)
+        return [dict(notes, task=task)] if notes else []
 
     def chosen_folder(self):
         """Returns the working directory, if the code has changed it to one that outlasts the call."""
@@ -152,7 +175,9 @@ class ProcessState:
         flush({sys.stdout, sys.stderr, *self.streams[1:]})
         if not self.keeps_changes:
             sys.stdin, sys.stdout, sys.stderr = self.streams
-        self.written.log(self.files[2])
+        if self.watcher:
+            self.watcher.request = None
+        self.written.log(self.files[2], self.lost_files)
         try:
             if any(stream.closed for stream in self.streams):
                 return "a standard stream is closed"

@@ -61,9 +61,9 @@ class WrittenFiles:
                     break
         return sorted(names)
 
-    def log(self, fd: int) -> None:
-        """Names the files in the task's log, to which fd leads."""
-        names = self.names()
+    def log(self, fd: int, names: Optional[List[str]] = None) -> None:
+        """Names the files in the task's log, to which fd leads. names is the result of that method, if it is known."""
+        names = self.names() if names is None else names
         if names:
             text = "pytasks: the task wrote files that it did not return, so they are deleted: %s. " % listing(names)
             try:
@@ -106,13 +106,9 @@ def listing(names: Sequence[str]) -> str:
     return ", ".join(shown) + (" and more" if len(names) > MAX_NAMES else "")
 
 
-def warn(names: Sequence[str], function: str) -> None:
+def message(names: Sequence[str], function: str) -> str:
     """Tells the program that a function has written these files on a node."""
-    import warnings
-
-    warnings.warn(
+    return (
         "%s wrote files on a node of the cluster, where they were deleted after the call: %s. Return their contents "
-        "and write them in this program, or write to an absolute path on a shared disk" % (function, listing(names)),
-        RuntimeWarning,
-        stacklevel=2,
+        "and write them in this program, or write to an absolute path on a shared disk" % (function, listing(names))
     )

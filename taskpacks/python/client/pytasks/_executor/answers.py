@@ -4,13 +4,13 @@ This is the only place where a client unpickles. It gets only tasks that its own
 
 from __future__ import annotations
 
-import os
 import sys
 import warnings
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 
-from .. import _runtime, _written
+from .. import _runtime
+from .._differences import Differences
 from .._failures import TaskFailed, failure_of
 from .envelope import Answer, Failure, unseal
 from .pickling import Incompatible, Parcel, differences, load
@@ -49,6 +49,7 @@ class Reader:
         self.wrap, self.needs_one_worker = wrap, needs_one_worker
         self.workers = 0  # how many have started
         self.warned: Set[Any] = set()
+        self.differences = Differences()
         self.streams: Set[str] = set()  # the generators that workers have used, with their first states
 
     def read(
@@ -82,13 +83,13 @@ class Reader:
             errors = {index: errors.get(index, err) for index in range(len(values))}
         return values, errors, fatal
 
-    def warn(self, notes: Dict[str, List[str]], name: str) -> None:
+    def warn(self, notes: Dict[str, Any], name: str) -> None:
         """Tells the program, once, about each reason why results may differ from local ones."""
         for difference in notes.get("versions", ()):
             if self.is_new(difference) and not difference.startswith("cloudpickle "):  # it either loads or fails
                 warnings.warn(difference + ": its objects may be read wrongly, and results may differ", RuntimeWarning)
-        if notes.get("written") and self.is_new(("written", name)):
-            _written.warn(notes["written"], name)
+        for message in self.differences.messages(notes["files"], name) if "files" in notes else ():
+            warnings.warn(message, RuntimeWarning)
         self.workers += "started" in notes
         if "started" in notes and self.workers > 1 and self.needs_one_worker() and self.is_new("worker"):
             warnings.warn(
@@ -104,25 +105,11 @@ class Reader:
                     " state: pass a seed to each call of %s" % (generator, name), RuntimeWarning
                 )
             self.streams.add(stream)
-        here = [path for path in notes.get("missing", ()) if is_here(path)]
-        if here and self.is_new(("missing", name)):
-            warnings.warn(
-                "%s looked for %s, which is on this machine but not on the cluster: pass a pytasks.File, add it to the"
-                " list include in the header of the script, or use a shared disk" % (name, _written.listing(here)),
-                RuntimeWarning,
-            )
 
     def is_new(self, warning: Any) -> bool:
         known = warning in self.warned
         self.warned.add(warning)
         return not known
-
-
-def is_here(path: str) -> bool:
-    try:
-        return bool(os.listdir(path)) if os.path.isdir(path) else os.path.exists(path)
-    except OSError:
-        return False
 
 
 def exception_of(failure: Failure, id: str, url: str) -> BaseException:
@@ -136,6 +123,10 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
             continue
         if isinstance(error, BaseException):
             text = failure.described["traceback"] or "%s: %s\n" % (type(error).__name__, failure.described["message"])
+            advice = failure.described["message"].partition("%s. " % error)[2] if isinstance(error, OSError) else ""
+            if advice:
+                vars(error).setdefault("__notes__", []).append(advice)  # Python prints them since 3.11
+                text += advice + "\n"
             where = "" if _runtime.current().id else "See %s\n" % url
             error.__cause__ = _RemoteTraceback('\n"""\n%s%s"""' % (text, where))  # type: ignore[arg-type]
             return error

@@ -54,7 +54,7 @@ class Answer(NamedTuple):
     values: List[Any]  # an atom, a Parcel or a Failure for each of the first calls
     seconds: float  # how long they took
     output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor
-    notes: Dict[str, List[str]]  # how they may differ from local calls, by kind
+    notes: Dict[str, Any]  # how they may differ from local calls, by kind
 
 
 def seal(content: Any, file_class: type, place: Optional[Callable[[List[Any]], Any]] = None) -> Dict[str, Any]:
