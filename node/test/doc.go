@@ -11,7 +11,9 @@
 //	options    each option of a task in each place where users can set it
 //	packs      installing, updating and running packs of every kind
 //	programs   which code and which variables of a Python program reach the workers
-//	executor   Executor, Pool and joblib, also with the tests of CPython and joblib
+//	values     arguments and results of Python tasks
+//	executor   Executor, also with the tests of CPython
+//	pools      Pool and joblib, also with the tests of CPython and joblib
 //	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery

@@ -20,7 +20,7 @@ SECTIONS = {
 }
 OTHER_NAMES = {"TaskTimeout", "TaskCancelled"}  # TaskStopped describes them
 HELPERS = {"TYPE_CHECKING", "protect_package"}  # of __init__.py
-CONSTRUCTED = {"Cluster", "Executor", "File", "Pool", "Retry"}  # programs get the objects of other classes from the package
+CONSTRUCTED = {"Cluster", "Executor", "File", "Pool", "Retry"}  # the package creates objects of the other classes
 
 # Members that only the package itself uses.
 INTERNAL = {
