@@ -208,6 +208,7 @@ class Script(Pack):
         except (OSError, ValueError):
             manifest = {}
         self.has_calls = bool(manifest.get("calls"))
+        self.imports = manifest.get("imports", ())  # modules that register something
         self.modules.plans = manifest.get("plans", {})
         if "left_out" in manifest:
             from pytasks._program.loader import LeftOut
@@ -221,6 +222,10 @@ class Script(Pack):
         argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script
         try:
             _modules.load(self.modules.script_module())
+            for name in self.imports:
+                from pytasks._program import module_for
+
+                module_for(name, load=True)
         finally:
             sys.argv = argv
         if self.workdir:

@@ -62,6 +62,26 @@ class Notebooks(ProgramTest):
         self.assertIn("other uses the variable held, a generator of this session", output)
         self.assertRegex(output, "API_TOKEN looks like a secret.*secrets=")
 
+    def test_state(self):
+        output = self.notebook(
+            "import functools, pandas as pd\ndef scale(k): return lambda fn: functools.wraps(fn)(lambda: k * fn())",
+            "S, T = 2, int('3')\n@scale(S)\ndef a(): return 1\n@scale(T)\ndef b(): return 1",
+            "S = T = 7\ndef scale(k): return None",
+            "@functools.singledispatch\ndef kind(x): return 0\n@kind.register(int)\ndef _(x): return 1",
+            "def work(): return [a(), b(), kind(1), len(pd.DataFrame({'n': range(10)}).query('n > @S'))]",
+            "remote = task(work, timeout=60)\nassert same(remote) == same_call(work) == [2, 3, 1, 2]",
+        )
+        self.assertEqual(output, "")
+
+    def test_edited_module(self):
+        self.write({"beside.py": "def one(): return 1\n"})
+        output = self.notebook(
+            "import sys\nsys.dont_write_bytecode = True\nimport beside\nsame_call(beside.one)",
+            "print('edit', file=sys.stderr)\nwith open('beside.py', 'w') as file: file.write('def one(): return 2')",
+            "with pytasks.Executor(1) as pool: pool.submit(beside.one).result()",
+        )
+        self.assertRegex(output, "^edit\npytasks: beside.py has changed since")
+
 
 class Pytest(ProgramTest):
     def test_modes(self):

@@ -47,5 +47,146 @@ if __name__ == "__main__":
         self.assertEqual(self.quiet("job.py", SORT_KEY="price"), "price")
 
 
+SCALE = """
+import enum, functools
+def scale(k):
+    def decorate(fn):
+        @functools.wraps(fn)
+        def wrapper(x): return k * fn(x)
+        return wrapper
+    return decorate
+"""
+
+
+class Definitions(ProgramTest):
+    def test_earlier_values(self):
+        self.write({"job.py": HEAD + SCALE + """
+S, T, TABLE = 2, int("3"), {"k": 4}
+@scale(S)
+def plain(x): return x + S
+@scale(T)
+def computed(x): return x
+@scale(TABLE["k"])
+def item(x): return x
+@functools.lru_cache(S)
+def cached(x=T): return x
+class Level(enum.Enum):
+    LOW = S
+class Box:
+    size = T
+    @scale(T)
+    def one(self): return 1
+S = T = TABLE["k"] = 10
+def work(): return plain(1), computed(1), item(1), cached(), cached.cache_info().maxsize, Level.LOW.value, Box.size
+print(same_call(work), same_call(Box().one))
+"""})
+        self.assertEqual(self.quiet("job.py"), "(22, 3, 4, 3, 2, 2, 3) 3")
+
+    def test_below_the_main_guard(self):
+        self.write({"job.py": HEAD + SCALE + """
+S = 1
+if __name__ == "__main__":
+    S = 2
+    @scale(S)
+    def work(x): return x
+    print(same_call(work, 1))
+"""})
+        self.assertEqual(self.quiet("job.py"), "2")
+
+    def test_unknown_value(self):
+        self.write({"job.py": HEAD + SCALE + """
+S = int("2")
+@functools.lru_cache(S)
+def work(): return 1
+S = 10
+same_call(work)
+"""})
+        self.assertIn("S has changed since the definition of work read it", self.python("job.py")[1])
+
+
+class Options(ProgramTest):
+    def test_libraries(self):
+        self.write({"job.py": HEAD + """
+import contextvars, csv, decimal, numpy as np, pandas as pd, pytasks
+MODE = contextvars.ContextVar("mode", default=1)
+decimal.getcontext().prec = 9
+@task
+def work(_=None):
+    return [str(decimal.Decimal(1) / 3), str(np.array([1 / 3])), np.geterr()["divide"], str(pd.Series([1 / 3])),
+            csv.field_size_limit(), MODE.get()]
+def change():
+    decimal.getcontext().prec = 28
+    np.set_printoptions(precision=2)
+    np.seterr(divide="raise")
+    pd.set_option("display.precision", 3)
+    csv.field_size_limit(10**7)
+    MODE.set(5)
+if __name__ == "__main__":
+    first = same(work)
+    with np.printoptions(precision=1), pd.option_context("display.precision", 1), decimal.localcontext() as context:
+        context.rounding = decimal.ROUND_UP
+        assert same(work) != first
+    assert same(work) == first
+    change()
+    assert all(new != old for new, old in zip(same(work), first))
+    with pytasks.Executor(1) as pool:
+        assert [pool.submit(work).result() for _ in range(3)] == [work()] * 3
+    with pytasks.Pool(1) as pool:
+        assert list(pool.imap(work, range(3))) == [work()] * 3
+"""})
+        self.quiet("job.py")
+
+    def test_time_zone(self):
+        self.write({"job.py": HEAD + """
+import datetime
+@task
+def hour(): return datetime.datetime.fromtimestamp(0).hour
+if __name__ == "__main__":
+    print(same(hour), same_call(hour))
+"""})
+        for zone, hours in ("JST-9", "9 9"), ("UTC", "0 0"):
+            self.assertEqual(self.quiet("job.py", TZ=zone), hours)
+
+
+class Modules(ProgramTest):
+    def test_registrations(self):
+        self.write({"base.py": """
+            import functools
+            @functools.singledispatch
+            def kind(x): return "any"
+            class Base: pass
+        """, "plugin.py": """
+            import base
+            @base.kind.register(int)
+            def _(x): return "int"
+        """, "shapes.py": """
+            import base
+            class Square(base.Base): pass
+        """, "plots.py": "import os\nos.environ['HAS_DISPLAY']\n", "job.py": HEAD + """
+import base
+@task
+def work(x): return [base.kind(x), *(cls.__name__ for cls in base.Base.__subclasses__())]
+if __name__ == "__main__":
+    same(work, 1), same_call(work, 1)
+    import plots, plugin, shapes
+    print(*same(work, 1), *same_call(work, 1))
+    base.kind.register(str, lambda x: "text")
+    print(*same_call(work, ""))
+"""})
+        self.assertEqual(self.quiet("job.py", HAS_DISPLAY="1"), "int Square int Square\ntext Square")
+
+    def test_imported_by_name(self):
+        self.write({"models/line.py": "RATE = 1\ndef run(): return RATE\n", "models/tree.py": "def run(): return 4\n"})
+        self.write({"job.py": HEAD + """
+import importlib
+@task
+def work(name): return importlib.import_module("models." + name).run()
+if __name__ == "__main__":
+    importlib.import_module("models.line").RATE = 2
+    print(same(work, "line"), same_call(work, "line"), same(work, "tree"), same_call(work, "tree"))
+"""})
+        self.assertEqual(self.quiet("job.py"), "2 2 4 4")
+
+
 if __name__ == "__main__":
     unittest.main()

@@ -69,6 +69,8 @@ class Files:
     def names_in(self, path):
         """Returns the modules that a file needs. Its own name is for the packages above it."""
         names = imported_modules(self.contents[path], path, path == self.script)
+        if project.IMPORTS_BY_NAME.search(self.contents[path]):
+            names = [*names, *project.imported_by_name(self.contents[path], path, [self.folder, self.base, *self.roots])]
         return [*names, path[:-len(".py")].replace("/", ".")]
 
     def add_modules(self, names):

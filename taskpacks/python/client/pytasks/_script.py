@@ -44,6 +44,7 @@ class Script:
         self.checked = set()  # tasks whose wrappers were checked
         self.origins = self.notebook = None  # what settings_for needs to know about the code
         self.names = ()  # those that a worker may have for its module
+        self.plugins, self.module_count = [], 0  # the result of plugins_of, and how many modules were loaded then
         self.settings = {}  # the pytasks._program.settings.Settings of each task
         self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
@@ -102,7 +103,7 @@ def locate(task):
         if _located.get(task) is not script:
             _runtime.module_names.update(dict.fromkeys(script.names, fn.__module__))
     else:
-        script = script_of_cells(fn)
+        script = script_of_cells(fn, (task.name, task.spec()))
     type = script.type_of(task)
     check_wrapper(task, script.checked, script.source)
     _located[task] = script
@@ -172,16 +173,45 @@ def script_of(file, in_package=False):
     its included files. in_package is True if the file was imported as a member of a package."""
     script, imported = _known.get(file, (None, None))
     has_new_code = script is None or imported.is_outdated()
-    if has_new_code or imported.files.has_new_data():
+    plugins = script.plugins if script else []
+    if has_new_code or script.module_count != len(sys.modules):
+        tasks = [task.fn for task in list(_runtime.tasks.values()) if is_in(task, file)]
+        plugins = [name for name in plugins_of(tasks) if getattr(sys.modules[name], "__file__", None) != file]
+    if has_new_code or plugins != script.plugins or imported.files.has_new_data():
         on_path = os.path.dirname(file) in map(os.path.abspath, sys.path)
-        files = read_files(file, None, in_package and not on_path, None if has_new_code else imported.files.code())
+        code = None if has_new_code else {**sources, **imported.files.code()}
+        files = read_files(file, None, in_package and not on_path, code)
+        extra_modules = [name for name in plugins if not files.path_of(sys.modules[name].__file__)]
+        if extra_modules:  # otherwise, the script is the one that the command line sends
+            files = read_files(file, None, in_package and not on_path, code, extra_modules)
         origins, extra = analyse(files)
-        script = make_script(files, extra=extra)
-        script.origins, script.names = origins, files.names_of_script()
+        script = make_script(files, extra={**extra, **imports_for(files, extra_modules)})
+        script.origins, script.names, script.plugins = origins, files.names_of_script(), plugins
         imported = Imported(files) if has_new_code else imported
         imported.files = files
         _known[file] = script, imported
+    script.module_count = len(sys.modules)
     return script
+
+
+def is_in(task, file):
+    return os.path.abspath(original(task.fn).__globals__.get("__file__") or "") == file
+
+
+def plugins_of(functions):
+    """Returns the modules of the project that have registered code with what some functions use."""
+    from ._program.reach import Reach
+    from ._program.sources import is_own
+
+    reach = Reach(is_own)
+    reach.add(functions)
+    return reach.plugins()
+
+
+def imports_for(files, modules):
+    """Returns what a manifest needs so that workers import some modules after the script."""
+    names = [name for name in modules if files.path_of(getattr(sys.modules[name], "__file__", None))]
+    return {"imports": names} if names else {}
 
 
 class Imported:
@@ -213,26 +243,52 @@ class Imported:
 
 def is_edited(spec):
     """Reports whether the file of a module without tasks is newer than what this process has imported. Python writes
-    the time of the file into its cache."""
+    the time and the size of the file into its cache."""
     try:
-        changed = os.stat(spec.origin).st_mtime
-        if changed < started or spec.origin in sources:
+        info = os.stat(spec.origin)
+        if info.st_mtime < started or spec.origin in sources:
             return False
+        if has_other_functions(spec):
+            return True
         with open(spec.cached, "rb") as file:
-            header = file.read(12)  # a magic number, flags and the time
-        return header[4:8] == bytes(4) and int.from_bytes(header[8:], "little") != int(changed) & 0xFFFFFFFF
+            header = file.read(16)  # a magic number, flags, the time and the size
+        now = b"".join((int(number) & 0xFFFFFFFF).to_bytes(4, "little") for number in (info.st_mtime, info.st_size))
+        return header[4:8] == bytes(4) and header[8:] != now
     except (AttributeError, OSError, TypeError):
         return False  # there is no cache
+
+
+def has_other_functions(spec):
+    """Reports whether a module has a function or method that its file lacks now. There may be no cache to ask."""
+    from importlib.machinery import SourceFileLoader
+    from types import CodeType, FunctionType
+
+    if type(spec.loader) is not SourceFileLoader:
+        return False  # pytest and others change the code
+    try:
+        codes = [spec.loader.source_to_code(spec.loader.get_data(spec.origin), spec.origin)]
+    except (SyntaxError, ValueError):
+        return True
+    for code in codes:
+        codes += [item for item in code.co_consts if isinstance(item, CodeType)]
+    values = list(getattr(sys.modules.get(spec.name), "__dict__", {}).values())
+    values += [item for value in values if type(value) is type for item in vars(value).values()]
+    loaded = [value.__code__ for value in values if type(value) is FunctionType]
+    now = {(code.co_name, code.co_firstlineno): code for code in reversed(codes)}
+    return any(
+        code.co_filename == spec.origin and code not in codes and not code.co_name.startswith("<")
+        and (code.co_name, code.co_firstlineno) in now for code in loaded  # reloading leaves deleted ones behind
+    )
 
 
 _known = {}  # by file
 
 
-def script_of_cells(fn):
-    """Returns the Script with a function that was defined in a cell."""
+def script_of_cells(fn, options):
+    """Returns the Script with a function that was defined in a cell. options are the name and spec of its task."""
     known = _known_cells.get(fn.__name__)
-    if known is None or known.fn is not fn or known.is_outdated():
-        known = _known_cells[fn.__name__] = CellScript(fn)
+    if known is None or known.fn is not fn or known.options != options or known.is_outdated():
+        known = _known_cells[fn.__name__] = CellScript(fn, options)
     return known.script
 
 
@@ -242,16 +298,17 @@ _known_cells = {}  # the latest CellScript of each function, by the function's n
 class CellScript:
     """The script of a function, and what it was made of."""
 
-    def __init__(self, fn):
+    def __init__(self, fn, options):
         from ._program.notebook import Notebook
 
-        self.fn, self.cells = fn, Notebook(fn)
-        files = read_files(CELLS + ".py", self.cells.source.encode())
+        self.fn, self.options, self.cells = fn, options, Notebook(fn, options)
+        plugins = plugins_of([fn])
+        files = read_files(CELLS + ".py", self.cells.source.encode(), modules=plugins)
         origins, extra = analyse(files, fn.__globals__)
         absent = sorted(self.cells.definitions.absent)
         if absent:
             extra = {"plans": {**extra.get("plans", {}), files.script: {"absent": absent}}}
-        self.script = make_script(files, name=CELLS, extra=extra)
+        self.script = make_script(files, name=CELLS, extra={**extra, **imports_for(files, plugins)})
         self.script.origins, self.script.notebook = origins, self.cells
         self.imported = Imported(files)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import hashlib
+import json
 import logging
 import os
 import sys
@@ -15,7 +16,9 @@ from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 from .. import _runtime
 from .._program.calls import program_of
 from .._program.definitions import cells_of
+from .._program.options import MODULE, Options
 from .._program.sources import file_of
+from .._program.texts import sources_of
 from . import by_value, pickling
 from .envelope import Setup
 from .jobs import Code
@@ -68,6 +71,9 @@ class CodeTracker:
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
         main = vars(sys.modules["__main__"])
+        self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
+        self.known_options = self.options.read()
+        self.options_text = json.dumps(self.known_options)
         if not hasattr(_runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
             pickling.without_source.add("__main__")  # python -c, or a program from standard input
 
@@ -117,6 +123,7 @@ class CodeTracker:
                     if (module, name) not in variables:
                         variables[module, name] = self.variable((module, name), value, is_busy)
                         self.add(variables[module, name].named)
+        variables[MODULE, "options"] = self.variable((MODULE, "options"), self.read_options(), is_busy)
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = place_of(program)
@@ -130,6 +137,12 @@ class CodeTracker:
         large = [variable.value for variable in variables.values() if variable.is_large]
         parcel = self.store.parcel(self.store.dump([*large, state]), shared=True) if state else None
         return Code(pack, release, Setup(parcel, digests, self.initializer, settings(), self.max_tasks))
+
+    def read_options(self) -> str:
+        """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""
+        if threading.current_thread() is self.thread and self.options.read() is not self.known_options:
+            self.known_options, self.options_text = self.options.values, json.dumps(self.options.values)
+        return self.options_text
 
     def variable(self, name: Name, value: Any, is_busy: bool) -> Variable:
         known = self.variables.get(name)

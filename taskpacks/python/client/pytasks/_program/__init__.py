@@ -6,8 +6,10 @@ carries the global variables that its functions use.
 
     project.py      finds the program's own modules, wherever they are
     definitions.py  takes definitions out of a notebook, or out of a script that must not run
+    history.py      finds the values that these have read
     reach.py        finds the variables that a function uses
     texts.py        finds those that it names in a text
+    options.py      reads and sets the options of libraries
     origins.py      finds out whether the worker's import gives a variable the same value
     calls.py        puts these together for an Executor, whose variables are pickled
     settings.py     does so for @task, whose variables must be data

@@ -20,7 +20,7 @@ from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .sources import cell_of, file_of, is_own, own_scopes
-from .syntax import Chain
+from .syntax import CURRENT, Chain
 from .values import fingerprint, has_secret_option, is_per_process, is_proxy, looks_secret, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
@@ -77,7 +77,7 @@ class Program:
         for variable, known in self.known:
             if identity(variable.read()) is not known:
                 return True
-        if any(name in scope for scope, name in self.reach.undefined):
+        if self.reach.has_more():
             return True
         if self.cell_count and self.cell_count != len(self.main.get("In", ())):
             return True
@@ -113,10 +113,11 @@ class Program:
         plans[files.script] = plan
         self.files = _script.Imported(files)
         _runtime.module_names.update(dict.fromkeys(files.names_of_script(), "__main__"))
+        imports = _script.imports_for(files, self.reach.plugins())
         pack = _script.pack_name(name)
         if not is_own(self.main) and pack.endswith("_calls"):
             pack = pack[:-len("_calls")]
-        return _script.make_script(files, name=pack, extra={"calls": True, "plans": plans})
+        return _script.make_script(files, name=pack, extra={"calls": True, "plans": plans, **imports})
 
     def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
         """Returns the worker's main module, and its plan for loader.Loader."""
@@ -125,14 +126,14 @@ class Program:
         source = self.origins.source(self.main)
         before = header_in(cell.text for cell in source.cells)
         given = [name for name in list(self.main) if self.is_given(name)]
-        found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given)
+        line = current_line(self.main) if file else None
+        found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given, end=line)
         if self.block is not None:
             before = source.cells[0].text.rstrip("\n") + "\n"
             found.add_options(self.block, source.cells[0])
             functions = [node for node in source.imported if isinstance(node, ast.FunctionDef)]
             found.add_created_classes([*functions, *source.local], source.cells[0])
         else:
-            line = current_line(self.main) if file else None
             for cell in source.cells:
                 found.add_options([node for node in cell.body if line is None or node.lineno < line], cell)
                 found.add_options(main_block(cell, line) or (), cell)
@@ -141,6 +142,10 @@ class Program:
             if variable.scope is self.main:
                 chains: list[Chain] = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
                 found.add(chains or [variable.path[:1]])
+        for cell in source.cells:
+            done = [node for node in cell.body if line is None or node.lineno < line]
+            found.add_registrations(done if self.block is None else self.block, cell, self.reach)
+        self.reach.add_closures(self.main, found.computed)
         text, places = found.text(before)
         absent = found.absent.keys() & found.needed  # not the others: a new script would mean new workers
         plan = {"optional": True, "places": places, "absent": sorted(absent)}
@@ -160,6 +165,8 @@ class Program:
         if variable.scope is self.main and self.definitions and not is_member:
             if variable.name in self.definitions.sources:
                 return False
+        if CURRENT in variable.path and not secret_in(variable.path[0], value):
+            return True
         is_made = is_member or bool(self.origins.source(variable.scope).makers_of(variable.name))
         if is_made and is_proxy(value) or isinstance(value, types.ModuleType) or is_made and is_per_process(value):
             return False

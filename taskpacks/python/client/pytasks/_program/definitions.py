@@ -16,12 +16,14 @@ import types
 from typing import Any, Iterable, Iterator, NamedTuple
 
 from .._hints import is_alias
-from .._parts import is_main_check
+from .._parts import chain_of, is_main_check
 from .._uses import FUNCTIONS, Uses, local_names
 from . import NoSource
-from .reach import Scope, attributes_of, closure_of
+from .history import History, fixed_parts
+from .notes import tell
+from .reach import Reach, Scope, attributes_of, closure_of
 from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now, same_scope
-from .values import SECRET_NAME, literal, reference_to, secret_in
+from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
 
 METADATA = r"(?m)^# /// script[ \t]*\r?\n((?:#(?: .*)?\r?\n)+?)# ///[ \t]*\r?$"  # see PEP 723
 # What these calls return cannot be copied, but calling them again is harmless.
@@ -102,9 +104,12 @@ def header_in(texts: Iterable[str]) -> str:
 class Definitions:
     """The pieces of source that some variables need, in an order in which they can run."""
 
-    def __init__(self, scope: Scope, cells: list[Cell], all_values: bool, given: Iterable[str] = ()) -> None:
+    def __init__(
+        self, scope: Scope, cells: list[Cell], all_values: bool, given: Iterable[str] = (), end: int | None = None,
+    ) -> None:
         """With all_values, all simple values become source, and not only those that a definition needs to run. given
-        are names that the worker has anyway."""
+        are names that the worker has anyway. end is the line that a script has come to."""
+        self.history = History(cells, end)
         self.scope, self.cells, self.all_values = scope, cells, all_values
         self.pieces: list[Piece] = []
         self.given = set(given)
@@ -147,6 +152,19 @@ class Definitions:
         for name, (node, local) in zip(names, found):
             if names.count(name) == 1 and local.isdisjoint(Uses(node).variables):  # of two, either may have run
                 self.add_statement(cell, node, "the program")
+        self.add([])
+
+    def add_registrations(self, statements: Iterable[ast.stmt], cell: Cell, reach: Reach) -> None:
+        """Adds the statements that have registered something with a function that has singledispatch."""
+        for node in statements if reach.dispatchers else ():
+            calls = [node.value] if isinstance(node, ast.Expr) else getattr(node, "decorator_list", [])
+            for chain in (chain_of(call.func if isinstance(call, ast.Call) else call) for call in calls):
+                owner: object = self.scope.get(chain[0]) if chain[-1:] == ("register",) else None
+                for step in chain[1:-1]:
+                    owner = attributes_of(owner).get(step)
+                if any(owner is fn for fn, _ in reach.dispatchers):
+                    self.add_statement(cell, node, chain[-2])
+                    break
         self.add([])
 
     def creates_class(self, node: ast.stmt) -> bool:
@@ -216,13 +234,56 @@ class Definitions:
     def add_statement(self, cell: Cell, node: ast.stmt, user: str) -> None:
         """Adds a statement after what it needs to run."""
         used = Uses(node).variables | hinted_names(node)
-        for chain in sorted(self.needed_now(node, set())):
+        needed = sorted(self.needed_now(node, set()))
+        for chain in needed:
             self.add_chain(chain, user, is_needed_now=True)
             if chain[0] in self.literals or chain[0] in self.absent:
                 self.needed.add(chain[0])
                 self.computed.add(user)
+            elif chain[0] in self.given and literal(self.scope[chain[0]]) is not None:
+                self.computed.add(user)
         chains = chains_in(ast.walk(node)) | {(name,) for name in used}
         self.later += [(chain, user) for chain in sorted(chains) if chain[0] in used]
+        earlier = self.earlier_values(node, {chain[0] for chain in needed} - bound_by(node), user)
+        for name, maker in earlier.items():
+            for chain in sorted(self.needed_now(maker, {name})):
+                self.add_chain(chain, user, is_needed_now=True)
+        for name, maker in earlier.items():
+            self.write("_kept_%s = globals().get(%r)" % (name, name))
+            self.add_statement(next(home for home in self.cells if maker in home.statements), maker, user)
+        self.copy(cell, node)
+        for name in earlier:
+            self.write("%s = _kept_%s" % (name, name))
+
+    def earlier_values(self, node: ast.stmt, names: set[str], user: str) -> dict[str, ast.stmt]:
+        """Returns the statements that give variables the values which they had when a definition ran."""
+        found, history = {}, self.history
+        for name in sorted(names):
+            value, maker = self.scope.get(name), history.maker(name, node) if name in self.given else None
+            is_local = maker is not None and maker.col_offset > 0  # the main block has set it again
+            is_data = isinstance(value, (list, dict, set)) or is_namespace(value)
+            if is_local or history.is_set_after(name, node) or is_data and history.is_changed_after(name, node):
+                self.computed.add(user)
+                maker = history.maker(name, node)
+                if maker is not None and not secret_in(name, getattr(getattr(maker, "value", None), "value", None)):
+                    found[name] = maker
+                elif self.is_built_in(name, node, self.scope.get(user)):
+                    tell("%s has changed since the definition of %s read it, and the cluster defines that with the new"
+                         " value: run the definition again, or use another variable" % (name, user))
+        return found
+
+    def is_built_in(self, name: str, node: ast.stmt, value: object) -> bool:
+        """Reports whether a definition has used a variable in a way that calls cannot correct."""
+        for part, made in fixed_parts(node, value):
+            if any(chain[0] == name for chain in chains_in(run_now(part))):
+                maker = self.scope.get(called(part)) if isinstance(part, ast.Call) and called(part) != name else None
+                is_own = isinstance(maker, types.FunctionType) and maker.__globals__ is self.scope
+                kept = closure_of(made) if isinstance(made, types.FunctionType) else iter(())
+                if not is_own or all(callable(item) for _, item in kept):  # see Reach.add_closures
+                    return True
+        return False
+
+    def copy(self, cell: Cell, node: ast.stmt) -> None:
         start = first_line(node)
         if isinstance(node, DEFINITIONS):
             text = "\n".join(cell.lines[start - 1:node.end_lineno])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 from typing import Any
 
 from .definitions import Definitions, cells_of, header_in, no_source
@@ -12,7 +13,8 @@ from .values import literal
 class Notebook:
     """The parts of the cells that a function needs."""
 
-    def __init__(self, fn: Any) -> None:
+    def __init__(self, fn: Any, options: tuple[str | None, dict[str, Any]]) -> None:
+        """options are the name and the spec of its task."""
         self.scope: Scope = fn.__globals__
         self.cell_count = len(self.scope.get("In", ()))
         cells = cells_of(self.scope)
@@ -23,10 +25,15 @@ class Notebook:
         found.done.add(fn.__name__)
         found.sources[fn.__name__] = self.scope.get(fn.__name__, UNSET)
         found.add_statement(*place, fn.__name__)
+        if not any("task" in ast.dump(item) for item in getattr(place[1], "decorator_list", ())):  # as in task(fn)
+            found.write('if not hasattr(%s, "remote"): __import__("pytasks._program.state", fromlist=["_"])'
+                        ".make_task(%s, *%r)" % (fn.__name__, fn.__name__, options))
         found.add([])
         self.reach = Reach(lambda scope: scope is self.scope, self.scope)
         self.reach.add([fn])
         found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
+        for cell in cells:
+            found.add_registrations(cell.body, cell, self.reach)
         self.source = found.text(header_in(cell.text for cell in cells if "In" in self.scope))[0]
         self.sends_values = False  # whether the cluster is known to take settings
 
@@ -38,7 +45,7 @@ class Notebook:
             return True
         if any(self.scope.get(name, UNSET) is not value for name, value in found.sources.items()):
             return True
-        if any(name in scope for scope, name in self.reach.undefined):
+        if self.reach.has_more():
             return True
         if any(callable(self.scope.get(name)) for name in (*found.absent, *found.literals)):
             return True

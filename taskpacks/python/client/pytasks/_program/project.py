@@ -6,10 +6,11 @@ import ast
 import functools
 import os
 import pathlib
+import pkgutil
 import re
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
-from typing import Any, Iterator, Sequence
+from typing import Any, Iterable, Iterator, Sequence
 
 from .. import _stdlib
 
@@ -99,6 +100,38 @@ def locate(name: str, parent: list[str] | None, roots: Sequence[str]) -> tuple[s
         if os.path.isdir(path):
             portions.append(path)
     return "", portions
+
+
+def imported_by_name(source: bytes, path: str, roots: Sequence[str]) -> Iterator[str]:
+    """Yields the modules that the calls of import_module in a file may mean. For "models." + name, these are all in
+    that package. If nothing is known of the name, it may be any text in the file."""
+    try:
+        nodes = list(ast.walk(ast.parse(source)))
+    except (SyntaxError, ValueError):
+        return
+    for call in (node for node in nodes if isinstance(node, ast.Call) and node.args):
+        if getattr(call.func, "attr", getattr(call.func, "id", "")) not in ("import_module", "__import__"):
+            continue
+        texts = texts_in(ast.walk(call.args[0]))
+        is_computed = not isinstance(call.args[0], ast.Constant)
+        for text in texts + (texts_in(nodes) if is_computed and not any("." in text for text in texts) else []):
+            start = re.split("[%{:]", text)[0]
+            if start.startswith(".") and text in texts:  # relative to the package that is named, or to this one
+                named = texts_in(part for arg in (*call.args[1:], *call.keywords) for part in ast.walk(arg))
+                start = (named[0] if named else ".".join(path.split("/")[:-1])) + start
+            package, _, stem = start.rpartition(".")
+            if not re.fullmatch(r"\w[\w.]*", start) or text not in texts and PRIVATE_FILE.fullmatch(start):
+                continue
+            yield start
+            if is_computed and start.endswith((".", "_")):
+                folders = [os.path.join(root, *package.split(".")) for root in (*roots, *sys.path)]
+                for module in pkgutil.iter_modules([folder for folder in folders if is_own(folder)]):
+                    if module.name.startswith(stem) and not PRIVATE_FILE.fullmatch(module.name):
+                        yield (package + "." + module.name).lstrip(".")
+
+
+def texts_in(nodes: Iterable[ast.AST]) -> list[str]:
+    return [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
 
 
 def files_in(package: str) -> Iterator[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import contextvars
 import dis
 import enum
 import functools
@@ -11,7 +12,7 @@ import sys
 import types
 from typing import Any, Callable, Dict, Iterable, Iterator
 
-from .syntax import Chain
+from .syntax import CURRENT, Chain
 from .texts import modules_named_by, named_by
 
 Scope = Dict[str, Any]  # the variables of a module
@@ -47,6 +48,8 @@ class Variable:
 
 def member(owner: Any, step: str) -> Any:
     """Follows one step of a Variable's path."""
+    if step == CURRENT:
+        return owner.get()
     if isinstance(owner, tuple):
         return owner[int(step)]
     if isinstance(owner, dict):
@@ -67,6 +70,13 @@ class Reach:
         self.seen: dict[int, object] = {}
         self.todo: list[tuple[object, Scope | None, Chain]] = []
         self.budget = MAX_OBJECTS
+        self.closures: list[Variable] = []  # data that wrappers have from their decorators
+        self.unset: list[contextvars.ContextVar[Any]] = []
+        self.dispatchers: list[tuple[Any, int]] = []  # functions with singledispatch, and how many types they have
+        self.registered: list[object] = []  # code that no name leads to, but a registry or a base class
+        self.classes: list[type] = []  # those whose subclasses have not been looked at
+        self.bases: list[tuple[type, int]] = []  # the others, and how many they have
+        self.lists_subclasses = False
 
     def add(self, objects: Iterable[object]) -> None:
         for item in objects:
@@ -83,12 +93,41 @@ class Reach:
                 pathless.append(self.todo.pop())
             else:
                 self.visit(*self.todo.pop())
+        if self.lists_subclasses and self.classes:
+            found = [inner for cls in self.classes for inner in type.__subclasses__(cls)]
+            self.bases += [(cls, len(type.__subclasses__(cls))) for cls in self.classes]
+            self.classes = []
+            self.registered += found
+            self.add(found)
+
+    def add_closures(self, scope: Scope, names: Iterable[str]) -> None:
+        """Adds what decorators have kept of their arguments, for some definitions."""
+        for variable in self.closures:
+            if variable.scope is scope and variable.path[0] in names:
+                self.note(scope, variable.path, variable.value)
+
+    def plugins(self) -> list[str]:
+        """Returns the modules that have registered code, in the order of their import. A worker may have no other
+        reason to import them."""
+        names = {getattr(item, "__module__", None) for item in self.registered} & self.scopes.keys() - {"__main__"}
+        specs = [(name, self.scopes[name].get("__spec__")) for name in list(sys.modules) if name in names]
+        return [name for name, spec in specs if spec is not None and not getattr(spec, "_initializing", False)]
 
     def is_outdated(self) -> bool:
         """Reports whether a variable has got another object."""
         for variable in self.variables.values():
             if variable.read() is not variable.value:
                 return True
+        return self.has_more()
+
+    def has_more(self) -> bool:
+        """Reports whether the code can reach something that did not exist before."""
+        if self.unset and any(variable in contextvars.copy_context() for variable in self.unset):
+            return True
+        if self.bases and any(count != len(type.__subclasses__(cls)) for cls, count in self.bases):
+            return True
+        if self.dispatchers and any(count != len(fn.registry) for fn, count in self.dispatchers):
+            return True
         return bool(self.undefined) and any(name in scope for scope, name in self.undefined)
 
     def reads_command_line(self) -> bool:
@@ -177,6 +216,7 @@ class Reach:
     def visit_class(self, cls: type, scope: Scope | None, path: Chain) -> None:
         if self.scope_of(cls) is None:
             return
+        self.classes.append(cls)
         self.todo += [(base, None, ()) for base in (*cls.__bases__, type(cls))]
         for name, value in list(vars(cls).items()):
             is_code = hasattr(type(value), "__get__") or isinstance(value, type)
@@ -193,6 +233,12 @@ class Reach:
         for steps, inside in closure_of(fn):
             if own is not None or callable(inside):  # the cells of a library's function depend on its version
                 self.todo.insert(0, (inside, scope if own is not None else None, (*path, *steps)))
+            if own is not None and scope is not None and not callable(inside):
+                self.closures.append(Variable(scope, (*path, *steps), inside))
+        if isinstance(vars(fn).get("registry"), types.MappingProxyType):
+            self.dispatchers.append((fn, len(vars(fn)["registry"])))
+            self.registered += vars(fn)["registry"].values()
+            self.todo += [(item, None, ()) for item in vars(fn)["registry"].values()]
         if own is None:
             return
         self.functions.append(fn)
@@ -206,6 +252,7 @@ class Reach:
             else:
                 self.note(scope, (*path, *step), value)
         chains, imports, names = read_code(fn.__code__)
+        self.lists_subclasses |= "__subclasses__" in names
         for chain in chains:
             self.use(own, chain)
         for chain, is_guess in named_by(fn.__code__, own):
@@ -223,6 +270,11 @@ class Reach:
         kind, inside = type(value), []
         if issubclass(kind, (staticmethod, classmethod)):
             self.todo.append((value.__func__, scope, (*path, "__func__")))
+        elif kind is contextvars.ContextVar and scope is not None:
+            if value in contextvars.copy_context():
+                self.note(scope, (*path, CURRENT), value.get())
+            else:
+                self.unset.append(value)
         elif issubclass(kind, property):
             inside = [value.fget, value.fset, value.fdel]
         elif issubclass(kind, types.MethodType):
@@ -233,6 +285,8 @@ class Reach:
             inside = list(itertools.islice(value.values(), MAX_ITEMS))
         elif issubclass(kind, (list, tuple, set, frozenset)):
             inside = list(itertools.islice(value, MAX_ITEMS))
+        if issubclass(kind, (dict, list, set)):
+            self.registered += [item for item in inside if issubclass(type(item), (type, types.FunctionType))]
         attributes = attributes_of(value)
         if "__wrapped__" in attributes:
             self.todo.append((attributes["__wrapped__"], scope, (*path, "__wrapped__")))

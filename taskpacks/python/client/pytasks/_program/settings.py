@@ -6,6 +6,7 @@ calls have none. It is an object with these members:
     values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
     again    statements of the import that the worker runs again with these values, because their results are no data
     argv     the options of the program, if a function reads them
+    options  of libraries, and the time zone: see options.py
     code     the script's release, if the values name its code, which the cache would not know otherwise"""
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from .._runtime import original
 from .._values import encode
 from .definitions import Definitions
 from .notes import tell
+from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
-from .reach import UNSET, Reach, Scope, Variable
+from .reach import UNSET, Reach, Scope, Variable, read_code
 from .sources import in_order
-from .syntax import DEFINITIONS, configures, same_scope
+from .syntax import CURRENT, DEFINITIONS, configures, same_scope
+from .texts import sources_of
 from .values import (
     fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, literal, looks_secret, reference_to,
     secret_in, snapshot,
@@ -35,6 +38,11 @@ from .values import (
 
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
+LOCAL_TIME = frozenset((
+    "fromtimestamp", "timestamp", "astimezone", "now", "today", "localtime", "mktime", "ctime", "asctime", "strftime",
+    "tzname", "timezone", "altzone", "tzlocal",
+))
+FORMATS = frozenset(("str", "repr", "format", "to_string", "to_html", "to_latex", "array2string", "array_str"))
 
 
 class Settings:
@@ -52,9 +60,9 @@ class Settings:
         look = self.look
         if look is None or look.is_outdated():
             look = Look(self)
-        elif not look.differing or nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN:
+        elif look.is_empty() or nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN:
             return self.text
-        self.text = look.write(nodes) if look.differing else ""
+        self.text = look.write(nodes)
         self.look, self.nodes, self.written_at = look, nodes, time.monotonic()
         return self.text
 
@@ -70,6 +78,8 @@ class Look:
         self.packer = Packer(self.main, self.origins.is_sent)
         self.reach = Reach(self.origins.is_sent, self.main)
         self.reach.add([settings.task.fn])
+        if self.cells is not None:
+            self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.argv: Variable | None = None  # if the functions read it
@@ -92,9 +102,26 @@ class Look:
             if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
                 self.watch(variable)
         self.check_environment()
+        self.libraries = self.follow_options()
+        self.options = self.libraries.values
+
+    def follow_options(self) -> Options:
+        names = {name for fn in self.reach.functions for name in read_code(fn.__code__)[2]}
+        scopes = [vars(sys.modules["__main__"]), *self.reach.scopes.values()]
+        has_zone = not LOCAL_TIME.isdisjoint(names) or "TZ" in os.environ and time.tzname != ("UTC", "UTC")
+        options = Options("\n".join(text for scope in scopes for text in sources_of(scope)), has_zone)
+        options.read()
+        for name in sorted(options.left_out) if not FORMATS.isdisjoint(names) else ():
+            tell("%s does not get the option %s, which is no data: set it inside the function" % (
+                self.fn.__name__, name,
+            ))
+        return options
+
+    def is_empty(self) -> bool:
+        return not self.differing and not self.options
 
     def is_outdated(self) -> bool:
-        if self.reach.is_outdated():
+        if self.reach.is_outdated() or self.libraries.read() is not self.options:
             return True
         for variable, read, known in self.watched:
             if read(variable.value) != known:
@@ -104,7 +131,9 @@ class Look:
     def add(self, variable: Variable) -> None:
         if variable.is_guess and (is_proxy(variable.value) or secret_in(variable.name, variable.value)):
             return
-        if self.cells is not None and variable.scope is self.main:
+        if CURRENT in variable.path:
+            differs = True
+        elif self.cells is not None and variable.scope is self.main:
             differs = self.differs_from_cells(variable, self.cells)
         else:
             differs = self.differs_from_import(variable)
@@ -178,16 +207,16 @@ class Look:
         return "%s:%s" % (self.name_of(variable.scope), variable.name)
 
     def add_value(self, variable: Variable) -> None:
-        key = self.key_of(variable)
+        key, name = self.key_of(variable), variable.name.replace("." + CURRENT, "")
         origin = self.origins.of_variable(variable)
-        hidden = sorted(name for name in origin.variables if looks_secret(name, os.environ.get(name, "")))
+        hidden = sorted(item for item in origin.variables if looks_secret(item, os.environ.get(item, "")))
         try:
             if hidden and not hasattr(variable.value, "__dict__"):
                 raise Secret(variable.name)
             if origin.machine and origin.is_input and not self.is_changed(variable, by_name=True):
                 if not hasattr(variable.value, "__dict__") and has_path(variable.value):
                     raise NotData(variable.name)  # as in Path(__file__).parent / flags.table
-            self.values[key] = self.packer.pack(variable.name, variable.value, variable.attributes)
+            self.values[key] = self.packer.pack(name, variable.value, variable.attributes)
         except NotData as err:
             self.replace(key, variable, origin, err, hidden)
         while self.packer.left_out:
@@ -221,6 +250,8 @@ class Look:
 
     def matters(self, variable: Variable) -> bool:
         """Reports whether the worker's own object is likely to be wrong. A connection or a cache is not."""
+        if CURRENT in variable.path:
+            return True
         source, outside = self.origins.source(variable.scope), self.reach.lines()
         if self.origins.is_changed(variable, outside, by_name=True):
             return True
@@ -317,7 +348,7 @@ class Look:
                      ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
-        if not self.values and not self.again and not self.argv:
+        if not self.values and not self.again and not self.argv and not self.options:
             return ""
         if not nodes.takes_tags():
             self.explain_upgrade()
@@ -339,6 +370,8 @@ class Look:
             again["id"] = digest(json.dumps([again, ids]))
         if self.argv:
             members["argv"] = sys.argv[1:]
+        if self.options:
+            members["options"] = dict(sorted(self.options.items()))
         if self.packer.names_code and "version" not in self.settings.task.spec():
             members["code"] = self.settings.release
         return members

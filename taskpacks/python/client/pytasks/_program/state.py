@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextvars
+import json
 import os
 import sys
 import types
 
-from . import module_for
+from . import module_for, options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from typing import Any, Sequence
 
 UNSET = object()
+CURRENT = "<current>"  # see syntax.CURRENT
 MAX_KEPT = 16  # how many layers a worker keeps that the current call does not use
 
 
@@ -50,15 +53,20 @@ class Variables:
     def __init__(self) -> None:
         self.environment: dict[str, str] = {}  # of an Executor
         self.argv: list[str] | None = None  # the same
+        self.context: dict[contextvars.ContextVar[Any], object] = {}  # the same; each call has a new context
+        self.options: dict[str, Any] = {}  # what the options of libraries were before the caller's
         self.has_state = False
         self.layers: dict[object, Layer] = {}  # by what they were made of, the last used last
         self.active: list[Layer] = []
 
     def apply(self, state: dict[str, dict[str, Any]]) -> None:
         """Sets the variables of a Program. They stay, because the worker serves only that Executor."""
+        before = contextvars.copy_context()
         for module, values in state.items():
             for name, value in values.items():
-                if module == "sys":
+                if module == options.MODULE:
+                    self.set_options(json.loads(value))
+                elif module == "sys":
                     sys.argv[:] = value  # the program may have imported the list by its name
                 elif module:
                     put(module_for(module, load=True), name.split("."), value)
@@ -66,17 +74,28 @@ class Variables:
                     self.environment[name] = value
                 elif self.environment.pop(name, None) is not None:
                     os.environ.pop(name, None)
+        now = contextvars.copy_context()
+        self.context.update({name: value for name, value in now.items() if before.get(name, UNSET) is not value})
         os.environ.update(self.environment)
         self.argv = state.get("sys", {}).get("argv", self.argv)
         if not self.has_state:
             self.has_state = True
             seed_again()
 
+    def set_options(self, values: dict[str, Any]) -> None:
+        before, self.options = self.options, {}
+        options.apply(before)
+        self.options = options.apply(values)
+
     def prepare(self, settings: Any) -> None:
         """Runs before each call. settings is its argument $settings, or None: see settings.py."""
         os.environ.update(self.environment)  # the worker has restored its own after the last call
         if self.argv is not None:
             sys.argv[:] = self.argv
+        for variable, value in self.context.items():
+            variable.set(value)
+        if self.options and not self.has_state:
+            self.set_options({})
         while self.active:
             self.active.pop().swap()
         while len(self.layers) > MAX_KEPT + len((settings or {}).get("values", ())):
@@ -92,7 +111,13 @@ class Variables:
         if "again" in settings:
             self.run_again(settings["again"])
         for key in members:
-            self.set_value(key, values[key])
+            module, _, name = key.partition(":")
+            if name.endswith(CURRENT):  # it ends with the context of the call
+                put(module_for(module, load=True), name.split("."), unpack(values[key]))
+            else:
+                self.set_value(key, values[key])
+        if "options" in settings:
+            self.set_options(settings["options"])
 
     def enter(self, key: object) -> Layer | None:
         """Puts a layer on. It returns the layer if that is new, and must be filled."""
@@ -158,6 +183,17 @@ def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tupl
 
                 return statements_for(fn, names, modules.contains)
     return []
+
+
+def make_task(fn: Any, name: str | None, spec: dict[str, Any]) -> None:
+    """Does what task(fn) has done in a notebook."""
+    from .. import _runtime
+    from .._task import Attributes, Task
+
+    task = Task(fn, {})
+    task.name, task._spec = name, spec
+    _runtime.runtime.add_task(task)
+    fn.__dict__ = Attributes({**vars(fn), **task.methods()})
 
 
 def seed_again() -> None:
@@ -226,6 +262,8 @@ def put(owner: Any, path: Sequence[str], value: object) -> object:
         old, defaults[index] = defaults[index], value
         owner.__defaults__ = tuple(defaults)
         return old
+    if path[0] == CURRENT:
+        return owner.set(value).old_value
     old = get(owner, path[0])
     if len(path) > 1:
         if old is UNSET or type(old).__name__ == "Missing":

@@ -10,6 +10,7 @@ from .._uses import FUNCTIONS
 
 Chain = Tuple[str, ...]  # os.path.join is ("os", "path", "join")
 
+CURRENT = "<current>"  # the step from a ContextVar to its value, in the path of a variable
 DEFINITIONS = (*FUNCTIONS, ast.ClassDef)
 COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 # Calls that change neither their object nor their arguments.

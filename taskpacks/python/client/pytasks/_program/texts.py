@@ -78,7 +78,7 @@ def modules_named_by(code: types.CodeType, scope: dict[str, Any]) -> list[types.
     names = strings_of(scope) - {"__main__", scope["__name__"]}
     return [
         module for name, module in list(sys.modules.items())
-        if type(module) is types.ModuleType and (name in names or name.startswith(starts))
+        if issubclass(type(module), types.ModuleType) and (name in names or name.startswith(starts))
     ]
 
 

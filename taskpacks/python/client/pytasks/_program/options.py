@@ -1,0 +1,188 @@
+"""The options of libraries that change results, such as the precision of decimal, and the time zone.
+
+They travel as JSON, by library and name. Only those travel that differ from the library's default, or that the program
+names: the worker's import may have set what the program has set back since."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable, Dict, Iterator
+
+    Values = Dict[str, Any]
+
+MODULE = "pytasks._program.options"  # stands for the options in Program.state
+DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999999, "Emax": 999999, "capitals": 1, "clamp": 0}
+TRAPS = ["DivisionByZero", "InvalidOperation", "Overflow"]
+NUMPY_ERRORS = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
+NUMPY_PRINT = {
+    "edgeitems": 3, "threshold": 1000, "floatmode": "maxprec", "precision": 8, "suppress": False, "linewidth": 75,
+    "nanstr": "nan", "infstr": "inf", "sign": "-", "formatter": None, "legacy": False,
+}
+SKLEARN = {
+    "assume_finite": False, "working_memory": 1024, "print_changed_only": True, "transform_output": "default",
+    "pairwise_dist_chunk_size": 256, "enable_cython_pairwise_dist": True, "array_api_dispatch": False,
+    "enable_metadata_routing": False, "skip_parameter_validation": False,
+}
+SETTERS = {  # words without which a program has not set the options of a library
+    "decimal": ("getcontext", "setcontext"), "numpy": ("set_printoptions", "seterr"), "sklearn": ("set_config",),
+    "pandas": ("set_option", ".options."), "csv": ("field_size_limit",), "sys": ("setrecursionlimit",),
+}
+
+
+def read_decimal(decimal: Any) -> Iterator[tuple[str, Any, Any]]:
+    context = decimal.getcontext()
+    yield from ((name, getattr(context, name), default) for name, default in DECIMAL.items())
+    yield "traps", sorted(trap.__name__ for trap, is_on in context.traps.items() if is_on), TRAPS
+
+
+def write_decimal(decimal: Any, name: str, value: Any) -> None:
+    context = decimal.getcontext().copy()
+    setattr(context, name, {trap: trap.__name__ in value for trap in context.traps} if name == "traps" else value)
+    decimal.setcontext(context)
+
+
+def read_numpy(numpy: Any) -> Iterator[tuple[str, Any, Any]]:
+    now = {**numpy.geterr(), **numpy.get_printoptions()}
+    return ((name, now[name], default) for name, default in {**NUMPY_ERRORS, **NUMPY_PRINT}.items())
+
+
+def write_numpy(numpy: Any, name: str, value: Any) -> None:
+    if name in NUMPY_ERRORS:
+        numpy.seterr(**{name: value})
+    else:  # without a formatter, the call would remove it
+        numpy.set_printoptions(**{"formatter": numpy.get_printoptions()["formatter"], name: value})
+
+
+def read_pandas(pandas: Any) -> Iterator[tuple[str, Any, Any]]:
+    config = pandas._config.config  # get_option is slow, and warns about options that are deprecated
+    for name, option in list(config._registered_options.items()):
+        value = config._global_config
+        for step in name.split("."):
+            value = value[step]
+        yield name, value, option.defval
+
+
+def read_sklearn(sklearn: Any) -> Iterator[tuple[str, Any, Any]]:
+    return ((name, value, SKLEARN[name]) for name, value in sklearn.get_config().items() if name in SKLEARN)
+
+
+def write_zone(_: Any, name: str, value: Any) -> None:
+    """value has the name of a zone, its rule for machines that lack its file, and its offset."""
+    for text in value[:2]:
+        os.environ.pop("TZ", None)
+        if text is not None:
+            os.environ["TZ"] = text
+        time.tzset()
+        if time.timezone == value[2]:
+            break
+    if text != value[0]:
+        print("pytasks: this node lacks the time zone %s, so past dates may differ: install tzdata" % value[0],
+              file=sys.stderr)
+
+
+# Each has a function that yields the name, the value and the default of its options, and one that sets an option.
+LIBRARIES: dict[str, tuple[Callable[[Any], Any], Callable[[Any, str, Any], Any]]] = {
+    "decimal": (read_decimal, write_decimal),
+    "numpy": (read_numpy, write_numpy),
+    "pandas": (read_pandas, lambda pandas, name, value: pandas.set_option(name, value)),
+    "sklearn": (read_sklearn, lambda sklearn, name, value: sklearn.set_config(**{name: value})),
+    "csv": (lambda csv: [("field_size_limit", csv.field_size_limit(), 131072)],
+            lambda csv, _, value: csv.field_size_limit(value)),
+    "sys": (lambda _: [("setrecursionlimit", sys.getrecursionlimit(), sys.getrecursionlimit())],  # tools raise it
+            lambda _, __, value: sys.setrecursionlimit(value)),
+    "time": (lambda _: [("zone", [os.environ.get("TZ"), None, time.timezone], None)], write_zone),
+}
+# What changes whenever the options do, for the libraries whose options are slow to read.
+STAMPS: dict[str, Callable[[Any], Any]] = {
+    "decimal": lambda decimal: decimal.getcontext().__reduce__()[1],
+    "numpy": lambda numpy: (numpy.geterr(), numpy.get_printoptions()),
+    "pandas": lambda pandas: pandas._config.config._global_config,
+    "sklearn": lambda sklearn: sklearn.get_config(),
+    "time": lambda _: time.tzname,
+}
+
+
+class Options:
+    """Follows the options of the caller."""
+
+    def __init__(self, source: str, with_zone: bool) -> None:
+        """source is that of the program."""
+        self.source = source
+        self.libraries = [name for name in LIBRARIES if with_zone or name != "time"]
+        if "setrecursionlimit" not in source:
+            self.libraries.remove("sys")
+        self.values: dict[str, Values] = {}  # another object whenever they change
+        self.left_out: set[str] = set()  # the options that are no data
+        self.stamps: dict[str, Any] = {}
+
+    def read(self) -> dict[str, Values]:
+        for library in self.libraries:
+            module = sys.modules.get(library)
+            if module is not None:
+                try:
+                    stamp = (STAMPS.get(library) or LIBRARIES[library][0])(module)
+                    if stamp != self.stamps.get(library):
+                        self.read_library(library, module)
+                        self.stamps[library] = copy_of(stamp)
+                except (AttributeError, KeyError):
+                    pass  # it is still being imported, or is a module of the program with this name
+        return self.values
+
+    def read_library(self, library: str, module: Any) -> None:
+        found: Values = {}
+        is_set = any(word in self.source for word in SETTERS.get(library, ()))
+        for name, value, default in LIBRARIES[library][0](module):
+            if value != default or is_set and name.rpartition(".")[2] in self.source:
+                if library == "time":
+                    found[name] = zone()
+                elif name == "traps" or type(value) in (type(None), bool, int, float, str):
+                    found[name] = sys.maxsize if name == "threshold" and value > sys.maxsize else value
+                elif value != default:
+                    self.left_out.add("%s of %s" % (name, library))
+        if found != self.values.get(library, {}):
+            self.values = {name: values for name, values in {**self.values, library: found}.items() if values}
+
+
+def copy_of(stamp: Any) -> Any:
+    if isinstance(stamp, dict):
+        return {key: copy_of(value) for key, value in stamp.items()}
+    return tuple(map(copy_of, stamp)) if type(stamp) is tuple else stamp
+
+
+def zone() -> list[Any]:
+    """Returns the time zone of this process, for write_zone."""
+    name = os.environ.get("TZ", "/etc/localtime").lstrip(":") or "UTC0"
+    path = os.path.join("/usr/share/zoneinfo", name)
+    try:
+        with open(path, "rb") as file:
+            rule = file.read().split(b"\n")[-2].decode("ascii")  # see RFC 8536, 3.3
+    except (OSError, IndexError, ValueError):
+        rule = "UTC0" if os.path.isabs(name) else name
+    if os.path.isabs(name):
+        name = os.path.realpath(path).partition("/zoneinfo/")[2] or rule
+    return [name, rule, time.timezone]
+
+
+def apply(options: dict[str, Values]) -> dict[str, Values]:
+    """Sets options in a worker, and returns what they were."""
+    before: dict[str, Values] = {}
+    for library in options.keys() & LIBRARIES.keys():
+        try:
+            module = importlib.import_module(library)
+        except ImportError:
+            continue  # then the call does not use it
+        read, write = LIBRARIES[library]
+        now = {name: value for name, value, _ in read(module)}
+        for name, value in options[library].items():
+            if name not in now:
+                print("pytasks: %s has no option %s on this node" % (library, name), file=sys.stderr)
+            elif now[name] != value:
+                write(module, name, value)
+                before.setdefault(library, {})[name] = now[name]
+    return before
