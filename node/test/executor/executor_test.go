@@ -65,7 +65,7 @@ func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, numpy, test.test_concurrent_futures")
-	for _, file := range []string{"cpython.py", "interface.py", "large.py", "programs.py"} {
+	for _, file := range []string{"cpython.py", "differences.py", "interface.py", "large.py", "programs.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", debianPython, "--task-timeout", "1s")

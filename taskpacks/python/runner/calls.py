@@ -8,18 +8,21 @@ import os
 import pickle
 import sys
 import time
+from binascii import crc32
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
-from pytasks import Permanent, TaskStopped, _logs, _program
+from pytasks import Permanent, TaskStopped, _program
 from pytasks._executor import by_value, display
-from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Request, Setup, seal, unseal
+from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Part, Request, Setup, seal, unseal
 from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
 from pytasks._files import File
 from pytasks._values import encode
 
 from .errors import describe_error
 from .files import ResultFiles
+from .imports import after_import
 from .observer import Generators, Observer
+from .records import Loggers
 
 MAX_BYTES = 32 << 20  # after results of this size, a task starts no more calls
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
@@ -77,6 +80,17 @@ class Process:
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
+        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # the workers of an Executor cannot count together
+        self.name = "PytasksWorker-%d" % self.number
+        after_import("multiprocessing.process", self.become_child)
+        script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
+        self.loggers = Loggers(script, self.observer.add_record, self.name)
+
+    def become_child(self, module: Any) -> None:
+        """Programs ask multiprocessing whether they are the main process, to do some things only once."""
+        process = module.current_process()
+        process.name, process._identity = self.name, (self.number,)
+        module._parent_process = module._ParentProcess("MainProcess", os.getppid(), os.pipe()[0])
 
     def prepare(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
         self.tasks += 1
@@ -84,7 +98,7 @@ class Process:
             self.worker.process.retire("it has run max_tasks_per_child tasks")
         if not self.is_initialized:
             notes["started"] = [str(os.getpid())]
-            inherit(setup.settings)
+            sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
         changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
         if changed and setup.variables is not None:
             self.apply(unpack(setup.variables, notes)[-1], changed)
@@ -137,20 +151,6 @@ def initialize(function: Any, *args: Any) -> None:
         tempfile.tempdir = usual
 
 
-def inherit(settings: Dict[str, Any]) -> None:
-    """Gives this interpreter the settings of the caller's."""
-    import logging
-
-    sys.setrecursionlimit(max(sys.getrecursionlimit(), settings["recursion_limit"]))
-    if "log_handler" in settings:
-        options = dict(settings["log_handler"])
-        logging.basicConfig(stream=getattr(sys, options.pop("stream")), **options)
-    if settings["log_level"] != logging.WARNING or isinstance(logging.root.level, _logs.DefaultLevel):
-        logging.root.setLevel(settings["log_level"])
-    if logging.lastResort is not None:
-        logging.lastResort.setLevel(logging.WARNING)
-
-
 def unpack(parcel: Parcel, notes: Dict[str, List[str]]) -> List[Any]:
     values = load(parcel, is_worker=True)
     for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
@@ -166,6 +166,7 @@ class Batch:
         self.process, self.worker, self.request = process, process.worker, request
         self.values: List[Any] = []
         self.notes: Dict[str, Any] = {}
+        self.chunk: List[Any] = []  # the values in the parcel of the Parts
         self.size = 0  # of the values, in bytes
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
@@ -188,6 +189,7 @@ class Batch:
         """Returns how long the calls have taken, without what only the first call of a process needs."""
         request, values, function = self.request, self.values, None
         try:
+            self.process.loggers.apply(request.loggers)
             self.process.prepare(request.setup, self.notes)
             if request.function is not None:
                 function = unpack(request.function, self.notes)[0]
@@ -206,12 +208,32 @@ class Batch:
         seconds = time.monotonic() - began
         if generators is not None:
             self.notes["streams"] = generators.used(self.worker.pack)
+        is_cut = request.seconds is None and len(values) < len(request.calls)  # the rest gets new copies
+        if (request.checks or is_cut) and self.has_changed(function):
+            self.notes["changed"] = "" if is_cut else ", or set chunksize"
         return seconds
+
+    def has_changed(self, function: Any) -> bool:
+        """Reports whether the calls have changed the function, or objects that they share."""
+        request = self.request
+        try:
+            new = load(request.calls[0].chunk, is_worker=True)[:-1] if self.chunk else []
+            used = self.chunk[:-1]
+            if request.function is not None and not request.fresh:
+                new, used = [*new, *load(request.function, is_worker=True)], [*used, function]
+            first, second = by_value.dump(new), by_value.dump(used)
+        except Exception:
+            return True  # they could be pickled before
+        return first.segments != second.segments or list(map(crc32, first.buffers)) != list(map(crc32, second.buffers))
 
     def run_call(self, function: Any, arguments: Any) -> Any:
         request = self.request
         try:
-            if type(arguments) is not tuple:
+            if type(arguments) is Part:
+                if arguments.position == 0 or not self.chunk:
+                    self.chunk = unpack(arguments.chunk, self.notes)
+                arguments = self.chunk[-1][arguments.position]
+            elif type(arguments) is not tuple:
                 arguments = unpack(arguments, self.notes)
             if request.function is None:
                 function, *arguments = arguments

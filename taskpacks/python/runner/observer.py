@@ -9,6 +9,8 @@ import sys
 import types
 from typing import Any, Callable, List, Tuple
 
+from pytasks._executor.records import RECORD
+
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
 
 
@@ -33,7 +35,7 @@ class Observer:
                 pass  # the call has closed or replaced it
         self.is_on = False
         output = [(fd, bytes(data)) for fd, data in self.output]
-        if self.size > MAX_OUTPUT:
+        if self.size >= MAX_OUTPUT:
             output.append((2, b"\npytasks: the output of a task is cut off after %d MiB\n" % (MAX_OUTPUT >> 20)))
         return output
 
@@ -46,6 +48,12 @@ class Observer:
                 self.output[-1][1].extend(bytes(data)[:min(count, MAX_OUTPUT - self.size)])
             self.size += count
         return count
+
+    def add_record(self, data: bytes) -> None:
+        if self.is_on:
+            if self.size < MAX_OUTPUT:
+                self.output.append((RECORD, bytearray(data)))
+            self.size += len(data)
 
 
 class Generators:

@@ -106,7 +106,8 @@ def roots_of(script: str) -> List[str]:
     """Returns the folders of this machine whose modules a worker has in one folder. script is the path in there."""
     from ._program.project import is_own
 
-    first, others = [], []
+    first: List[str] = []
+    others: List[str] = []
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__dict__", {}).get("__file__")
         if isinstance(file, str) and is_own(file):

@@ -12,6 +12,8 @@ from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 from .. import _runtime
 from .._differences import Differences
 from .._failures import TaskFailed, failure_of
+from .._lost import log
+from . import records
 from .envelope import Answer, Failure, unseal
 from .pickling import Incompatible, Parcel, differences, load
 
@@ -90,6 +92,12 @@ class Reader:
                 warnings.warn(difference + ": its objects may be read wrongly, and results may differ", RuntimeWarning)
         for message in self.differences.messages(notes["files"], name) if "files" in notes else ():
             warnings.warn(message, RuntimeWarning)
+        if "changed" in notes and self.is_new(("changed", name)):
+            warnings.warn(
+                "the calls of %s change an object that they share, such as a random generator, so the results depend on"
+                " how they are divided into chunks, and may differ from those of a local pool: give each call an object"
+                " or a seed of its own%s" % (name, notes["changed"]), RuntimeWarning
+            )
         self.workers += "started" in notes
         if "started" in notes and self.workers > 1 and self.needs_one_worker() and self.is_new("worker"):
             warnings.warn(
@@ -138,8 +146,14 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
 
 
 def show(output: List[Tuple[int, bytes]]) -> None:
-    """Prints what the calls have printed."""
+    """Prints what the calls have printed, and logs what they have logged."""
     for fd, data in output:
+        if fd == records.RECORD:
+            try:
+                records.handle(data)
+            except Exception:
+                log.exception("a handler or filter of logging has raised an exception")
+            continue
         stream = sys.stdout if fd == 1 else sys.stderr
         try:
             try:

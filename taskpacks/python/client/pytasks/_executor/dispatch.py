@@ -20,7 +20,7 @@ from .. import _cancel, _queue, _runtime, _waits
 from .._failures import ClusterError
 from .._future import FINAL, TaskFuture
 from .._lost import Loss, log
-from . import answers, capacity, display
+from . import answers, capacity, display, records
 from .envelope import Answer, Request, seal, unseal
 from .jobs import LONGEST, Call, Calls, unsent
 from .store import Store, Upload
@@ -56,6 +56,7 @@ class Dispatcher:
         self.reader = reader
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
         self.streak = 0
+        self.loggers: Dict[str, Any] = {}  # as they were when the thread started
         self.wait_at_exit = True
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
@@ -72,6 +73,7 @@ class Dispatcher:
                 self.jobs.append(job)
             error = self.broken or (CancelledError() if job.is_cancelled else None)
             if error is None and self.thread is None:
+                self.loggers = records.loggers()
                 thread = threading.Thread(target=self.run, name="pytasks executor", daemon=True)
                 thread.start()
                 self.thread = thread
@@ -192,7 +194,10 @@ class Dispatcher:
         """Returns the JSON for POST /task."""
         job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
         arguments, seconds = [call.arguments for call in calls], None if job.chunksize else LONGEST
-        request = Request(first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds)
+        checks = job.guesses_chunks and first.number == 0
+        request = Request(
+            first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks
+        )
         data = seal(request, Upload, self.store.place_once)
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())
         if len(calls) > 1:

@@ -28,8 +28,15 @@ class Setup(NamedTuple):
     max_tasks: Optional[int]
 
 
+class Part(NamedTuple):
+    """The arguments of a call whose chunk is pickled in one piece, so that its calls share objects."""
+
+    chunk: Parcel  # the objects that several calls have, then a list with the arguments of each call
+    position: int
+
+
 class Request(NamedTuple):
-    """The calls of one task. Each is a tuple of atoms or a Parcel, with the arguments."""
+    """The calls of one task. Each is a tuple of atoms, a Parcel or a Part, with the arguments."""
 
     setup: Setup
     function: Optional[Parcel]  # None if it is the first value of each call
@@ -37,6 +44,8 @@ class Request(NamedTuple):
     keywords: Tuple[str, ...]  # the names of the last arguments
     fresh: bool  # each call gets a new copy of the function, which may be an object with state
     seconds: Optional[float]  # after this time, the worker starts no more calls
+    loggers: Dict[str, Any]  # see records.loggers
+    checks: bool  # the caller wants to know whether the calls change the function, or objects that they share
 
 
 class Failure(NamedTuple):
@@ -53,7 +62,7 @@ class Answer(NamedTuple):
 
     values: List[Any]  # an atom, a Parcel or a Failure for each of the first calls
     seconds: float  # how long they took
-    output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor
+    output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor, or records.RECORD
     notes: Dict[str, Any]  # how they may differ from local calls, by kind
 
 

@@ -36,8 +36,8 @@ class Code(NamedTuple):
 class Call(NamedTuple):
     number: int  # its place in the job
     code: Code
-    arguments: Any  # a tuple of atoms, or a Parcel
-    preview: str = ""  # only for a Parcel
+    arguments: Any  # a tuple of atoms, a Parcel or a Part
+    preview: str = ""  # not for a tuple
     size: int = 64  # bytes
     files: int = 0
 
@@ -62,6 +62,7 @@ class Calls:
     function: Optional[Parcel] = None
     keywords: Tuple[str, ...] = ()
     fresh = False
+    guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
 
     def __init__(self, name: str, deliver: Deliver, chunksize: Optional[int]) -> None:
         """deliver(start, values, errors) gets the outcome of each call once. values[i] belongs to the call number
@@ -105,8 +106,12 @@ class Calls:
         count, waiting = self.next_size(slots), self.waiting
         first, self.paused_at = waiting.popleft(), 0.0
         calls, size, files = [first], first.size, first.files
-        while waiting and len(calls) < count and size < MAX_BYTES and files < MAX_FILES:
+        while waiting and len(calls) < count:
             call = waiting[0]
+            if self.chunksize and call.number % self.chunksize == 0:
+                break
+            if (size >= MAX_BYTES or files >= MAX_FILES) and (not self.chunksize or type(call.arguments) is Parcel):
+                break
             if call.number != first.number + len(calls) or call.code is not first.code:
                 break
             calls.append(waiting.popleft())

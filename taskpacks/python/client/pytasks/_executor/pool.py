@@ -12,10 +12,11 @@ import warnings
 import weakref
 from typing import Any, Callable, Iterable, Iterator, List, Mapping, NoReturn, Optional, Set, Tuple, TypeVar
 
+from . import sharing
 from .display import name_of
 from .pool_feeder import STABLE, Feeder
 from .pool_results import AsyncResult, Callback, IMapIterator, MapResult, encoding_error, standard_error
-from .session import Session
+from .session import Job, Session
 
 T = TypeVar("T")
 Arguments = Iterator[Tuple[Any, ...]]
@@ -223,7 +224,7 @@ class Pool:
         job, error = None, None
         self._add(result)
         try:
-            job = self._session.job(func, result._deliver, chunksize)
+            job = self._job_for(func, iterable, chunksize, result)
             job.add(arguments(iterable), stable=type(iterable) in STABLE)
         except BaseException as err:
             error = err
@@ -231,6 +232,20 @@ class Pool:
         if error is not None and not isinstance(error, Exception):
             raise error
         return result
+
+    def _job_for(self, func: Callable[..., Any], iterable: Any, chunksize: Optional[int], result: MapResult) -> Job:
+        """If calls share an object that they may change, their results depend on the chunks. Then these are the ones of
+        multiprocessing, as far as the number of processes is known."""
+        session = self._session
+        # Other iterables may be readable only once.
+        shared = sharing.shared_by(zip(iterable)) if chunksize is None and type(iterable) in (list, tuple) else []
+        if chunksize is not None or not len(iterable) or not shared and not sharing.has_state(func):
+            return session.job(func, result._deliver, chunksize)
+        size = 1 if session.never_chunks else -(-len(iterable) // (4 * session.slots()))
+        job = session.job(func, result._deliver, size)
+        if session.never_chunks or session.dispatcher.max_workers is None:
+            job.guesses_chunks, job.shared = True, shared
+        return job
 
     def _imap(self, func: Callable[[Any], Any], iterable: Any, chunksize: Optional[int], ordered: bool) -> Any:
         self._check_running()

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
 import operator
 import os
 import time
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Sequence, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Tuple
 
 from .. import _options, _runtime
 from .._cluster import cluster
 from .._failures import ClusterError
-from . import capacity, dispatch, display
+from . import by_value, capacity, dispatch, display, sharing
 from .answers import Reader, Wrap
 from .code import CodeTracker
-from .envelope import weigh
+from .envelope import MAX_FILES, Part, weigh
 from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
 from .pickling import Inspect, Pickled, is_atom
 from .store import Store
@@ -188,6 +189,7 @@ class Job(Calls):
         self.session, self.cost = session, session.costs.setdefault(self.name, self.cost)
         self.cost.jobs += 1
         self.code: Any = None
+        self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
             pickled = session.dump([fn])
@@ -202,16 +204,18 @@ class Job(Calls):
         between the items, so that an object that comes again has not changed."""
         ready: List[Call] = []
         unchanged: Optional[Dict[Any, Any]] = {} if stable else None
-        began, self.is_growing = time.monotonic(), True
+        began, self.is_growing, is_joined = time.monotonic(), True, (self.chunksize or 1) > 1 or bool(self.shared)
         try:
-            for item in items:
-                self.count += 1
-                try:
-                    ready.append(self.prepare(self.count - 1, item, unchanged))
-                except Exception as err:
-                    self.deliver(self.count - 1, [None], {0: err})
-                if self.chunksize and self.count % self.chunksize:
-                    continue
+            for group in groups(items, self.chunksize or 1) if is_joined else zip(items):
+                calls = self.prepare_chunk(group, unchanged) if is_joined else []
+                ready += calls
+                self.count += len(calls)
+                for item in () if calls else group:
+                    self.count += 1
+                    try:
+                        ready.append(self.prepare(self.count - 1, item, unchanged))
+                    except Exception as err:
+                        self.deliver(self.count - 1, [None], {0: err})
                 # The next item of a generator may take any time, and this one must not wait for it.
                 if not stable or len(ready) >= BATCH or time.monotonic() - began > SLOW_ITEMS:
                     ready, calls, began = [], ready, time.monotonic()
@@ -220,6 +224,23 @@ class Job(Calls):
             self.is_growing = False
             if ready or self.waiting:  # also ends a pause
                 self.session.dispatcher.add(self, ready)
+
+    def prepare_chunk(self, items: Sequence[Tuple[Any, ...]], unchanged: Optional[Dict[Any, Any]]) -> List[Call]:
+        """Pickles the calls of a chunk in one piece, as a local pool does. Returns none if each must go by itself."""
+        if self.error is not None or all(map(is_atom, itertools.chain.from_iterable(items))):
+            return []
+        try:
+            shared = sharing.shared_by(items) or (self.shared if self.count == 0 else [])
+            pickled = by_value.dump([*shared, items], shared, self.session.store.inspect)
+            if len(pickled.files) > MAX_FILES:
+                return []
+            if not self.session.tracker.knows(pickled.named):
+                self.code = self.session.code_for(pickled.named)
+            parcel = self.session.store.parcel(pickled, unchanged=unchanged)
+        except Exception:
+            return []  # prepare finds the calls that cannot be sent, and says why
+        preview = display.preview_arguments(items[0])
+        return [Call(self.count + index, self.code, Part(parcel, index), preview) for index in range(len(items))]
 
     def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:
         if self.error is not None:
@@ -240,3 +261,9 @@ class Job(Calls):
         """Drops the calls that have not been sent. They get a CancelledError."""
         self.is_cancelled = True
         self.session.dispatcher.drop(CancelledError(), self)
+
+
+def groups(items: Iterable[Any], size: int) -> Iterator[Tuple[Any, ...]]:
+    rest = iter(items)
+    while group := tuple(itertools.islice(rest, size)):
+        yield group

@@ -1,0 +1,66 @@
+"""Finds the objects that several calls of a map have in common, and that a call may change.
+
+A local pool pickles a chunk in one piece. So its calls share one copy of such an object, and the results depend on
+where chunks begin."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import types
+from typing import Any, Dict, Iterable, Iterator, List
+
+from .._files import File
+from .pickling import ATOMS, MAX_APART
+
+DEPTH = 3  # how far below an argument it looks
+WIDTH = 20  # at so many items of each container
+SAMPLE = 256  # and at so many calls
+FIXED = (str, bytes, range, frozenset, type, types.ModuleType, File)
+
+
+def changeable(value: Any, depth: int = DEPTH) -> Iterator[Any]:
+    """Yields the objects in a value that a call may change."""
+    cls: Any = type(value)
+    if cls in ATOMS or isinstance(value, FIXED):
+        return
+    parts: Iterable[Any]
+    if isinstance(value, types.FunctionType):
+        parts = contents(value) if "<" in value.__qualname__ else ()  # the others travel by name
+    elif cls in (types.MethodType, types.BuiltinMethodType):
+        parts = [value.__self__]
+    elif cls is functools.partial:
+        parts = [value.func, *value.args, *value.keywords.values()]
+    elif isinstance(value, tuple):
+        parts = value
+    else:
+        if cls.__hash__ in (None, object.__hash__):  # a class that hashes its content promises that it stays
+            yield value
+        parts = value.values() if cls is dict else value if cls is list else getattr(value, "__dict__", {}).values()
+    for part in itertools.islice(parts, WIDTH) if depth else ():
+        if type(part) not in ATOMS:
+            yield from changeable(part, depth - 1)
+
+
+def contents(function: types.FunctionType) -> Iterator[Any]:
+    yield from function.__defaults__ or ()
+    for cell in function.__closure__ or ():
+        try:
+            yield cell.cell_contents
+        except ValueError:
+            pass  # the variable has no value yet
+
+
+def has_state(function: Any) -> bool:
+    return any(True for _ in changeable(function))
+
+
+def shared_by(calls: Iterable[Iterable[Any]]) -> List[Any]:
+    """Returns some of the changeable objects that are among the arguments of more than one call."""
+    seen: Dict[int, Any] = {}
+    shared: Dict[int, Any] = {}
+    for arguments in itertools.islice(calls, SAMPLE):
+        found = {id(obj): obj for argument in arguments for obj in changeable(argument)}
+        shared.update({key: obj for key, obj in found.items() if key in seen})
+        seen.update(found)
+    return list(shared.values())[:MAX_APART]
