@@ -81,3 +81,29 @@ func TestItemAsArgs(t *testing.T) {
 		}
 	}
 }
+
+func TestPartsInherit(t *testing.T) {
+	tag := func(value, depth string) string {
+		return `{"$pytasks":"k","value":` + value + `,"parts":{"a":1}` + depth + `}`
+	}
+	whole := []byte(`{"$pytasks":"note","value":` + tag(`[{"x":[1],"parts":2},3]`, "") + `}`)
+	check := func(got []byte, err error, want string) {
+		t.Helper()
+		if err != nil || string(got) != want {
+			t.Errorf("got %s, %v, want %s", got, err, want)
+		}
+	}
+	got, err := FindIn(whole, "/0/x", true)
+	check(got, err, tag("[1]", `,"depth":2`))
+	got, err = FindIn(got, "/0", true)
+	check(got, err, tag("1", `,"depth":3`))
+	items, err := ItemsIn(whole, 2, true)
+	if len(items) != 2 {
+		t.Fatalf("got %q, %v", items, err)
+	}
+	check(items[1], err, tag("3", `,"depth":1`))
+	got, err = AsArgs(items[0], true)
+	check(got, err, `{"x":`+tag("[1]", `,"depth":2`)+`,"parts":`+tag("2", `,"depth":2`)+`}`)
+	got, err = FindIn([]byte(`{"$pytasks":"k","value":{"parts":[1]}}`), "/parts", true)
+	check(got, err, "[1]")
+}

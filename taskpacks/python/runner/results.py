@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 MAX_RESULT = 64 << 20  # if the node does not say, in bytes
 PATH_TAG = '{"%s":"path","value":' % TAG
 SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file
+FEW_PARTS = 16 << 10  # up to this much JSON, a tag around each tuple of a step's result takes no time
+MANY_PARTS = 4 << 20  # beyond it, only the whole result has an original, because one for each part takes seconds
 
 
 class Results:
@@ -48,7 +50,8 @@ class Results:
         except RecursionError:
             raise ResultError("the result cannot be written as JSON: it has too many levels") from None
         if self.messages and self.request.get("tags"):
-            noted = wrap("note", text, ',"messages":' + to_json(self.messages))
+            plain = "" if converted.has_tags(text) else ',"plain":true'
+            noted = wrap("note", text, ',"messages":' + to_json(self.messages) + plain)
             if len(noted) <= self.room:
                 text, self.messages = noted, []
         self.room -= len(text) + 1
@@ -96,30 +99,51 @@ class Results:
         """Yields the forms of a value that is converted to JSON, the most useful one first."""
         text = "" if is_huge(value, self.limit) else self.text_of(value)
         files = self.files
-        lost = not_json(value, only_losses=True)
+        lost = not_json(value, only_losses=True, is_tree=bool(text))
         if lost and not self.has_warned:
             self.has_warned = True
             self.messages.append(
                 "the result of %s has %s, which is converted to JSON. To keep it, use @task(exact=True)."
                 % (self.request["task"], lost)
             )
-        if text and len(text) <= self.limit + 5 * text.count("Infinity"):  # it becomes null if need be
-            if self.request.get("step") and (not_json(value) or converted.has_many_floats(text)):
-                yield self.text_of(self.with_originals(value))
-            text, self.files = converted.escape(text), files
-            if self.request.get("step") and lost:
-                yield self.beside(converted.tag_floats(text), "exact", self.original(value, SMALL_ITEM), files)
-            if self.request.get("step") or not converted.has_many_floats(text):
+        if is_not_finite(value):
+            yield self.text_of(self.original(value, SMALL_ITEM))  # the text has no sign for NaN
+        if text and (len(text) <= self.limit or len(text) <= self.limit + 5 * text.count("Infinity")):  # or null
+            text, is_step = converted.escape(text), self.request.get("step")
+            differs = is_step and bool(lost or not_json(value, is_tree=len(text) > FEW_PARTS))
+            if differs:
+                yield from self.step_forms(value, text, files)
+            elif is_step or not converted.has_many_floats(text):
+                if is_step and converted.has_many_floats(text):
+                    yield self.text_of(self.with_originals(value))
                 self.files = files
                 yield converted.tag_floats(text)
             if converted.has_floats(text):
                 tree = self.original(convert(value), SMALL_ITEM)
-                yield self.beside(converted.null_floats(text), "json", tree, files, ',"lossy":true')
+                more = ',"lossy":true,"lost":true' if differs else ',"lossy":true'
+                yield self.beside(converted.null_floats(text), "json", tree, files, more)
         tree = self.original(value, self.inline() // 2)
         if tree is None:
             self.text_of(value)  # says what is wrong if the value is not JSON either
             tree = self.original(convert(value), self.inline() // 2)
         yield wrap("converted", self.text_of(tree)) if tree is not None else self.text_of(value)
+
+    def step_forms(self, value: Any, text: str, files: ResultFiles) -> Iterator[str]:
+        """Yields the forms of a step's result that differs from its JSON, which is text. Each lets the next step have
+        the original, or know that it has not."""
+        tagged, has_many_floats = converted.tag_floats(text), converted.has_many_floats(text)
+        plain = not converted.has_tags(tagged)
+        levels = converted.tuple_levels(value) if len(text) > FEW_PARTS and not has_many_floats else None
+        if levels is not None:
+            yield wrap("converted", tagged, ',"parts":' + to_json({"tuples": levels, "plain": plain}))
+        if len(text) <= MANY_PARTS or has_many_floats:
+            yield self.text_of(self.with_originals(value))
+        parts = ',"parts":' + to_json({"lost": True, "plain": plain})
+        tree = self.original(value, SMALL_ITEM)
+        if tree is not None:
+            yield self.beside(tagged, "exact", tree, files, parts)
+        self.files = files
+        yield wrap("converted", tagged, parts)
 
     def with_originals(self, value: Any) -> Any:
         """Returns the tree of a converted value in which each converted part also has its exact form. The next step of
@@ -142,7 +166,7 @@ class Results:
         if type(value) is list or type(value) is dict and set(map(type, value)) <= {str}:
             return tree
         exact = self.original(value, self.inline())
-        return tree if exact is None else {TAG: "converted", "value": tree, "exact": exact}
+        return {TAG: "converted", "value": tree, **({"lost": True} if exact is None else {"exact": exact})}
 
     def has_many_floats(self, items: list[Any]) -> bool:
         """Reports whether the tags for a list of scalars would take much of the room that the next step has for all of

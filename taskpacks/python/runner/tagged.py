@@ -7,13 +7,14 @@ from typing import Any, Callable, Dict, List, Optional, Set
 
 from pytasks._exact import DecodeError, decode
 from pytasks._passing.annotations import read_annotation
-from pytasks._passing.converted import SCALARS
-from pytasks._passing.received import as_json, exact_tree, kind_of
+from pytasks._passing.converted import SCALARS, TAG
+from pytasks._passing.received import about_parts, as_json, exact_tree, is_plain, kind_of, tuples_in
 
 from .declared import DeclaredReader, is_null
 from .errors import ArgumentError
 
 LOSSLESS = {"converted", "document", "escaped", "float", "int", "note", "numbers", "scalar", "scope", "shared", "str"}
+LOST = "$lost"  # among the kinds of a tree if a step has converted a part, and the original is not there
 
 
 class TaggedParameter:
@@ -46,6 +47,11 @@ class TaggedParameter:
         if not kinds:
             return self.from_json(tree) if self.from_json else tree
         if self.is_declared or self.is_exact:
+            if LOST in kinds:
+                messages.append(
+                    "%s comes from JSON, and may differ from what the earlier step has returned: that is too large"
+                    " or has no exact form. Use @task(exact=True) for that step." % self.title
+                )
             known = len(messages)
             value = self.decode(tree, messages)
             if self.takes_none and not self.adopt.matches(value) and is_null(value, self.kind):
@@ -82,6 +88,13 @@ def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
     """Adds the kinds of all tags in a tree to found, and returns that."""
     if kind_of(tree) is not None:
         found.add(str(kind_of(tree)))
+    if kind_of(tree) == "converted":
+        if "exact" not in tree and (tree.get("lost") or about_parts(tree).get("lost")):
+            found.add(LOST)
+        if tuples_in(tree):
+            found.add("tuple")
+        if is_plain(tree):
+            return kinds_in(tree.get("exact"), found)
     if kind_of(tree) == "escaped":
         tree = tree["value"]
     for inner in tree.values() if type(tree) is dict else tree if type(tree) is list else ():
@@ -92,8 +105,11 @@ def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
 
 def items_in(tree: Any) -> List[Any]:
     """Returns the trees of the items of a list that is inside tags."""
+    heir = None
     while kind_of(tree) is not None and "as" not in tree:
+        if "parts" in tree:
+            heir = {TAG: tree[TAG], "value": None, "parts": tree["parts"], "depth": tree.get("depth", 0) + 1}
         tree = tree["value"]
     if type(tree) is not list:
         raise ArgumentError("the values for *args are too large together: pass them as one list")
-    return tree
+    return [{**heir, "value": inner} for inner in tree] if heir else tree

@@ -8,7 +8,7 @@ import unittest
 import unittest.mock
 
 import numpy as np
-from lab.main import echo, exact_range, exact_stream, repeat, size, texts, total
+from lab.main import echo, exact_range, exact_stream, last, loose, repeat, rows, show, size, texts, total
 from science.main import double, fill, pick
 from support import Case, rest, run
 
@@ -87,6 +87,27 @@ class LargeTest(Case):
             picked = [pick.submit(5, fill.submit(count, 0.5)) for count in (MANY // 10, MANY)]
             passed = pick.submit(5, double.submit(np.arange(MANY)))
         self.assertEqual([step.result() for step in (shared, *picked, passed)], [[1, 2], 0.5, 0.5, 10])
+
+    def test_tuples_of_a_step_need_no_tag_each(self):
+        with workflow("tuples"):
+            made = rows.submit(100_000, "tuples")  # fits only without them
+            whole, part, inner = last.submit(made), echo.submit(made[7]), echo.submit(made[7][1])
+            converted = loose.submit(made[7])
+            each = echo.map(rows.submit(1500, "tuples"))
+        self.assertEqual(whole.result(), "(99999, [99999])")
+        self.assertEqual([part.result(), inner.result()], [(7, [7]), [7]])
+        self.assertTrue(each.result() == rows(1500, "tuples"))
+        with self.warns("argument value of lab.main.loose is converted", "result of lab.main.rows has a tuple"):
+            self.assertEqual(converted.result(), "[7, [7]]")
+            self.assertTrue(made.result() == [[n, [n]] for n in range(100_000)])
+
+    def test_step_whose_originals_do_not_fit_beside_its_parts(self):
+        with workflow("originals"):
+            made = rows.submit(30_000, "refunds")
+            whole, part = last.submit(made), show.submit(entry=made[7])
+        self.assertEqual(whole.result(), "Refund(cents=29999)")
+        with self.warns("argument entry of lab.main.show comes from JSON"):
+            part.result()
 
     def test_steps_with_many_infinities_fit_into_the_arguments(self):
         with workflow("infinities"):

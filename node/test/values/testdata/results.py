@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import datetime
+import math
 import unittest
 from decimal import Decimal
 
@@ -22,6 +23,11 @@ class ResultsTest(Case):
         self.same(future.info()["result"], SAMPLES["floats"])
         self.same(cluster.task(future.id).result(), SAMPLES["floats"])
         self.assertEqual(rest("/task/" + future.id)["result"], {"low": None, "text": "NaN", "list": [None]})
+
+    def test_nan_keeps_its_sign(self):
+        for value in cluster.lab.main.negative_nan.remote(), echo.remote(-math.nan):
+            self.assertEqual((math.isnan(value), math.copysign(1, value)), (True, -1))
+        self.assertEqual(cluster.lab.main.sign.remote(-math.nan), -1)
 
     def test_conversion_warns_once(self):
         with self.warns("result of lab.main.sample has a tuple, .* @task\\(exact=True\\)"):

@@ -5,6 +5,7 @@ import dataclasses
 import datetime
 import enum
 import functools
+import math
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
@@ -200,3 +201,23 @@ def append(first, *others):
 @task
 def read(file: File):
     return file.read_text()
+
+
+@task
+def rows(count: int, kind: str):
+    return [(n, [n]) if kind == "tuples" else Refund(n) for n in range(count)]
+
+
+@task
+def last(items: list):
+    return repr(items[-1])
+
+
+@task
+def negative_nan():
+    return -(INF - INF) if math.copysign(1, INF - INF) > 0 else INF - INF
+
+
+@task
+def sign(number: float):
+    return math.copysign(1, number)

@@ -128,6 +128,25 @@ def write_tuple(writer: Writer, value: tuple[Any, ...]) -> Tag:
     return tag("tuple", writer.write_list(list(value)))
 
 
+def read_tuples(reader: Reader, made: Tag) -> Any:
+    """Reads JSON in which all lists at some levels stand for tuples."""
+    levels = {expect(level, int) for level in made["levels"]}
+    last = max(levels, default=-1)
+
+    def restore(value: Any, depth: int) -> Any:
+        if depth > last or type(value) not in (list, dict):
+            return value
+        if type(value) is dict:
+            return {key: restore(inner, depth + 1) for key, inner in value.items()}
+        if depth + 1 == last:
+            value = [tuple(inner) if type(inner) is list else inner for inner in value]
+        elif depth < last:
+            value = [restore(inner, depth + 1) for inner in value]
+        return tuple(value) if depth in levels else value
+
+    return restore(made["value"] if made.get("plain") else reader.read(made["value"]), 0)
+
+
 def write_set(writer: Writer, value: set[Any] | frozenset[Any]) -> Tag:
     try:
         items = sorted(value)  # so that equal sets give equal JSON
@@ -195,4 +214,5 @@ READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "slice": lambda reader, made: slice(*reader.items(made["value"])),
     "str": read_str,
     "tuple": lambda reader, made: tuple(reader.items(made["value"])),
+    "tuples": read_tuples,
 }

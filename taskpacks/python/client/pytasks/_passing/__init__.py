@@ -5,7 +5,9 @@ and adds two kinds of tags:
 
 - "converted" belongs to a task that is not exact. Callers and parameters without a type get its value as JSON, but with
   NaN and infinity. A declared parameter gets the value itself, which is in "exact" if "value" lacks something. "json"
-  replaces "value" for Python if that has null for NaN.
+  replaces "value" for Python if that has null for NaN. A large result of a step has "parts" instead of a tag around
+  each part, and the cluster copies that to the parts that it takes out, with their "depth". It has the levels with
+  "tuples", or says that the originals are "lost", and whether the value is "plain": without further tags.
 - "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is
   from Python. Arguments with the same number in "object" are one object.
 

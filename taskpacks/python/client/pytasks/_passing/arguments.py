@@ -163,7 +163,8 @@ class Writer:
         if not annotation.is_declared:
             text = self.as_json(value, max_text)
             if self.parameters.reads_tags:
-                self.warn(not_json(value, only_losses=True), "Give the parameter a type, or use @task(exact=True)")
+                lost = not_json(value, only_losses=True, is_tree=not converted.has_tags(text))
+                self.warn(lost, "Give the parameter a type, or use @task(exact=True)")
             return text
         if annotation.converts_arrays and hasattr(value, "dtype") and not isinstance(value, (float, str)):
             return self.as_json(value, max_text)
@@ -220,12 +221,12 @@ class Writer:
             raise JSONError(str(self.renamed(err)) + self.advice_for(value)) from None
         if (len(text) > max_text or converted.has_many_floats(text)) and self.takes_tags():
             return self.tagged(convert(value), max_text)
-        if '{"%s":' % converted.TAG in text and self.nodes.takes_tags():
+        if converted.has_tags(text) and self.nodes.takes_tags():
             text = escape(text)
         if not has_floats(text):
             return text
         if self.takes_tags():
-            return tag_floats(text)
+            return self.tagged(value, max_text) if type(value) is float else tag_floats(text)  # JSON has no -nan
         if not isinstance(value, float) or self.parameters.annotations.get(self.name) != read_annotation("float"):
             self.warn("NaN or infinity", "It arrives as null, unless the task is in Python and all nodes are upgraded")
         return null_floats(text)

@@ -27,6 +27,7 @@ TEXTS = frozenset((str,))
 FEW = 100  # parts of a small value
 SMALL_TEXT = 2 << 10  # a shorter text is never worth a file
 SAMPLE = 200  # items from which is_huge estimates
+MAX_LEVEL = 32  # of tuple_levels; its answer must be short, because each part of a result gets a copy
 SHARED = "a list or dict that occurs twice"
 KEYS = "a dict whose keys are not all strings"
 # The kinds of numpy's scalars that become an equal number, boolean or string.
@@ -39,34 +40,80 @@ def passes_through(cls: type) -> bool:
     return any(base.__name__ in names and base.__module__.partition(".")[0] == "pytasks" for base in cls.__mro__)
 
 
-def not_json(value: Any, only_losses: bool = False) -> str:
+def not_json(value: Any, only_losses: bool = False, is_tree: bool = False) -> str:
     """Describes a part of a value that JSON lacks, such as "a tuple", or returns "". NaN and infinity do not count.
-    only_losses leaves out what still compares equal after a conversion, and behaves much the same.
+    only_losses leaves out what still compares equal after a conversion, and behaves much the same. is_tree says
+    that the value does not contain itself, and that parts which occur twice do not count.
 
     It looks at one level of the value at a time, so that the loops run in C."""
-    level, found = [value], ""
+    level = [value]
     seen: set[int] = set()
     while level:
         types = set(map(type, level))
         if types <= SCALARS:
             break
         if not types <= PLAIN:
-            for inner in dict(zip(map(type, level), level)).values():
-                cls = type(inner)
-                if cls not in PLAIN and not passes_through(cls) and not (only_losses and is_numpy_scalar(inner)):
+            for cls in dict.fromkeys(map(type, level)) if len(types) > 1 else types:
+                if cls in PLAIN or passes_through(cls):
+                    continue
+                if not (only_losses and is_numpy_scalar(next(inner for inner in level if type(inner) is cls))):
                     return "%s %s" % ("an" if re.match("[AEIOUaeiou]|nd", cls.__name__) else "a", cls.__name__)
-        containers = [inner for inner in level if type(inner) is list or type(inner) is dict]
-        by_id = dict(zip(map(id, containers), containers))
-        if len(by_id) < len(containers) or not seen.isdisjoint(by_id):
-            found = "" if only_losses else SHARED
-            containers = [inner for key, inner in by_id.items() if key not in seen]
-        seen.update(by_id)
-        dicts = [inner for inner in containers if type(inner) is dict] if dict in types else []
-        if not set(map(type, chain.from_iterable(dicts))) <= {str}:
+        lists, dicts = of_type(list, level, types), of_type(dict, level, types)
+        if not is_tree:
+            before = len(seen)
+            seen.update(map(id, lists), map(id, dicts))
+            if len(seen) - before < len(lists) + len(dicts):
+                return not_json_with_repeats(value, only_losses)
+        if not has_text_keys(dicts):
             return KEYS
-        lists = [inner for inner in containers if type(inner) is list] if list in types else []
-        level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
-    return found
+        level = parts_of(lists, dicts)
+    return ""
+
+
+def not_json_with_repeats(value: Any, only_losses: bool) -> str:
+    """Is not_json for a value in which a list or dict occurs twice."""
+    level = [value]
+    seen: dict[int, Any] = {}
+    while level:
+        containers = {id(inner): inner for inner in level if type(inner) in (list, dict) and id(inner) not in seen}
+        seen.update(containers)
+        dicts = [inner for inner in containers.values() if type(inner) is dict]
+        found = not_json([inner for inner in level if type(inner) not in PLAIN], only_losses)
+        if found or not has_text_keys(dicts):
+            return found or KEYS
+        level = parts_of([inner for inner in containers.values() if type(inner) is list], dicts)
+    return "" if only_losses else SHARED
+
+
+def of_type(cls: type, level: list[Any], types: set[type]) -> list[Any]:
+    """Returns the items that have a type. types are those of all items."""
+    return [] if cls not in types else level if len(types) == 1 else [inner for inner in level if type(inner) is cls]
+
+
+def has_text_keys(dicts: list[Any]) -> bool:
+    return TEXTS.issuperset(map(type, chain.from_iterable(dicts)))
+
+
+def parts_of(sequences: list[Any], dicts: list[Any]) -> list[Any]:
+    if len(sequences) == 1 and not dicts and type(sequences[0]) is list:
+        return sequences[0]
+    return [*chain.from_iterable(sequences), *chain.from_iterable(map(dict.values, dicts))]
+
+
+def tuple_levels(value: Any) -> list[int] | None:
+    """Returns how deep the tuples in a value are, if JSON lacks nothing else and no level has both lists and tuples.
+    The value must not contain itself."""
+    level, found, depth = [value], [], 0
+    while True:
+        types = set(map(type, level))
+        if types <= SCALARS:
+            return found
+        dicts = of_type(dict, level, types)
+        if not types <= PLAIN | {tuple} or {list, tuple} <= types or not has_text_keys(dicts) or depth > MAX_LEVEL:
+            return None
+        if tuple in types:
+            found.append(depth)
+        level, depth = parts_of(of_type(tuple if tuple in types else list, level, types), dicts), depth + 1
 
 
 def is_small_json(value: Any) -> bool:
@@ -172,33 +219,43 @@ SAMPLER = json.JSONEncoder(separators=(",", ":"), default=simplify_sample).encod
 
 def has_floats(text: str) -> bool:
     """Reports whether a text has NaN or infinity outside of its strings."""
-    return ("NaN" in text or "Infinity" in text) and any(not match.group(1) for match in re.finditer(NOT_FINITE, text))
+    return may_have_floats(text) and any(not match.group(1) for match in re.finditer(NOT_FINITE, text))
 
 
 def null_floats(text: str) -> str:
-    if "NaN" not in text and "Infinity" not in text:
+    if not may_have_floats(text):
         return text
     return re.sub(NOT_FINITE, lambda match: match.group(1) or "null", text)
 
 
 def tag_floats(text: str) -> str:
-    if "NaN" not in text and "Infinity" not in text:
+    if not may_have_floats(text):
         return text
     return re.sub(NOT_FINITE, lambda match: match.group(1) or FLOAT_TAGS[match.group()], text)
 
 
 def has_many_floats(text: str) -> bool:
     """Reports whether tag_floats would make a text much longer."""
+    if not may_have_floats(text):
+        return False
     return (text.count("NaN") + text.count("Infinity")) * len(FLOAT_TAGS["NaN"]) > MAX_GROWTH and has_floats(text)
 
 
 def escape(text: str) -> str:
     """Marks the program's own dicts that look like tags."""
-    return str(dump(loads(text, object_hook=escape_dict))) if '{"%s":' % TAG in text else text
+    return str(dump(loads(text, object_hook=escape_dict))) if has_tags(text) else text
 
 
 def escape_dict(members: dict[str, Any]) -> dict[str, Any]:
     return {TAG: "escaped", "value": members} if next(iter(members), None) == TAG else members
+
+
+def has_tags(text: str) -> bool:
+    return "$" in text and '{"%s":' % TAG in text  # one character is much faster to find
+
+
+def may_have_floats(text: str) -> bool:
+    return "N" in text and "NaN" in text or "I" in text and "Infinity" in text
 
 
 def wrap(kind: str, text: str, more: str = "") -> str:

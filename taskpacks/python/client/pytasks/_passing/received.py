@@ -24,6 +24,24 @@ def kind_of(tree: Any) -> Any:
     return tree[TAG] if type(tree) is dict and TAG in tree and next(iter(tree)) == TAG else None
 
 
+def about_parts(tag: Any) -> dict[str, Any]:
+    """Returns what a tag says about all parts of its value."""
+    parts = tag.get("parts")
+    return parts if type(parts) is dict else {}
+
+
+def is_plain(tag: Any) -> bool:
+    """Reports whether a tag says that its value has no further tags, which saves a walk through it."""
+    return bool(tag.get("plain") or about_parts(tag).get("plain"))
+
+
+def tuples_in(tag: Any) -> list[int]:
+    """Returns the levels of a tag's value at which the lists were tuples."""
+    depth = tag.get("depth", 0)
+    levels = about_parts(tag).get("tuples", ()) if type(tag["value"]) not in SCALARS else ()
+    return [level - depth for level in levels if level >= depth]
+
+
 def each_part(tree: Any, read: Any) -> Any:
     """Returns a copy of a list or dict with read applied to the lists and dicts in it."""
     if type(tree) is list:
@@ -54,7 +72,7 @@ def as_json(tree: Any) -> Any:
     if kind is None:
         return each_part(tree, as_json)
     if kind == "converted":
-        return as_json(tree.get("json", tree["value"]))
+        return tree["value"] if is_plain(tree) else as_json(tree.get("json", tree["value"]))
     if kind == "float":
         return float(tree["text"])
     if kind == "escaped":
@@ -73,6 +91,9 @@ def as_json(tree: Any) -> Any:
 def exact_tree(tree: Any) -> Any:
     """Returns a tree with only the tags of pytasks._exact."""
     kind = kind_of(tree)
+    if kind == "converted" and "parts" in tree and "exact" not in tree and "json" not in tree:
+        inner = tree["value"] if is_plain(tree) else exact_tree(tree["value"])
+        return {TAG: "tuples", "value": inner, "levels": tuples_in(tree), "plain": is_plain(tree)}
     if kind in ("converted", "note"):
         return exact_tree(tree.get("exact", tree.get("json", tree["value"])))
     if kind == "escaped":
@@ -107,7 +128,7 @@ class Received:
             return each_part(tree, self.read)
         if kind == "note":
             self.messages += [message for message in map(str, tree.get("messages", ())) if message not in self.messages]
-            return self.read(tree["value"])
+            return tree["value"] if is_plain(tree) else self.read(tree["value"])
         if kind in ("converted", "float"):
             return as_json(tree)
         from .._exact import decode
