@@ -42,7 +42,28 @@ class RandomTest(unittest.TestCase):
         fuzz(self, random.Random(SEED), lambda rng: value(rng, 2), ROUNDS // 2)
 
 
+@dataclasses.dataclass(frozen=True)
+class Row:
+    number: int
+    other: object
+
+
 class FormatTest(unittest.TestCase):
+    def test_many_dataclasses_are_written_by_field(self):
+        common = []
+        rows = [Row(n, (n, common)) for n in range(200)]
+        self.assertIn(b'"records"', bytes(encode(rows, inline=10_000)["value"]["file"]._buffer()))
+        got = trip(rows, inline=10_000)
+        self.assertEqual(got, rows)
+        self.assertIs(got[0].other[1], got[1].other[1])
+        for sent in [rows, rows[5]], [rows[5], rows]:
+            many, one = sorted(trip(sent, inline=10_000), key=lambda part: type(part) is Row)
+            self.assertIs(many[5], one)
+        with self.assertRaisesRegex(JSONError, r"result\[200\].other\[0\] is an object"):
+            encode([*rows, Row(0, [object()])], inline=10_000)
+        vars(rows[7])["extra"] = 1
+        self.assertEqual(trip(rows, inline=10_000)[7].extra, 1)
+
     def test_plain_json_has_no_tags(self):
         sent = {"a": [1, -0.0, 10**400, None, True, "é"], "$schema": {}, "many": list(range(50)), "texts": ["x"] * 50}
         self.assertEqual(json.dumps(encode(sent)), json.dumps(sent))

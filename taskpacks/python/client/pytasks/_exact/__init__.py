@@ -17,19 +17,30 @@ if TYPE_CHECKING:
 __all__ = ["DecodeError", "decode", "encode", "plain"]
 
 
-def encode(value: object, name: str = "result", inline: int | None = INLINE) -> Any:
+def encode(
+    value: object, name: str = "result", inline: int | None = INLINE, seen: list[dict[int, object]] | None = None
+) -> Any:
     """Returns a value as a tree of lists, dicts, scalars and Files. If a part would not come back the same, it raises
     a JSONError with the path of that part, which begins with name.
 
     JSON of more than about inline bytes goes into a File, and so does binary data of a 64th of that. With None, all
-    stays in the tree. The tree and its Files use the memory of value, so send them before value changes."""
-    return write(value, name, inline, kinds.writer_for)
+    stays in the tree. The tree and its Files use the memory of value, so send them before value changes.
+
+    It adds a dict to seen: the parts whose identity it would keep, by id."""
+    return write(value, name, inline, kinds.writer_for, seen)
 
 
-def decode(tree: Any, classes: Collection[type] = (), missing: Callable[[str], object] | None = None) -> Any:
+def decode(
+    tree: Any, classes: Collection[type] = (), missing: Callable[[str], object] | None = None,
+    shared: dict[int, object] | None = None,
+) -> Any:
     """Reverses encode. It raises DecodeError for a tree that it cannot read, and passes on the errors of downloads.
 
     For a class that this program has not loaded, it takes the one with the same qualified name in classes. Without one,
     that is an error, too. But if missing is set, it is called with the name of the class, and the instance becomes a
-    dict of its fields, a tuple, or the value of an enum's member."""
-    return Reader(kinds.reader_for, classes, missing).read_all(tree)
+    dict of its fields, a tuple, or the value of an enum's member.
+
+    Trees from inside one scope have their common objects in the same dict shared."""
+    reader = Reader(kinds.reader_for, classes, missing)
+    reader.shared = shared
+    return reader.read_all(tree)

@@ -24,6 +24,7 @@ KINDS = {
     "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
     "times": "date datetime time timedelta zone",
     "classes": "attrs dataclass enum namedtuple pydantic url",
+    "records": "records",
     "arrays": "dtype masked ndarray objects scalar",
     "frames": "column frame index pandas series",
 }

@@ -153,6 +153,12 @@ class Writer:
             numbers = self.writer_for(list)(self, items)
             if numbers is not None:
                 return numbers
+        if len(items) * TAG_SIZE > self.inline and hasattr(type(items[0]), "__dataclass_fields__"):
+            from .records import write_records
+
+            records = write_records(self, items)  # with a tag for each item, the list would be in a document
+            if records is not None:
+                return records
         return self.items(items)
 
     def items(self, items: Iterable[Any]) -> list[Any]:
@@ -304,10 +310,14 @@ def walk(value: object, inline: int, writer_for: WriterFor) -> tuple[Writer, Any
     return writer, tree
 
 
-def write(value: object, name: str, inline: int | None, writer_for: WriterFor) -> Any:
+def write(
+    value: object, name: str, inline: int | None, writer_for: WriterFor, seen: list[dict[int, object]] | None = None
+) -> Any:
     """Returns the tree for a whole value."""
     try:
         writer, tree = walk(value, sys.maxsize if inline is None else inline, writer_for)
+        if seen is not None:
+            seen.append({**writer.seen, **writer.shared} if writer.shared else writer.seen)
         if writer.needs_document() and inline is not None:
             if not writer.has_placeholders:
                 return document(writer, tree)

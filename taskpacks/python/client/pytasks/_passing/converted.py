@@ -103,7 +103,8 @@ def parts_of(sequences: list[Any], dicts: list[Any]) -> list[Any]:
 def tuple_levels(value: Any) -> list[int] | None:
     """Returns how deep the tuples in a value are, if JSON lacks nothing else and no level has both lists and tuples.
     The value must not contain itself."""
-    level, found, depth = [value], [], 0
+    level, depth = [value], 0
+    found: list[int] = []
     while True:
         types = set(map(type, level))
         if types <= SCALARS:
