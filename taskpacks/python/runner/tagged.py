@@ -33,15 +33,16 @@ class TaggedParameter:
         self.kind, self.adopt = reader.read(hint)
         self.classes = reader.classes
 
-    def read_once(self, tree: Any, messages: List[str], objects: Dict[int, Any]) -> Any:
+    def read_once(self, tree: Any, messages: List[str], objects: Dict[Any, Any]) -> Any:
         """Is like read, but returns the value of an earlier argument if the caller has passed that object again."""
-        value = self.read(tree, messages)
+        is_joined = kind_of(tree) == "note" and "scope" in tree
+        value = self.read(tree, messages, objects.setdefault("scope", {}) if is_joined else None)
         if kind_of(tree) != "note" or "object" not in tree:
             return value
         first = objects.setdefault(tree["object"], value)
         return first if type(first) is type(value) and self.adopt.matches(first) else value
 
-    def read(self, tree: Any, messages: List[str]) -> Any:
+    def read(self, tree: Any, messages: List[str], shared: Optional[Dict[int, object]]) -> Any:
         """Returns the value for the function. It adds a warning to messages if that lacks something."""
         kinds = kinds_in(tree, set())
         if not kinds:
@@ -53,7 +54,7 @@ class TaggedParameter:
                     " or has no exact form. Use @task(exact=True) for that step." % self.title
                 )
             known = len(messages)
-            value = self.decode(tree, messages)
+            value = self.decode(tree, messages, shared)
             if self.takes_none and not self.adopt.matches(value) and is_null(value, self.kind):
                 return None
             try:
@@ -67,7 +68,7 @@ class TaggedParameter:
             messages.append("%s is converted to JSON. %s" % (self.title, advice))
         return as_json(tree)
 
-    def decode(self, tree: Any, messages: List[str]) -> Any:
+    def decode(self, tree: Any, messages: List[str], shared: Optional[Dict[int, object]]) -> Any:
         def lacks(name: str) -> None:
             message = "%s has an instance of %s, which the pack lacks: it gets only the data." % (self.title, name)
             if message not in messages:
@@ -76,7 +77,7 @@ class TaggedParameter:
         # A declared type can take the data of a class that only the caller has.
         missing = lacks if self.is_declared else None
         try:
-            return decode(exact_tree(tree), classes=self.classes, missing=missing)
+            return decode(exact_tree(tree), classes=self.classes, missing=missing, shared=shared)
         except DecodeError as err:
             if self.is_exact:
                 raise

@@ -29,6 +29,12 @@ class ResultsTest(Case):
             self.assertEqual((math.isnan(value), math.copysign(1, value)), (True, -1))
         self.assertEqual(cluster.lab.main.sign.remote(-math.nan), -1)
 
+    def test_object_inside_several_arguments_stays_one(self):
+        inner, append = [], cluster.lab.main.append
+        self.same(append.remote(inner, {"a": inner}, (inner, 2), inner, 3), ({"a": [1]}, ([1], 2), [1], 3))
+        with self.warns("inside several arguments of lab.main.append"):
+            self.same(append.remote(inner, [inner, *map(str, range(200_000))])[0][0], [])
+
     def test_conversion_warns_once(self):
         with self.warns("result of lab.main.sample has a tuple, .* @task\\(exact=True\\)"):
             for _ in range(2):

@@ -6,9 +6,12 @@ import json
 import math
 
 from . import _runtime
+from ._json import loads
 from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
 from ._passing.arguments import Parameters, shrink
-from ._script import _scripts as scripts, locate, settings_for
+from ._passing.converted import has_tags
+from ._passing.undecided import Guess, MustAsk, guess, warn, write_call
+from ._script import _located as located, _scripts as scripts, locate, settings_for
 from ._signature import signature as signature_of
 from ._values import encode
 
@@ -70,7 +73,8 @@ class RemoteTask:
 
     def start(self, args, kwargs):
         """Starts a task."""
-        request = self.describe(args, kwargs)
+        is_map = self.settings is not None  # it would wait for the cluster again for each call
+        request = write_call(self.type, lambda: self.describe(args, kwargs), self.cluster._queue.nodes, is_map)
         return self.cluster._submit(request, self.look_again if len(request) > 2000 else None)
 
     def look_again(self, request, err):
@@ -79,7 +83,21 @@ class RemoteTask:
 
     def current_settings(self):
         """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
-        return "" if self.task is None else settings_for(self.task, self.cluster._queue)
+        if self.task is None:
+            return ""
+        queue = self.cluster._queue
+        if queue.nodes.has_tags:
+            return settings_for(self.task, queue)
+        # settings_for remembers what it has written, so it must not depend on a guess. request leaves the settings out
+        # if need be. But what goes into the script of a notebook depends on the true answer.
+        if not getattr(located.get(self.task), "notebook", None):
+            try:
+                return Guess(True).run(lambda: settings_for(self.task, queue))
+            except MustAsk:
+                pass
+        if guess.get() is not None:
+            raise MustAsk
+        return settings_for(self.task, queue)
 
     def current_parameters(self):
         return self.parameters
@@ -103,11 +121,15 @@ class RemoteTask:
                 also = "; there is no argument %s" % ", ".join(map(repr, unknown))
             raise TypeError("%s: %s%s" % (self.type, err, also)) from None
         text = description.parameters.write(arguments, self.cluster)
-        if "null" in text and not (description.parameters.reads_tags and self.cluster._queue.nodes.has_tags):
+        if "null" in text and not (description.parameters.reads_tags and has_tags(text)):
             refuse_nan(arguments, description.signature)
         description.check(text)
         settings = self.current_settings() if self.settings is None else self.settings
-        if settings:
+        if settings and not self.task.type and not self.cluster._queue.nodes.takes_tags():
+            from ._passing.unsettled import explain
+
+            warn(lambda: explain(self.type, loads(settings), "finish the upgrade of the cluster"))
+        elif settings:
             text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
         return '{"type":%s,"args":%s%s}' % (json.dumps(self.type), text, self._suffix)
 

@@ -12,11 +12,12 @@ import time
 from urllib.parse import urlsplit
 
 from ._backoff import Backoff, Stopwatch
-from ._connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of
+from ._connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, is_temporary
 from ._failures import ClusterError
 from ._large import exchange
 from ._login import Renewal
 from ._lost import log
+from ._passing.undecided import MustAsk, guess
 from ._settings import proxy_hint, read_proxy, read_token
 from ._text import read_text
 from ._values import Tagged, decode_answer
@@ -27,6 +28,8 @@ LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
 VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
+SETTINGS = b'"$settings":'
+ASK_AFTER = 1  # how long the answer counts that a cluster takes no tags, in seconds
 WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
 
 
@@ -88,6 +91,17 @@ class Nodes:
     def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
         """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
         in seconds."""
+        try:
+            return self.request_once(method, path, body, headers, wait, divisible)
+        except ClusterError as err:
+            if err.status not in (401, 403) or path not in ("/tasks/batch", "/workflows") or SETTINGS not in (body or b""):
+                raise
+            refused = err.with_traceback(None)
+        from ._passing.unsettled import post_again
+
+        return post_again(self, path, body, headers or {}, divisible, refused)
+
+    def request_once(self, method, path, body, headers, wait, divisible):
         return self.decode(self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible))
 
     def read(self, method, path, *args, **options):
@@ -99,12 +113,20 @@ class Nodes:
         answer = decode_answer(text, self)
         return Tagged(answer) if self.has_tags and b'"$pytasks"' in text and type(answer) is dict else answer
 
-    def takes_tags(self, max_age=LEARN_AFTER):
+    def takes_tags(self, max_age=ASK_AFTER):
         """Reports whether the cluster takes exact values. An upgrade changes that, so a no counts for max_age seconds."""
+        current = guess.get()
+        if current is not None:
+            current.is_used = True
+            return current.answer
         if not self.has_tags and (self.asked_at is None or time.monotonic() - self.asked_at >= max_age):
             from ._passing.support import ask
 
-            ask(self)
+            try:
+                ask(self)
+            except ClusterError as err:
+                err._is_for_future = True
+                raise
             self.asked_at = time.monotonic()
         return self.has_tags
 
@@ -112,7 +134,14 @@ class Nodes:
         """Makes sure that the cluster has a local File, and returns it as a JSON object."""
         from ._transfer import upload
 
-        upload(self, file)
+        is_value = file._parts is not None  # the program has passed no File
+        if is_value and guess.get() is not None:
+            raise MustAsk
+        try:
+            upload(self, file)
+        except ClusterError as err:
+            err._is_for_future = is_value and is_temporary(err)
+            raise
         return file._as_json()
 
     def download(self, file, task, to):
@@ -162,7 +191,10 @@ class Nodes:
                     problem, logged_in_again = None, True
                     break
                 if response.status not in TEMPORARY:
-                    raise refused
+                    try:
+                        raise refused
+                    finally:
+                        del refused  # a cycle through its traceback would keep the callers' large values in memory
                 if response.status in CUT_OFF and patience and attempt.elapsed > WORKED_AFTER:
                     if total.elapsed < wait or not was_cut_off:  # the proxy's timeout may be longer than patience
                         backoff.reset()

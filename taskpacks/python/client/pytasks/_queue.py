@@ -15,6 +15,7 @@ import weakref
 from . import _future, _lost, _runtime, _waits
 from ._connection import TEMPORARY
 from ._failures import ClusterError
+from ._passing.undecided import decide
 from ._script import script_in
 from ._watcher import Watcher, here
 
@@ -139,6 +140,7 @@ class Submitter:
         while parts:
             batch = parts[0]
             try:
+                batch = parts[0] = decide(batch, self.queue.nodes)
                 if batch:
                     self.post(batch)
                 parts.popleft()

@@ -9,13 +9,14 @@ import collections
 import inspect
 import itertools
 import json
+import re
 import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
 
 from .._failures import ClusterError
 from .._json import JSONError, loads
 from .._values import dump, encode
-from . import converted
+from . import converted, undecided
 from .annotations import NOT_ARRAYS, Annotation, read_annotation
 from .converted import (
     SCALARS, SMALL_TEXT, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap,
@@ -35,6 +36,7 @@ class Shared:
     def __init__(self, value: Any, max_text: int = SHARED_TEXT) -> None:
         self.value, self.max_text = value, max_text
         self.written: dict[Any, tuple[str, float]] = {}  # its JSON and the time of that, by parameter
+        self.seen: list[dict[int, object]] = []  # as in Writer
 
 
 def is_small(value: Any) -> bool:
@@ -67,6 +69,10 @@ def has_item(value: Any) -> bool:
         value = converted.convert_outside(value)
     parts = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple, set)) else ()
     return any(has_item(part) for part in parts if type(part) not in SCALARS)
+
+
+def dump_without_files(tree: Any) -> str:
+    return str(encode(tree, "arguments", lambda file: None))
 
 
 IMMUTABLE = SCALARS | {bytes, tuple, Shared}
@@ -111,9 +117,16 @@ class Parameters:
                 return text
         writer = Writer(self, cluster._queue.nodes)
         if self.is_exact:
-            values = [*arguments.values(), *arguments.get(str(self.rest), ())]
+            values = [value for name, value in arguments.items() if name != self.rest]
+            values += arguments.get(str(self.rest), ())
             ids = collections.Counter(id(value) for value in values if type(value) not in IMMUTABLE)
             writer.objects = {key: n for n, (key, count) in enumerate(ids.items()) if count > 1}
+        text = self.write_all(writer, arguments)
+        if self.is_exact and writer.has_common_parts() and writer.join(values):
+            text = self.write_all(writer, arguments)
+        return text
+
+    def write_all(self, writer: Writer, arguments: dict[str, Any]) -> str:
         members = []
         for name, value in arguments.items():
             if name == self.rest:
@@ -140,6 +153,41 @@ class Writer:
         self.name = self.where = ""  # of the current argument: its parameter, and what errors call it
         self.noun = "arguments"
         self.objects: dict[int, int] = {}  # a number for each object that is several arguments, by its id
+        self.seen: list[dict[int, object]] = []  # the mutable parts of the latest exact value, by id
+        self.parts: dict[int, dict[int, object]] = {}  # those of each argument, by its id
+        self.joined: dict[int, Any] = {}  # the tree of each argument by its id, if they are in one scope
+
+    def has_common_parts(self) -> bool:
+        """Reports whether a mutable object is in two different arguments of those that were written."""
+        groups = sorted(self.parts.values(), key=len)
+        others: dict[int, object] = {}
+        for group in groups:
+            if any(type(group[key]) not in (str, bytes) for key in others.keys() & group.keys()):
+                return True
+            if group is not groups[-1]:
+                others.update(group)
+        return False
+
+    def join(self, values: list[Any]) -> bool:
+        """Puts the arguments into one scope, so that their common parts stay one object. If that is impossible, it
+        warns and returns False."""
+        from .. import _exact
+        from .received import kind_of, warn_once
+
+        if not any(type(value) is Shared for value in values):
+            try:
+                tree = _exact.encode(values, "arguments")
+            except JSONError:  # they have too many files together
+                tree = None
+            # The results that replace placeholders have ids of their own.
+            if kind_of(tree) == "scope" and not re.search('"[$](from|item)"', dump_without_files(tree)):
+                self.joined, self.objects = dict(zip(map(id, values), tree["value"])), {}
+                return True
+        warn_once(
+            "an object is inside several arguments of %s, and arrives as a copy in each: to keep it one, pass them"
+            " together in one argument." % self.parameters.type
+        )
+        return False
 
     def takes_tags(self) -> bool:
         return self.parameters.reads_tags and bool(self.nodes.takes_tags())
@@ -148,13 +196,26 @@ class Writer:
         self.name = name if name in self.parameters.names else "**"
         self.where = "arguments[%s]%s" % (json.dumps(name), index)
         annotation = self.parameters.annotations.get(self.name) or read_annotation("")
+        if self.joined:
+            return wrap("note", self.choose(value, annotation, MAX_TEXT), ',"scope":true')
+        self.seen = value.seen if type(value) is Shared else []
+        text = self.write_alone(value, annotation)
+        if self.seen and self.parameters.is_exact:
+            self.parts[id(value)] = self.seen[-1]
+            del self.seen[:-1]
+        return text
+
+    def write_alone(self, value: Any, annotation: Annotation) -> str:
         if id(value) in self.objects:
             return wrap("note", self.choose(value, annotation, MAX_TEXT), ',"object":%d' % self.objects[id(value)])
         if type(value) is not Shared:
             return self.choose(value, annotation, MAX_TEXT)
-        key = self.nodes, annotation, self.parameters.is_exact
+        guess = undecided.guess.get()
+        key = self.nodes, annotation, self.parameters.is_exact, guess.answer if guess else self.nodes.has_tags
         if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
             value.written[key] = self.choose(value.value, annotation, value.max_text), time.monotonic()
+        if guess and converted.has_tags(value.written[key][0]):
+            guess.is_used = True
         return value.written[key][0]
 
     def choose(self, value: Any, annotation: Annotation, max_text: int) -> str:
@@ -200,7 +261,10 @@ class Writer:
         from .. import _exact
 
         try:
-            tree = _exact.encode(value, self.where, min(max_text, 1 << 20))
+            if self.joined:
+                tree = self.joined[id(value)]
+            else:
+                tree = _exact.encode(value, self.where, min(max_text, 1 << 20), self.seen)
         except JSONError as err:
             raise self.renamed(err) from None
         return str(encode(tree, self.where, self.nodes.upload))
@@ -250,7 +314,8 @@ class Writer:
             from .received import warn_once
 
             what = "an argument" if self.name in ("", "**") else "the argument " + self.name
-            warn_once("%s of %s has %s, which is converted to JSON. %s." % (what, self.parameters.type, part, advice))
+            text = "%s of %s has %s, which is converted to JSON. %s." % (what, self.parameters.type, part, advice)
+            undecided.warn(lambda: warn_once(text))
 
 
 def shrink(request: str, nodes: Any) -> str:

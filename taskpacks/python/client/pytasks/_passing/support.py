@@ -20,6 +20,8 @@ def ask(nodes: Any) -> None:
     get(nodes, "/whoami")
     while not nodes.has_tags:
         is_stale, cluster = get(nodes, "/cluster")  # for this route, a node catches up first
+        if not cluster:
+            is_stale, _ = get(nodes, "/schedules")  # and for this one, which all may read who may submit
         get(nodes, "/whoami")  # the header of the other answer may be from before that
         if nodes.has_tags or not is_stale and not is_due(cluster.get("upgrade")):
             return

@@ -1,0 +1,114 @@
+"""Calls that need tags or settings, on clusters that may not take them."""
+
+import array
+import contextlib
+import gc
+import hashlib
+import io
+import json
+import math
+import threading
+import unittest
+import warnings
+import weakref
+
+from fake import Handler
+from with_node import TestWithNode, add
+
+import pytasks
+from pytasks import ClusterError, task
+from pytasks._passing import received
+from pytasks._program import notes
+
+
+@task(name="x.main.wait", exact=True)
+def exact(value):
+    pass
+
+
+class TagsTest(TestWithNode):
+    def setUp(self):
+        super().setUp()
+        self.has_tags, self.answers = False, threading.Event()
+        self.answers.set()
+        self.addCleanup(self.answers.set)
+        end_headers = Handler.end_headers
+
+        def with_header(handler):
+            self.answers.wait(60)
+            if self.has_tags:
+                handler.send_header("Pytasks-Values", "exact")
+            end_headers(handler)
+
+        self.patch("fake.Handler.end_headers", with_header)
+
+    def test_submit_does_not_wait_for_the_answer(self):
+        self.has_tags, value = True, [(1,)]
+        self.answers.clear()
+        future = exact.submit(value)
+        self.assertFalse(pytasks.cluster._queue.nodes.has_tags)
+        value.clear()
+        self.answers.set()
+        self.assertEqual(self.sent(future)["args"], {"value": [{"$pytasks": "tuple", "value": [1]}]})
+
+    def test_old_cluster_gets_json_until_it_is_upgraded(self):
+        received.shown.clear()
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            self.assertEqual(self.sent(add.submit(1, math.inf))["args"], {"x": 1, "y": None})
+        self.assertIn("arrives as null", str([str(warning.message) for warning in caught]))
+        self.assertIn("Upgrade all of its nodes", str(exact.submit((1,)).exception(60)))
+        self.has_tags = True
+        self.assertIn("$pytasks", self.sent(exact.submit((1,)))["args"]["value"])
+
+    def test_future_has_the_error_if_no_node_answers(self):
+        self.node.close()
+        for future in add.submit(math.inf), exact.submit((1,)), exact.submit(bytes(1 << 20)):
+            self.assertIsInstance(future.exception(60), ClusterError)
+            self.assertIn("Cannot reach", str(future.exception()))
+
+    def test_uploaded_value_needs_no_garbage_collection(self):
+        gc.disable()
+        self.addCleanup(gc.enable)
+        self.patch("fake.Handler.do_POST", lambda handler: handler.answer(200, {"$file": digest}))
+        content = array.array("B", b"a")
+        digest, is_kept = hashlib.sha256(content).hexdigest(), weakref.ref(content)
+        pytasks.cluster._queue.nodes.upload(pytasks.File._of_buffers([content], "value.bin"))
+        del content
+        self.assertIsNone(is_kept())
+
+    def test_node_catches_up_for_a_user_who_may_only_submit(self):
+        handle = Handler.do_GET
+
+        def get(handler):
+            if handler.path == "/cluster":
+                return handler.error(403, "forbidden", "No.")
+            if handler.path == "/schedules":
+                self.has_tags = True
+                handler.answer(200, {"schedules": []})
+            else:
+                handle(handler)
+
+        self.patch("fake.Handler.do_GET", get)
+        self.assertTrue(pytasks.cluster._queue.nodes.takes_tags())
+
+    def test_settings_that_the_user_may_not_send(self):
+        batch = Handler.batch
+
+        def refuse(handler, tasks, fault):
+            if any("$settings" in call["args"] and call["type"] == "x.main.add" for call in tasks):
+                return handler.error(403, "forbidden", "This call of x.main.add sets variables of the script, so ...")
+            batch(handler, tasks, fault)
+
+        self.patch("fake.Handler.batch", refuse)
+        settings = {"$settings": {"values": {"__main__:STEPS": {"id": "a"}}}}
+        calls = [("add", {"x": 1, **settings}), ("add", {"x": 2}), ("wait", settings)]
+        notes._told.clear()
+        with contextlib.redirect_stderr(io.StringIO()) as printed:
+            futures = [pytasks.cluster._submit(json.dumps({"type": "x.main." + n, "args": a})) for n, a in calls]
+            self.assertEqual([self.sent(future)["args"] for future in futures], [{"x": 1}, {"x": 2}, settings])
+        self.assertRegex(printed.getvalue(), "^pytasks: add uses STEPS, which may differ .* packs:write\n$")
+
+
+if __name__ == "__main__":
+    unittest.main()
