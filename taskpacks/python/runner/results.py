@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from pytasks import _runtime
 from pytasks._json import JSONError
 from pytasks._passing import converted
 from pytasks._passing.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
@@ -31,7 +32,7 @@ class Results:
         self.request, self.is_exact, self.returned = request, is_exact, returned
         self.room: int = request.get("max_result") or MAX_RESULT  # for all items together
         self.limit = self.room  # of the current value
-        self.messages: list[str] = []  # for the caller; they go with the next value
+        self.messages: list[Any] = []  # for the caller; they go with the next value
         self.has_warned = False
         self.files = ResultFiles(request["dir"], False)  # of the latest text
 
@@ -49,6 +50,7 @@ class Results:
             raise ResultError(str(err) + advice) from None
         except RecursionError:
             raise ResultError("the result cannot be written as JSON: it has too many levels") from None
+        self.messages += getattr(_runtime.runtime, "process").messages(self.request["task"], continues)
         if self.messages and self.request.get("tags"):
             plain = "" if converted.has_tags(text) else ',"plain":true'
             noted = wrap("note", text, ',"messages":' + to_json(self.messages) + plain)

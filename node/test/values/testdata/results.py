@@ -9,7 +9,8 @@ from decimal import Decimal
 import header
 import project.main
 from lab.main import (
-    INF, SAMPLES, Refund, echo, exact_sample, exact_stream, file_and_pair, loose, read, sample, show, spread, stream,
+    INF, SAMPLES, Refund, echo, exact_sample, exact_stream, file_and_pair, loose, read, sample, scribble, show,
+    spread, stream,
 )
 from support import Case, rest, run
 
@@ -34,6 +35,10 @@ class ResultsTest(Case):
         self.same(append.remote(inner, {"a": inner}, (inner, 2), inner, 3), ({"a": [1]}, ([1], 2), [1], 3))
         with self.warns("inside several arguments of lab.main.append"):
             self.same(append.remote(inner, [inner, *map(str, range(200_000))])[0][0], [])
+
+    def test_caller_hears_of_a_file_that_was_not_returned(self):
+        with self.warns("forgotten.txt"):
+            self.same(scribble.remote(), [1])
 
     def test_conversion_warns_once(self):
         with self.warns("result of lab.main.sample has a tuple, .* @task\\(exact=True\\)"):

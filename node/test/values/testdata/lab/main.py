@@ -221,3 +221,9 @@ def negative_nan():
 @task
 def sign(number: float):
     return math.copysign(1, number)
+
+
+@task
+def scribble():
+    Path("forgotten.txt").write_text("hello")
+    return [1]

@@ -8,8 +8,9 @@ and adds two kinds of tags:
   replaces "value" for Python if that has null for NaN. A large result of a step has "parts" instead of a tag around
   each part, and the cluster copies that to the parts that it takes out, with their "depth". It has the levels with
   "tuples", or says that the originals are "lost", and whether the value is "plain": without further tags.
-- "note" changes nothing. It may have "messages" for the caller. Around an argument, it says that the value is
-  from Python. Arguments with the same number in "object" are one object, and those with "scope" are in one scope.
+- "note" changes nothing. It may have "messages" for the caller: texts, or objects for _differences.py. Around an
+  argument, it says that the value is from Python.
+  Arguments with the same number in "object" are one object, and those with "scope" are in one scope.
 
 converted.py writes JSON, arguments.py writes the arguments of a call, and received.py reads. fetch.py downloads
 large results, and support.py finds out whether a cluster takes tags at all. undecided.py writes calls

@@ -108,6 +108,7 @@ class Received:
         self.lock = threading.Lock()
         self.value, self.is_read = tree, False  # guarded by lock
         self.messages: list[str] = []
+        self.files: list[Any] = []  # notes for pytasks._differences
 
     def load(self) -> None:
         """Reads the tree, and downloads its large parts."""
@@ -118,6 +119,10 @@ class Received:
     def get(self) -> Any:
         """Returns the value, and gives its warnings in the caller's thread."""
         self.load()
+        for notes in self.files:
+            from .._differences import messages_for_task
+
+            self.messages += messages_for_task(notes)  # it returns each only once
         for message in self.messages:
             warn_once(message)
         return self.value
@@ -127,7 +132,11 @@ class Received:
         if kind is None:
             return each_part(tree, self.read)
         if kind == "note":
-            self.messages += [message for message in map(str, tree.get("messages", ())) if message not in self.messages]
+            for message in tree.get("messages", ()):
+                if type(message) is dict:
+                    self.files.append(message)
+                elif str(message) not in self.messages:
+                    self.messages.append(str(message))
             return tree["value"] if is_plain(tree) else self.read(tree["value"])
         if kind in ("converted", "float"):
             return as_json(tree)
