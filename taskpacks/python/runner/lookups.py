@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from posix import access, listdir  # the originals, which nobody watches
+from posix import access, scandir  # the originals, which nobody watches
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from typing import Any, Dict, List, Optional, Tuple
 
 MAX_NOTES = 50  # of each kind
-MAX_NAMES = 1000  # of a folder that is compared with the caller's
+MAX_NAMES = 1000  # in all folders that are compared with the caller's
 MAX_PATH = 500
 LEVELS_ABOVE = 2  # code finds the root of its project with Path(__file__).parents
 REFUSED = (errno.EACCES, errno.EPERM, errno.EROFS)
@@ -31,6 +31,7 @@ class Lookups:
         self.root = workdir.root if workdir else self.start
         self.private = request["tmp"], os.environ.get("HOME") or request["tmp"]
         self.secrets = [value for value in request.get("env", {}).values() if value]
+        self.room = MAX_NAMES
         self.found: Dict[str, Dict[Any, Any]] = {}  # by kind, then by what makes a note new
 
     def notes(self) -> Dict[str, Any]:
@@ -61,11 +62,16 @@ class Lookups:
 
     def add_listing(self, path: str, frame: FrameType, pattern: str, only_folders: bool) -> None:
         note = self.keep("listed", path, frame, pattern, only_folders)
-        if note is not None:
-            names = listdir(path)
-            note.update(names=sorted(names), pattern=pattern, only_folders=only_folders)
-            if len(names) > MAX_NAMES or names and note.keys().isdisjoint(("relative", "beside")):  # a shared disk
-                del self.found["listed"][(os.path.abspath(path), pattern, only_folders)]
+        if note is None:
+            return
+        room = 0 if "absolute" in note else self.room  # if such a folder has entries, it is on a shared disk
+        with scandir(path) as entries:
+            names = sorted(entry.name for _, entry in zip(range(room + 1), entries))
+        note.update(names=names, pattern=pattern, only_folders=only_folders)
+        if len(names) > room:
+            del self.found["listed"][(os.path.abspath(path), pattern, only_folders)]
+        else:
+            self.room -= len(names)
 
     def add_command(self, command: Any, cwd: Any, env: Any, frame: FrameType) -> None:
         import fnmatch
