@@ -69,6 +69,9 @@ class DifferenceTest(unittest.TestCase):
     def test_lookups_of_calls(self):
         self.check_lookups("", "pool.submit(f%d).result()")
 
+    def test_lookups_of_tasks(self):
+        self.check_lookups("@pytasks.task\n", "f%d.remote()")
+
     def test_included_files_give_no_warning(self):
         header = '# /// script\n# [tool.pytasks]\n# include = ["data/*.csv"]\n# ///\n'
         out = self.run_program("""
