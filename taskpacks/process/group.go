@@ -135,6 +135,15 @@ func (g *group) members() []int {
 	return members(g.pid)
 }
 
+// has reports whether a process or thread belongs to the group, or to its user if it has one.
+func (g *group) has(pid int) bool {
+	if g.user != 0 {
+		return g.user.Has(pid)
+	}
+	of, err := syscall.Getpgid(pid)
+	return err == nil && of == g.pid
+}
+
 // interrupt asks the process to stop.
 func (g *group) interrupt() { g.signal(g.pid, syscall.SIGINT) }
 

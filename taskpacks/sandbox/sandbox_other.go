@@ -93,3 +93,6 @@ func OnNewThread(f func()) {
 
 // Hide does nothing.
 func Hide() error { return nil }
+
+// Has reports whether a running process or thread belongs to a user. These systems have no such users.
+func (u User) Has(pid int) bool { return false }

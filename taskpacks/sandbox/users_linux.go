@@ -205,6 +205,9 @@ func (u User) Processes() (pids []int) {
 	return pids
 }
 
+// Has reports whether a running process or thread belongs to a user. It returns false for 0.
+func (u User) Has(pid int) bool { return u != 0 && u.runs(pid) }
+
 // runs reports whether a process belongs to u and has not ended.
 func (u User) runs(pid int) bool {
 	// Reading the status is slow, so leave out as many as possible. The folder belongs to the user or,
