@@ -7,6 +7,8 @@ import os
 import pickle
 import weakref
 
+from . import _mapped
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterable, List
@@ -36,20 +38,25 @@ def buffer_of(file: Any) -> memoryview:
     if file._parts is not None:
         return memoryview(bytearray().join(file._parts))
     if file._source is None or file._source[0] is None:
-        return map_file(file.path)
+        return map_file(file.path, is_argument=file._source is not None)
     nodes, task = file._source
     buffer = allocate(file.size)
     nodes.download(file, task, buffer)
     return buffer
 
 
-def map_file(path: str) -> memoryview:
+def map_file(path: str, is_argument: bool = False) -> memoryview:
     """Maps a file copy-on-write. The mapping stays valid when the file is deleted."""
     with open(path, "rb") as file:
-        size = os.fstat(file.fileno()).st_size
+        info = os.fstat(file.fileno())
+        size, old = info.st_size, _mapped.reuse(info)
+        if old is not None:
+            return old
         if size >= SMALLEST_MAPPING and len(mappings) < MAX_MAPPINGS:
             mapping = mmap.mmap(file.fileno(), size, access=mmap.ACCESS_COPY)
             mappings.add(mapping)
+            if is_argument:
+                _mapped.keep(mapping, info)
             return memoryview(mapping)
         buffer = allocate(size)
         if file.readinto(buffer) != size:
