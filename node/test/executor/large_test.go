@@ -15,3 +15,13 @@ func TestManyLargeValues(t *testing.T) {
 		"--max-user-upload-bytes", "8MiB", "--max-finished-file-bytes", "48MiB")
 	run(t, program(t, debianPython, nodes, "large_values.py"))
 }
+
+// TestDroppedValueIsSentAgain: a program goes on using a value whose upload has ended to make room, and whose
+// tasks are gone.
+func TestDroppedValueIsSentAgain(t *testing.T) {
+	harness.SkipIfShort(t)
+	needModules(t, "numpy")
+	nodes := harness.StartCluster(t, 1, "--python", debianPython,
+		"--max-user-upload-bytes", "8MiB", "--max-finished-file-bytes", "8MiB")
+	run(t, program(t, debianPython, nodes, "dropped_value.py"))
+}

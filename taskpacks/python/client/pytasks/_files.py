@@ -18,7 +18,7 @@ class File:
     In a program, File("data.csv") sends the file to the cluster when it is an argument. The file that a
     task returns is fetched only when you use it: with save, open, read_bytes, read_text or path."""
 
-    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts")
+    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts", "__weakref__")
 
     def __init__(self, path, name=None, type=None):
         """Takes the path of an existing file. name replaces its name, and type is a media type such as

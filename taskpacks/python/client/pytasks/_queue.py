@@ -22,6 +22,7 @@ from ._watcher import Watcher, here
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
 MAX_BATCH_BYTES = 8 << 20
 MAX_SCRIPT_UPLOADS = 5  # for one batch: other scripts may push ours out again and again
+MAX_FILE_UPLOADS = 20  # the same for files; an error names only one file of each task
 IDLE = 60  # how long the thread waits for work, in seconds
 SOON = 1  # the cluster usually queues a task within this time, in seconds
 
@@ -136,7 +137,7 @@ class Submitter:
     def send_parts(self, parts):
         """Sends lists of futures in order, and removes them from parts. The cluster takes all tasks of a request or
         none. So if it refuses some, this sends the others again, and if it does not say which, it sends halves."""
-        uploads = 0
+        uploads = resent = 0
         while parts:
             batch = parts[0]
             try:
@@ -158,6 +159,8 @@ class Submitter:
                     parts.append(list(self.gathered))
                     self.gathered.clear()
                 raise err
+            elif resent < MAX_FILE_UPLOADS and self.send_files(err):
+                resent += 1
             else:
                 again = self.send_scripts(batch, err) if uploads < MAX_SCRIPT_UPLOADS else None
                 uploads += again is not None
@@ -175,6 +178,12 @@ class Submitter:
         for warning in answer.get("warnings", ()):
             print("pytasks: %s" % warning, file=sys.stderr)
         self.queue.watcher.add(batch)
+
+    def send_files(self, err):
+        """If an error says that the cluster has dropped our files, sends them again, and returns True."""
+        from ._transfer import send_again
+
+        return send_again(self.queue.nodes, err)
 
     def send_scripts(self, batch, err):
         """If an error says that the cluster lacks scripts, sends them, and returns the futures to send again.

@@ -1,21 +1,27 @@
 """Sends files to the cluster and fetches them, in pieces, so that large files need little memory."""
 
+import array
 import hashlib
 import http.client
 import json
 import os
+import re
 import threading
 import time
+import weakref
 from urllib.parse import quote
 
 from ._backoff import Backoff
 from ._failures import ClusterError
+from ._files import File
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
-USE_AGAIN = 1800  # the cluster keeps an uploaded file at least this long, in seconds
+USE_AGAIN = 1800  # the cluster keeps an upload this long unless it needs the room, in seconds; see send_again
 CLOCK_TICK = 0.02  # files that are written within this time may have the same time stamp, in seconds
 ATTEMPTS = 5  # to fetch a file
+
+sent: "weakref.WeakValueDictionary[int, File]" = weakref.WeakValueDictionary()  # by id
 
 
 class Content:
@@ -38,8 +44,8 @@ class Content:
             raise ValueError("cannot send the file %s: %s" % (self.path, err.strerror or err)) from None
 
 
-def upload(nodes, file):
-    """Makes sure that the cluster has a File, and sets its sha256."""
+def upload(nodes, file, only=None):
+    """Makes sure that the cluster has a File, and sets its sha256. only is the SHA-256 that it must have."""
     if file._parts is not None:
         content, size = None, file.size  # in pieces, because the timeout of a socket is for a whole write
         body = [part[start:start + CHUNK] for part in file._parts for start in range(0, len(part), CHUNK)]
@@ -54,6 +60,8 @@ def upload(nodes, file):
     for part in body:
         sha256.update(part)
     digest = sha256.hexdigest()
+    if only not in (None, digest):
+        raise ValueError("the file %s has changed" % file.name)
     if not has(nodes, digest):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
         wait = size // SLOWEST
@@ -63,6 +71,38 @@ def upload(nodes, file):
             raise ValueError("a large argument changed while it was sent: pass a copy")
         digest = stored
     file.sha256, file.size, file._sent = digest, size, (nodes, content, time.monotonic())
+    sent[id(file)] = file
+
+
+def send_again(nodes, err):
+    """If an error says that the cluster lacks files that this program has sent and still has unchanged, sends them
+    again. Reports whether it has sent any. A full quota ends the uploads of values whose tasks have finished."""
+    faults = [fault for fault in err.errors or () if isinstance(fault, dict)]
+    texts = [str(fault.get("message")) for fault in faults if fault.get("code") == "no_file"]
+    lacking = set(re.findall(r"\b[0-9a-f]{64}\b", " ".join(texts + [str(err)] * (err.code == "no_file"))))
+    found = False
+    for reference in sent.valuerefs() if lacking else ():
+        file = reference()
+        if file is None or file.sha256 not in lacking:
+            continue
+        try:  # with another File, because the content may have changed
+            if file._parts is not None:
+                again = File._of_buffers(file._parts, file.name, file.type)
+            else:
+                again = File(file._path, file.name, file.type)
+            upload(nodes, again, only=file.sha256)
+        except (OSError, ValueError, ClusterError):
+            continue  # the caller gets err
+        lacking.discard(again.sha256)
+        found = True
+    return found
+
+
+def lasting(file):
+    """Returns a File that the caller keeps for send_again. It must not stop the program from resizing a buffer."""
+    if any(isinstance(part.obj, (bytearray, array.array)) for part in file._parts or ()):
+        file._parts = [memoryview(b"".join(file._parts))]
+    return file
 
 
 def has(nodes, digest):

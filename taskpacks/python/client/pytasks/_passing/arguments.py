@@ -37,6 +37,7 @@ class Shared:
         self.value, self.max_text = value, max_text
         self.written: dict[Any, tuple[str, float]] = {}  # its JSON and the time of that, by parameter
         self.seen: list[dict[int, object]] = []  # as in Writer
+        self.files: dict[Any, list[Any]] = {}  # the Files in written, which the cluster may need again
 
 
 def is_small(value: Any) -> bool:
@@ -152,6 +153,7 @@ class Writer:
         self.parameters, self.nodes = parameters, nodes
         self.name = self.where = ""  # of the current argument: its parameter, and what errors call it
         self.noun = "arguments"
+        self.files: list[Any] = []  # those that it has sent
         self.objects: dict[int, int] = {}  # a number for each object that is several arguments, by its id
         self.seen: list[dict[int, object]] = []  # the mutable parts of the latest exact value, by id
         self.parts: dict[int, dict[int, object]] = {}  # those of each argument, by its id
@@ -189,6 +191,10 @@ class Writer:
         )
         return False
 
+    def upload(self, file: Any) -> Any:
+        self.files.append(file)
+        return self.nodes.upload(file)
+
     def takes_tags(self) -> bool:
         return self.parameters.reads_tags and bool(self.nodes.takes_tags())
 
@@ -213,7 +219,12 @@ class Writer:
         guess = undecided.guess.get()
         key = self.nodes, annotation, self.parameters.is_exact, guess.answer if guess else self.nodes.has_tags
         if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
+            self.files = []
             value.written[key] = self.choose(value.value, annotation, value.max_text), time.monotonic()
+            if self.files:
+                from .._transfer import lasting
+
+                value.files[key] = [lasting(file) for file in self.files]
         if guess and converted.has_tags(value.written[key][0]):
             guess.is_used = True
         return value.written[key][0]
@@ -267,7 +278,7 @@ class Writer:
                 tree = _exact.encode(value, self.where, min(max_text, 1 << 20), self.seen)
         except JSONError as err:
             raise self.renamed(err) from None
-        return str(encode(tree, self.where, self.nodes.upload))
+        return str(encode(tree, self.where, self.upload))
 
     def as_json(self, value: Any, max_text: int) -> str:
         """Returns a value as JSON with tags only for NaN and infinity, or as a file with that."""
@@ -280,7 +291,7 @@ class Writer:
                 if is_huge(value, max_text) and self.takes_tags():
                     return self.tagged(value, max_text)
         try:
-            text: str = encode(value, self.where, self.nodes.upload, floats=True)
+            text: str = encode(value, self.where, self.upload, floats=True)
         except JSONError as err:
             raise JSONError(str(self.renamed(err)) + self.advice_for(value)) from None
         if (len(text) > max_text or converted.has_many_floats(text)) and self.takes_tags():
