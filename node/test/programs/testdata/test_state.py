@@ -16,7 +16,7 @@ PASSWORD = os.environ["PASSWORD"]
 RULE = "a > @LOW"
 def run_fast(): return RATE
 @task
-def fixed(): return len(pd.DataFrame({"a": range(10)}).query("a > @LIMIT"))
+def fixed(): return len(pd.DataFrame({"a": range(10)})[["a"]].query("a > @LIMIT"))
 @task
 def query(text): return int(pd.DataFrame({"a": range(10)}).eval(text).sum())
 @task
@@ -135,6 +135,25 @@ if __name__ == "__main__":
         assert list(pool.imap(work, range(3))) == [work()] * 3
 """})
         self.quiet("job.py")
+
+    def test_seed(self):
+        self.write({"job.py": HEAD + """
+import random, numpy as np
+@task
+def plain(): return random.random()
+@task
+def arrays(): return np.random.rand()
+@task
+def seeded():
+    random.seed(1)
+    return random.random() + np.random.default_rng(1).random()
+if __name__ == "__main__":
+    np.random.seed(1)
+    random.seed(1)
+    plain.remote(), arrays.remote(), same(seeded)
+"""})
+        warnings = self.python("job.py")[1].splitlines()
+        self.assertEqual([line.split()[1:3] for line in warnings], [["plain", "draws"], ["arrays", "draws"]])
 
     def test_time_zone(self):
         self.write({"job.py": HEAD + """

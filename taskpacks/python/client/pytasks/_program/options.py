@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 MODULE = "pytasks._program.options"  # stands for the options in Program.state
 DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999999, "Emax": 999999, "capitals": 1, "clamp": 0}
 TRAPS = ["DivisionByZero", "InvalidOperation", "Overflow"]
-NUMPY_ERRORS = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
+NUMPY_ERRORS: dict[str, object] = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
 NUMPY_PRINT = {
     "edgeitems": 3, "threshold": 1000, "floatmode": "maxprec", "precision": 8, "suppress": False, "linewidth": 75,
     "nanstr": "nan", "infstr": "inf", "sign": "-", "formatter": None, "legacy": False,

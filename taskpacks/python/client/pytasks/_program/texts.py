@@ -95,7 +95,7 @@ def readings(code: types.CodeType) -> frozenset[Reading]:
         if step.opcode not in dis.hasname or not step.opname.startswith("LOAD"):
             continue
         name, rest = step.argval, steps[index + 1:index + 6]
-        owner = steps[index - 1].argval if step.opname in ("LOAD_ATTR", "LOAD_METHOD") else None
+        owner = str(steps[index - 1].argval) if step.opname in ("LOAD_ATTR", "LOAD_METHOD") else None
         if name == "globals" and owner is None:
             rest = [step for step in rest if not step.opname.startswith(CALLS)]
             is_fixed = len(rest) > 1 and rest[1].opname == "BINARY_SUBSCR"
