@@ -5,8 +5,6 @@ from __future__ import annotations
 import dis
 import hashlib
 import json
-import logging
-import os
 import sys
 import threading
 import types
@@ -164,17 +162,4 @@ def key_of(obj: Any) -> Any:
 
 def settings() -> Dict[str, Any]:
     """Returns the settings of the interpreter that the workers of a local pool would inherit."""
-    found: Dict[str, Any] = {"recursion_limit": sys.getrecursionlimit(), "log_level": int(logging.root.level)}
-    folders = {os.path.join(path, "") for path in (os.path.expanduser("~"), os.path.abspath(sys.path[0]))}
-    found["folders"] = tuple(sorted(folders - {os.sep}))
-    for handler in logging.root.handlers:
-        if type(handler) is logging.StreamHandler and type(handler.formatter) is logging.Formatter:
-            formatter = handler.formatter
-            styles = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}  # type: Dict[type, str]
-            found["log_handler"] = {
-                "format": formatter._fmt, "datefmt": formatter.datefmt,
-                "style": styles.get(type(formatter._style), "%"),
-                "stream": "stdout" if handler.stream is sys.stdout else "stderr",
-            }
-            break
-    return found
+    return {"recursion_limit": sys.getrecursionlimit()}
