@@ -3,6 +3,7 @@
 import functools
 import itertools
 import unittest
+from concurrent.futures import ProcessPoolExecutor
 import unittest.mock
 
 import numpy
@@ -90,9 +91,12 @@ class LargeTest(unittest.TestCase):
         self.assertEqual(list(self.pool.map(total_of_shared, [0])), [500_010])
         self.assertEqual(len(self.sent), 2)
 
-    def test_changes_stay_in_their_call(self):
-        first, second = numpy.zeros(100_000), numpy.zeros(100_000)
-        self.assertEqual(list(self.pool.map(change, [first] * 6, [second] * 6, chunksize=3)), [(1, 0)] * 6)
+    def test_changes_stay_in_their_chunk(self):
+        arguments = [numpy.zeros(100_000)] * 6, [numpy.zeros(100_000)] * 6
+        for chunksize in 1, 3:
+            with ProcessPoolExecutor(1) as local:
+                want = list(local.map(change, *arguments, chunksize=chunksize))
+            self.assertEqual(list(self.pool.map(change, *arguments, chunksize=chunksize)), want)
 
     def test_more_arrays_than_a_task_may_have_files(self):
         arrays = [numpy.full(8200 + n % 3, n) for n in range(1100)] + [numpy.ones((400, 300), order="F")[::2]]

@@ -20,9 +20,10 @@ AT_START = (
 )
 # What this package, or the library on its behalf, imports only when it needs it.
 ON_DEMAND = (
-    "_strptime", "array", "atexit", "base64", "binascii", "concurrent.futures.thread", "dataclasses", "datetime",
-    "decimal", "difflib", "encodings.idna", "fractions", "hashlib", "ipaddress", "mmap", "multiprocessing.util",
-    "pathlib", "shutil", "struct", "tempfile", "tokenize", "tomllib", "unicodedata", "uuid", "warnings", "zoneinfo",
+    "_strptime", "array", "atexit", "base64", "binascii", "concurrent.futures.thread", "ctypes", "dataclasses",
+    "datetime", "decimal", "difflib", "encodings.idna", "fractions", "hashlib", "ipaddress", "mmap",
+    "multiprocessing.util", "pathlib", "shutil", "struct", "tempfile", "tokenize", "tomllib", "unicodedata", "uuid",
+    "warnings", "zoneinfo",
 )
 
 

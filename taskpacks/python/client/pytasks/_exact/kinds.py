@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from . import builtin
+from .writer import Records
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def load(name: str) -> Any:
 
 
 def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
-    found = writers.get(cls)
+    found = load("records").write_records if cls is Records else writers.get(cls)
     if found is None:
         module = PACKAGES.get(str(cls.__module__).partition(".")[0])
         found = load(module).writer_for(cls) if module else None

@@ -34,6 +34,10 @@ FEW = 24  # items; checking more of them in bulk is faster
 TAG_SIZE = 60  # about the bytes that a tag adds to its value
 
 
+class Records:
+    """Stands for a list of dataclasses when a Writer asks for the function that writes it."""
+
+
 class Pack:
     """The binary data of many tags in one file."""
 
@@ -154,9 +158,7 @@ class Writer:
             if numbers is not None:
                 return numbers
         if len(items) * TAG_SIZE > self.inline and hasattr(type(items[0]), "__dataclass_fields__"):
-            from .records import write_records
-
-            records = write_records(self, items)  # with a tag for each item, the list would be in a document
+            records = self.writer_for(Records)(self, items)  # with a tag for each item, the list would be in a document
             if records is not None:
                 return records
         return self.items(items)
