@@ -143,7 +143,8 @@ func TestPacks(t *testing.T) {
 func TestPackFails(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	ps := harness.StartCluster(t, 1, "--cpus", "2", "--task-max-memory", "256MiB", "--max-result", "1MiB")
+	ps := harness.StartCluster(t, 1, "--cpus", "2", "--task-max-memory", "256MiB", "--max-result", "1MiB",
+		"--max-file", "1MiB")
 	p := ps[0]
 	ps.WaitAllRunTasks()
 	if n := strings.Count(p.Log(), "memory of tasks is bounded"); n != 1 {
@@ -161,7 +162,7 @@ func TestPackFails(t *testing.T) {
 		{"die", "crash", "WorkerDied", "status 4"},
 		{"segfault", "crash", "WorkerDied", "signal 11"},
 		{"object", "error", "ResultError", `result["a"][1] is an object`},
-		{"large", "error", "ResultTooLarge", "return less"},
+		{"large", "error", "", "--max-file"},
 		{"memory", "memory", "", "--task-max-memory"},
 	} {
 		t.Run(tt.how, func(t *testing.T) {
