@@ -45,7 +45,8 @@ class Annotations(TestWithNode):
         linecache.cache["<cell>"] = len(cell), None, cell.splitlines(True), "<cell>"
         self.addCleanup(linecache.cache.pop, "<cell>")
         exec(compile(cell, "<cell>", "exec"), scope)
-        self.assertEqual(_script.script_of_cells(scope["f"]).source.decode(), cell)
+        *definitions, _makes_it_a_task = _script.script_of_cells(scope["f"], (None, {})).source.decode().splitlines()
+        self.assertEqual(definitions, cell.splitlines())
 
 
 if __name__ == "__main__":
