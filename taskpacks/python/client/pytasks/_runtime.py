@@ -27,8 +27,8 @@ class Runtime:
     def add_task(self, task):
         """Gets a pytasks._task.Task for each function with @task. The user may edit the file before the first call,
         so this keeps what Python has imported."""
-        tasks[task.fn.__module__, task.fn.__qualname__] = task
         file = original(task.fn).__globals__.get("__file__")
+        tasks[task.fn.__module__, task.fn.__qualname__] = task
         try:
             with open(file, "rb") as source:
                 sources[os.path.abspath(file)] = source.read()

@@ -195,7 +195,7 @@ def script_of(file, in_package=False):
 
 
 def is_in(task, file):
-    return os.path.abspath(getattr(original(task.fn), "__globals__", {}).get("__file__") or "") == file
+    return os.path.abspath(original(task.fn).__globals__.get("__file__") or "") == file
 
 
 def plugins_of(functions):
