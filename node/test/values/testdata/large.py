@@ -68,6 +68,7 @@ class LargeTest(Case):
             ([[(n, table) for n in range(20)]], {"unpack": True}),
         ]:
             table.reads = 0
+            cluster._queue.nodes.has_tags, cluster._queue.nodes.asked_at = False, None  # as in a program's first call
             with unittest.mock.patch("warnings.warn"):
                 self.assertEqual(list(size.map(*iterables, **named)), list(range(50_000, 50_020)))
             self.assertEqual(table.reads, 1)

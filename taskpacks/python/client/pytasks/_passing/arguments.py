@@ -9,6 +9,7 @@ import collections
 import inspect
 import itertools
 import json
+import operator
 import re
 import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
@@ -217,6 +218,8 @@ class Writer:
         if type(value) is not Shared:
             return self.choose(value, annotation, MAX_TEXT)
         guess = undecided.guess.get()
+        if operator.length_hint(value.value) * 2 > value.max_text and self.takes_tags() and guess:
+            raise undecided.MustAsk  # it becomes a file, so writing it for a guess would be wasted
         key = self.nodes, annotation, self.parameters.is_exact, guess.answer if guess else self.nodes.has_tags
         if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
             self.files = []
