@@ -131,6 +131,8 @@ func (r *reader) script(b Block) (string, error) {
 		case server:
 			script += strings.TrimSuffix(command, "&") + " --help >/dev/null\n"
 			continue
+		case strings.HasPrefix(command, "pytasks doctor"): // other tests may be using the default ports
+			line = "PYTASKS_HTTP=127.0.0.1:8089 PYTASKS_GOSSIP=127.0.0.1:7946 PYTASKS_CLUSTER=127.0.0.1:7947 " + command
 		case makeTarget.MatchString(command):
 			line = makeTarget.ReplaceAllString(command, "make -n -C '"+repository+"'$1 >/dev/null")
 		case strings.HasPrefix(command, "! "): // set -e ignores such a command
