@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from . import shapes
     from .shapes import Far as Hidden
     from not_installed import Missing
-    from decimal import Decimal
+    from decimal import Context, Decimal
     Hiddens = List[Hidden]
 
 T = TypeVar("T")
@@ -89,7 +89,7 @@ var lateCases = []annotationCase{
 	{annotation: "Missing", arg: `{"x":1}`, want: "{'x': 1}", warning: "No module named 'not_installed'"},
 	{annotation: "Missing[P]", arg: `{"x":1}`, want: "{'x': 1}", warning: "No module named 'not_installed'"},
 	{annotation: "Decimal", arg: `"1"`, want: "Decimal('1')"},
-	{annotation: "'decimal.Context'", arg: `"1"`, want: "'1'", warning: "JSON has no value for the type Context"},
+	{annotation: "Context", arg: `"1"`, want: "'1'", warning: "JSON has no value for the type Context"},
 	{annotation: "tuple[P, Nowhere]", arg: `[{"x":1},2]`, want: "(P(x=1.0), 2)", warning: "'Nowhere' is not defined"},
 	{
 		define:     "@dataclass\nclass D:\n    a: list[Hidden]\n    b: Missing\n    c: Later\n@dataclass\nclass Later:\n    p: P",
