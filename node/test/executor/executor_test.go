@@ -64,14 +64,32 @@ func TestCallerWithAnotherPython(t *testing.T) {
 func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	needModules(t, "cloudpickle, numpy, test.test_concurrent_futures")
-	for _, file := range []string{"cpython.py", "differences.py", "interface.py", "large.py", "programs.py"} {
+	needModules(t, "cloudpickle, numpy")
+	for _, file := range []string{"differences.py", "interface.py", "large.py", "programs.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", debianPython, "--task-timeout", "1s")
+			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", debianPython)
 			run(t, program(t, debianPython, ps, file))
 		})
 	}
+}
+
+// TestExecutorWithTestsOfCPython has enough slots that no call waits for that of another test.
+func TestExecutorWithTestsOfCPython(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	needModules(t, "cloudpickle, test.test_concurrent_futures")
+	ps := harness.StartCluster(t, 1, "--slots", "24", "--python", debianPython)
+	run(t, program(t, debianPython, ps, "cpython.py"))
+}
+
+// TestCallOutlastsDefaultTimeout has a node of its own: on a busy machine, no other task could finish there.
+func TestCallOutlastsDefaultTimeout(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	const code = "import pytasks, time; pytasks.Executor().submit(time.sleep, 1.5).result()"
+	run(t, program(t, "python3", harness.StartCluster(t, 1, "--task-timeout", "1s"), "-c", code))
 }
 
 // TestExecutorSurvivesLeader kills the leader, which also runs calls and is the node that the program talks to.

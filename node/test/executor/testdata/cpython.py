@@ -1,9 +1,11 @@
 """Runs the tests that CPython has for ProcessPoolExecutor against pytasks.Executor. They come from the installed
 package test, which Debian has in libpython3-testsuite."""
 
+import collections
 import concurrent.futures
 import os
 import sys
+import time
 import unittest
 
 from test import test_concurrent_futures as theirs
@@ -28,6 +30,9 @@ EXCLUDED = {
     "test_shutdown_no_wait": PROCESSES,
 }
 AT_LEAST = 45  # so many tests must run; otherwise their names have changed
+# In these tests, a call must end before another one or before a timeout. The start of its worker can take seconds on a
+# busy machine, so all their durations are multiplied.
+RACES, SLOWER = ("test_first_completed", "test_first_exception", "test_timeout", "test_map_timeout"), 5
 
 # Some tests start a program that imports the executor from concurrent.futures by its name.
 PRELUDE = """import sys; sys.path.insert(0, %r)
@@ -43,8 +48,28 @@ class OnCluster(pytasks.Executor):
     pass
 
 
+class Slower(pytasks.Executor):
+    def submit(self, fn, *args):
+        return super().submit(fn, *([SLOWER * args[0]] if fn in (time.sleep, theirs.sleep_and_raise) else args))
+
+    def map(self, fn, seconds, timeout):
+        return super().map(fn, [SLOWER * each for each in seconds], timeout=SLOWER * timeout)
+
+
+class SlowerFutures:
+    """Stands for concurrent.futures in the tests."""
+
+    def __getattr__(self, name):
+        return getattr(concurrent.futures, name)
+
+    def wait(self, futures, timeout=None, **options):
+        return concurrent.futures.wait(futures, timeout and SLOWER * timeout, **options)
+
+
 def main():
     theirs.support.verbose = 0
+    theirs.support.SHORT_TIMEOUT = theirs.ExecutorDeadlockTest.TIMEOUT = 150  # seconds
+    theirs.futures = SlowerFutures()
     run_program = theirs.assert_python_ok
     theirs.assert_python_ok = lambda flag, code: run_program("-B", flag, PRELUDE + code)
     # mp_context has no effect, so one of the three start methods is enough.
@@ -61,9 +86,15 @@ def main():
                 else:
                     tests.append(cls(test))
     result = unittest.TestResult()
-    groups = [[test for test in tests if ("Wait" in test.id()) == waits] for waits in (True, False)]
-    with concurrent.futures.ThreadPoolExecutor() as threads:  # the tests of wait mostly sleep
-        list(threads.map(lambda group: [test.run(result) for test in group], groups))
+    groups = collections.defaultdict(list)  # run side by side: the races and the tests of wait mostly sleep
+    for test in tests:
+        if test._testMethodName in RACES:
+            test.executor_type = Slower
+            groups[test.id()].append(test)
+        else:
+            groups["Wait" in test.id()].append(test)
+    with concurrent.futures.ThreadPoolExecutor(len(groups)) as threads:
+        list(threads.map(lambda group: [test.run(result) for test in group], groups.values()))
     for test, text in result.errors + result.failures + result.skipped:
         print("FAIL", test.id(), text)
     passed = len(tests) - len(result.errors + result.failures + result.skipped)

@@ -255,10 +255,8 @@ class ExecutorTest(unittest.TestCase):
         pool.submit(abs, -1).add_done_callback(lambda first: second.set_result(pool.submit(str, first.result())))
         self.assertEqual(second.result().result(), "1")
 
-    def test_time_limit_is_only_that_of_the_option(self):
-        unlimited = self.pool(1).submit(time.sleep, 1.5)  # the node's default is a second
+    def test_time_limit(self):
         self.assertRaises(TimeoutError, self.pool(1, timeout=0.5).submit(time.sleep, 600).result)
-        self.assertIsNone(unlimited.result())
 
     def test_options(self):
         self.pool(cpu=0.5, priority=7).submit(abs, 1).result()

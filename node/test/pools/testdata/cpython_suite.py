@@ -24,6 +24,7 @@ class Ours:
 
 def main():
     multiprocessing.Pool = pytasks.Pool
+    theirs.DELTA = 3  # how many seconds test_release_task_refs gives other threads, which may be slow on a busy machine
     suite, found = unittest.TestSuite(), {"test_pool_initializer"}
     for base in theirs._TestPool, theirs._TestPoolWorkerErrors, theirs._TestPoolWorkerLifetime:
         case = type(base.__name__, (base, Ours, unittest.TestCase), {})

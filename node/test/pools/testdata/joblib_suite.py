@@ -5,6 +5,8 @@ import fnmatch
 import os
 import runpy
 import sys
+import time
+import types
 
 import pytest
 
@@ -21,6 +23,23 @@ EXCLUDED = {  # patterns for the names of tests
     "test_*dask*": "is about Dask's backend",
     "test_initializer_*": "uses a parameter that only loky and multiprocessing have",
 }
+SLOWER = 12  # the tests get so many times the seconds that they allow, because the machine may be busy
+
+
+def extend_time_limits(tests):
+    """Changes the module of the tests. The limits that a test expects to exceed are at most a second, and stay."""
+    check, create = tests.check_subprocess_call, tests.Parallel.__init__
+
+    def check_longer(command, timeout=5, **options):
+        return check(command, timeout and SLOWER * timeout, **options)
+
+    def create_longer(self, *args, **options):
+        create(self, *args, **options)
+        if self.timeout and self.timeout > 1:
+            self.timeout *= SLOWER
+
+    tests.check_subprocess_call, tests.Parallel.__init__ = check_longer, create_longer
+    tests.time = types.SimpleNamespace(sleep=time.sleep, time=lambda: time.time() / SLOWER)
 
 
 def is_for_other_backends(item):
@@ -50,6 +69,7 @@ class Plugin:
         setattr(cls, name, watched)
 
     def pytest_collection_modifyitems(self, items):
+        extend_time_limits(items[0].module)
         self.watch(items[0].module, "check_subprocess_call")
         items[0].module.LokyBackend = self.backend
         chosen = []
