@@ -1,14 +1,11 @@
 package packs
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"net/http"
 	"slices"
 	"time"
 
@@ -180,68 +177,6 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	return v, err
 }
 
-// receive stores the archive of a pack on this node and verifies its hash. If the pack comes from
-// an index, receive completes from.
-func (i *Installer) receive(ctx context.Context, from *httpapi.PackSource) (d blob.Digest, size int64, err error) {
-	if from.Index != "" {
-		e, err := i.cfg.Fetch.Find(ctx, i.cfg.Indexes, from.Index)
-		if err != nil {
-			return d, 0, packError(err)
-		}
-		from.URL, from.Name = e.Link, from.Index
-		if from.SHA256 == "" {
-			from.SHA256 = e.SHA256
-		}
-	}
-	var want blob.Digest
-	if from.SHA256 != "" {
-		if want, err = blob.ParseDigest(from.SHA256); err != nil {
-			return d, 0, packError(err)
-		}
-	}
-	if from.URL != "" {
-		d, size, err = i.download(ctx, from.URL)
-	} else {
-		d, size, err = i.loader.cfg.Blobs.Put(from.Archive, i.cfg.MaxSize)
-	}
-	var bodyTooLarge *http.MaxBytesError
-	switch {
-	case errors.As(err, &bodyTooLarge):
-		return d, 0, err
-	case errors.Is(err, blob.ErrTooLarge):
-		return d, 0, packError(fmt.Errorf("the archive is larger than %d bytes (--max-pack)", i.cfg.MaxSize))
-	case err != nil && from.URL != "":
-		return d, 0, packError(err)
-	case err != nil:
-		return d, 0, packError(fmt.Errorf("could not receive the archive: %w", err))
-	case from.SHA256 != "" && d != want:
-		return d, 0, packError(fmt.Errorf("the archive has the SHA-256 %s, but %s was expected; "+
-			"it was changed, or it is a different archive", d, want))
-	}
-	return d, size, nil
-}
-
-// download stores the file at a URL.
-func (i *Installer) download(ctx context.Context, url string) (blob.Digest, int64, error) {
-	r, w := io.Pipe()
-	failed := make(chan error, 1)
-	go func() { // ends at the latest when r is closed
-		_, err := i.cfg.Fetch.Get(ctx, url, w)
-		failed <- err // before closing the pipe, so that the error is available when Put returns
-		w.CloseWithError(err)
-	}()
-	d, size, err := i.loader.cfg.Blobs.Put(r, i.cfg.MaxSize)
-	_ = r.CloseWithError(err)
-	if err == nil || errors.Is(err, blob.ErrTooLarge) {
-		return d, size, err
-	}
-	select {
-	case err = <-failed: // the cause; the error of Put only says that the pipe was closed
-	default:
-	}
-	return d, 0, err
-}
-
 // openNew opens a new release on this node. If it succeeds, the caller must call endInstall.
 func (i *Installer) openNew(
 	ctx context.Context, d blob.Digest, size int64, name string,
@@ -285,46 +220,6 @@ func releaseOf(m *taskpacks.Manifest, d blob.Digest) string {
 	return m.Version + "+" + d.String()[:digits]
 }
 
-// describe returns the description of a release for the log.
-func (l *Loader) describe(r *release) (*taskpacks.PackInfo, error) {
-	l.mu.RLock()
-	opened := r.opened
-	l.mu.RUnlock()
-	if opened == nil {
-		return nil, errNotReady // closed since it was prepared
-	}
-	if len(opened.Pack.Funcs) == 0 {
-		return nil, fmt.Errorf("pack %s has no tasks; mark functions with @task", r.pack)
-	}
-	m := opened.Manifest
-	info := &taskpacks.PackInfo{
-		Name: r.pack, Version: m.Version, Kind: m.Kind, Description: m.Description, Packages: opened.Packages,
-	}
-	for i := range opened.Pack.Funcs {
-		spec := opened.Pack.Funcs[i].Spec
-		spec.Code = cmp.Or(spec.Code, r.id)
-		info.Specs = append(info.Specs, &spec)
-	}
-	return info, nil
-}
-
-// warningsOf returns the warnings for the author of a release.
-func (l *Loader) warningsOf(r *release) []string {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if r.opened == nil {
-		return nil
-	}
-	return r.opened.Warnings
-}
-
-// hasCalls reports whether a release is a script for calls; see taskpacks.Manifest.Calls.
-func (l *Loader) hasCalls(r *release) bool {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return r.opened != nil && r.opened.Manifest.Calls
-}
-
 func encodeInfo(info *taskpacks.PackInfo) ([]byte, error) {
 	text, err := json.Marshal(info)
 	if err != nil {
@@ -335,28 +230,6 @@ func encodeInfo(info *taskpacks.PackInfo) ([]byte, error) {
 			"the pack has too many tasks, or their documentation is too long", info.Name, len(text), maxInfo)
 	}
 	return text, nil
-}
-
-// beginInstall returns a release that will not be removed until endInstall, although the state does
-// not list it yet.
-func (l *Loader) beginInstall(pack, id string, d blob.Digest, size int64) *release {
-	for {
-		r := l.add(pack, id, d, size)
-		l.mu.Lock()
-		if l.releases[r.key] == r {
-			r.installs++
-			l.mu.Unlock()
-			return r
-		}
-		l.mu.Unlock() // removed since add returned it
-	}
-}
-
-func (l *Loader) endInstall(r *release) {
-	l.mu.Lock()
-	r.installs--
-	l.mu.Unlock()
-	l.Observe()
 }
 
 // Use makes new tasks run on another release of a pack. An empty release means the previous one.

@@ -1,0 +1,251 @@
+package packs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"pytasks/cluster/blob"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/packdir"
+	"pytasks/taskpacks/python"
+)
+
+// release is a release of a pack on this node.
+type release struct {
+	key    string // "pack@id"
+	pack   string
+	id     string // "1.0+90a4f2c81be7"
+	digest blob.Digest
+	size   int64
+	unpin  func() // allows the archive to be removed
+
+	opening sync.Mutex // held while the release is opened or closed
+
+	// The other fields are guarded by the loader's mu.
+
+	opened    *packdir.Opened // nil until the release is ready
+	funcs     map[string]*taskpacks.Func
+	err       error     // why the release is not ready
+	failures  int       // since it was last ready
+	nextTry   time.Time // not earlier than this
+	scheduled bool      // a goroutine prepares it, or waits to do so
+	installs  int       // running installs that use it; the state may not list it yet
+}
+
+// prepare makes a release ready to run, unless it already is. If from is nil, prepare fetches and
+// unpacks the archive.
+func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err error) {
+	r.opening.Lock()
+	defer r.opening.Unlock()
+	if l.isReady(r) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, l.cfg.Timeout,
+		fmt.Errorf("the pack was not ready within %v", l.cfg.Timeout))
+	defer cancel()
+	defer func() {
+		l.mu.Lock()
+		r.err = err
+		l.mu.Unlock()
+		notify(l.nodePacksChanged)
+	}()
+	if from == nil {
+		if from, err = l.unpack(ctx, r.digest, r.size); err != nil {
+			return err
+		}
+	}
+	defer from.discard()
+	dir := l.dirOf(r)
+	if err := os.RemoveAll(dir); err != nil {
+		return fmt.Errorf("remove an old copy of the pack: %w", err)
+	}
+	if err := os.Rename(from.dir, dir); err != nil {
+		return fmt.Errorf("move the unpacked pack: %w", err)
+	}
+	start := time.Now()
+	warnings := dotenvWarnings(os.DirFS(dir)) // before the pack's code can write there
+	opened, err := l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, text := range opened.Warnings {
+		// The author may have seen none: a pin of the client stops fitting when the node is upgraded.
+		if strings.HasPrefix(text, python.RequirementsWarning) {
+			l.log.Warn("pack runs with other requirements than it lists", "pack", r.key, "problem", text)
+		}
+	}
+	opened.Warnings = append(opened.Warnings, warnings...)
+	funcs := make(map[string]*taskpacks.Func, len(opened.Pack.Funcs))
+	if f := opened.Pack.Fallback; f != nil {
+		funcs[f.Name] = f
+	}
+	for i := range opened.Pack.Funcs {
+		funcs[opened.Pack.Funcs[i].Name] = &opened.Pack.Funcs[i]
+	}
+	l.mu.Lock()
+	r.opened, r.funcs, r.failures = opened, funcs, 0
+	l.mu.Unlock()
+	l.log.Info("pack ready", "pack", r.key, "kind", opened.Manifest.Kind, "funcs", len(funcs),
+		"took", time.Since(start).Round(time.Millisecond))
+	return nil
+}
+
+// reopen closes a release that was opened with the wrong packages. Run then prepares it again.
+func (l *Loader) reopen(r *release) {
+	r.opening.Lock()
+	defer r.opening.Unlock()
+	l.mu.Lock()
+	opened := r.opened
+	r.opened, r.funcs = nil, nil
+	l.mu.Unlock()
+	if opened == nil {
+		return
+	}
+	if err := opened.Close(); err != nil {
+		l.log.Warn("could not close pack", "pack", r.key, "err", err)
+	}
+	l.Observe()
+}
+
+// packagesOf returns the Python packages that the state lists for a release, or nil while the
+// release is being installed.
+func (l *Loader) packagesOf(r *release) []string {
+	for _, p := range l.cfg.State.Pack(r.pack).GetReleases() {
+		if p.Release == r.id {
+			return infoOf(p, r.pack, l.log).Packages
+		}
+	}
+	return nil
+}
+
+func (l *Loader) isReady(r *release) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return r.opened != nil
+}
+
+func (l *Loader) dirOf(r *release) string { return filepath.Join(l.cfg.Dir, r.key) }
+
+// unpacked is a pack in a temporary folder.
+type unpacked struct {
+	dir  string
+	root string // name of the archive's top folder, empty if it had none
+}
+
+// discard removes the folder, unless prepare has moved it. If that fails, the next start of the
+// node removes the folder.
+func (u *unpacked) discard() { _ = os.RemoveAll(u.dir) }
+
+// unpack unpacks an archive. It fetches the archive if this node does not have it, or has a damaged
+// copy.
+func (l *Loader) unpack(ctx context.Context, d blob.Digest, size int64) (*unpacked, error) {
+	f, err := l.cfg.Blobs.Open(ctx, d, size)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	dir, err := os.MkdirTemp(l.cfg.Dir, ".new-")
+	if err != nil {
+		return nil, fmt.Errorf("unpack: %w", err)
+	}
+	u := &unpacked{dir: dir}
+	if u.root, err = archive.Unpack(f, size, dir, archive.Limits{}); err != nil {
+		u.discard()
+		return nil, err
+	}
+	return u, nil
+}
+
+// remove closes a release and removes its files, unless it is needed again.
+func (l *Loader) remove(r *release) {
+	r.opening.Lock()
+	defer r.opening.Unlock()
+	l.mu.Lock()
+	if l.releases[r.key] != r || l.isNeeded(r) {
+		l.mu.Unlock()
+		return
+	}
+	opened := r.opened
+	r.opened, r.funcs, r.err = nil, nil, nil
+	l.mu.Unlock()
+	notify(l.nodePacksChanged)
+	var errs []error
+	if opened != nil {
+		errs = append(errs, opened.Close())
+	}
+	errs = append(errs, os.RemoveAll(l.dirOf(r)))
+	l.mu.Lock()
+	if l.isNeeded(r) {
+		l.Observe() // prepare it again
+	} else {
+		delete(l.releases, r.key) // only now, so that a new install waits until the folder is gone
+		r.unpin()
+	}
+	l.mu.Unlock()
+	if err := errors.Join(errs...); err != nil {
+		l.log.Warn("could not remove all of a pack", "pack", r.key, "err", err)
+		return
+	}
+	l.log.Info("pack removed", "pack", r.key)
+}
+
+// isNeeded reports whether an install uses a release, or the state lists it. mu is held.
+func (l *Loader) isNeeded(r *release) bool {
+	if r.installs > 0 {
+		return true
+	}
+	for _, p := range l.cfg.State.Pack(r.pack).GetReleases() {
+		if p.Release == r.id {
+			return true
+		}
+	}
+	return false
+}
+
+// describe returns the description of a release for the log.
+func (l *Loader) describe(r *release) (*taskpacks.PackInfo, error) {
+	l.mu.RLock()
+	opened := r.opened
+	l.mu.RUnlock()
+	if opened == nil {
+		return nil, errNotReady // closed since it was prepared
+	}
+	if len(opened.Pack.Funcs) == 0 {
+		return nil, fmt.Errorf("pack %s has no tasks; mark functions with @task", r.pack)
+	}
+	m := opened.Manifest
+	info := &taskpacks.PackInfo{
+		Name: r.pack, Version: m.Version, Kind: m.Kind, Description: m.Description, Packages: opened.Packages,
+	}
+	for i := range opened.Pack.Funcs {
+		spec := opened.Pack.Funcs[i].Spec
+		spec.Code = cmp.Or(spec.Code, r.id)
+		info.Specs = append(info.Specs, &spec)
+	}
+	return info, nil
+}
+
+// warningsOf returns the warnings for the author of a release.
+func (l *Loader) warningsOf(r *release) []string {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if r.opened == nil {
+		return nil
+	}
+	return r.opened.Warnings
+}
+
+// hasCalls reports whether a release is a script for calls; see taskpacks.Manifest.Calls.
+func (l *Loader) hasCalls(r *release) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return r.opened != nil && r.opened.Manifest.Calls
+}
