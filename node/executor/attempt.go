@@ -1,9 +1,7 @@
 package executor
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -19,8 +17,6 @@ const (
 	// 4 s, so only code that cannot be stopped takes longer, such as Go code that ignores its
 	// context.
 	stopTimeout = 30 * time.Second
-	// maxErrorMessage limits the error message that is stored with a task, in bytes.
-	maxErrorMessage = 8 << 10
 	// maxProgressText limits the text of a progress report, in bytes.
 	maxProgressText = 256
 )
@@ -198,12 +194,6 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	return &fsm.Finish{Result: result, Files: returned}
 }
 
-// withFiles makes a failure keep the files that its exception refers to.
-func withFiles(f *fsm.Finish, files *attemptFiles) *fsm.Finish {
-	f.Files, _ = files.inResult([]byte(f.Error.Exception)) // without them, the failure is still reported
-	return f
-}
-
 // argsFor returns the arguments of an attempt in the form that its code reads, or what is wrong with them.
 func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
 	if !a.task.Tagged || a.wrongInput != nil {
@@ -218,101 +208,6 @@ func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
 		return a.args, nil
 	}
 	return rawjson.Plain(a.args), taskpacks.CheckPlain(a.task.Type, a.args)
-}
-
-// storeResult stores a result that is too large for the log and returns an outcome that refers to
-// it. The attempt keeps its CPUs until the result is stored, which limits how many results are in
-// memory. Its timeout no longer applies.
-func (e *Executor) storeResult(a *attempt, result []byte) *fsm.Finish {
-	e.mu.Lock()
-	a.returned = true
-	e.mu.Unlock()
-	_ = e.cfg.Fault.At("blob.result.before")
-	b, err := e.cfg.Blobs.Save(result)
-	if err != nil {
-		e.log.Warn("could not store large result", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
-		return failure(fmt.Errorf("could not store the result on the disk of node %s: %w", e.cfg.Node, err), nil)
-	}
-	return &fsm.Finish{ResultBlob: b}
-}
-
-// failure returns the outcome of an attempt whose code returned an error. m hides its secrets.
-func failure(err error, m mask) *fsm.Finish {
-	f := &fsm.Finish{Reason: fsm.ReasonError, Permanent: taskpacks.IsPermanent(err), Error: &fsm.Failure{
-		Type: taskpacks.ErrorType(err), Message: m.hide(err.Error()),
-	}}
-	var retry *taskpacks.RetryError
-	if errors.As(err, &retry) && !f.Permanent {
-		f.WantsRetry, f.RetryAfterMs = true, retry.After.Milliseconds()
-	}
-	var p *taskpacks.PanicError
-	var code *taskpacks.Error
-	switch {
-	case errors.As(err, &p):
-		f.Reason, f.Error.Traceback = fsm.ReasonPanic, m.hide(p.Stack)
-	case errors.As(err, &code):
-		f.Reason, f.Error.Traceback = code.Reason, m.hide(code.Traceback)
-		f.Error.Exception = m.hideInException(code.Exception)
-	}
-	if len(f.Error.Message) > maxErrorMessage {
-		f.Error.Message = f.Error.Message[:maxErrorMessage] + "..."
-	}
-	return f
-}
-
-// hideInException is hideInJSON for a value with tags. If a secret resembles the key of a tag, hiding it would
-// turn the tag into an ordinary dict. Then it returns "", and the caller gets only the message.
-func (m mask) hideInException(exception json.RawMessage) string {
-	hidden := m.hideInJSON(exception)
-	if strings.Count(hidden, rawjson.TagKey) != bytes.Count(exception, []byte(rawjson.TagKey)) {
-		return ""
-	}
-	return hidden
-}
-
-// timedOut returns the outcome of an attempt that reached its timeout or the deadline of its task.
-func (a *attempt) timedOut() *fsm.Finish {
-	if a.toDeadline {
-		return &fsm.Finish{Reason: fsm.ReasonDeadline, Permanent: true, Error: &fsm.Failure{
-			Type: fsm.DeadlineError, Message: fmt.Sprintf("the deadline passed during attempt %d", a.task.Attempt),
-		}}
-	}
-	return &fsm.Finish{Reason: fsm.ReasonTimeout, Error: &fsm.Failure{
-		Type: "Timeout", Message: fmt.Sprintf("the attempt took longer than its timeout of %v", a.timeout),
-	}}
-}
-
-// wantsOutcome reports whether the outcome of a running attempt must still be reported. mu is held.
-func (e *Executor) wantsOutcome(a *attempt) bool {
-	return !a.dropped && a.state == attemptRunning && !e.closed
-}
-
-// reportOutcome reports how an attempt ended. mu is held.
-func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
-	f.Key, f.Attempt, f.RunUs = a.task.Key, a.task.Attempt, max(1, time.Since(a.started).Microseconds())
-	f.Log = a.log.stored()
-	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Finish(ctx, f) })
-}
-
-// requeueAttempt returns an attempt to the queue of the cluster. Its code must not be running,
-// because another node may start the task at once. mu is held.
-func (e *Executor) requeueAttempt(a *attempt, reason string) {
-	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason}
-	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
-}
-
-// report calls send in the background. The attempt stays in e.attempts until the state shows that
-// it ended. Otherwise the node could run it twice: if the state of this node is behind, it may show
-// the assignment only after the report. mu is held.
-func (e *Executor) report(a *attempt, send func(context.Context) error) {
-	a.state = attemptReporting
-	e.wg.Go(func() {
-		err := send(e.base)
-		_ = e.cfg.Fault.At("executor.finish.after")
-		if err != nil && !errors.Is(err, fsm.ErrStale) && e.base.Err() == nil {
-			e.log.Warn("could not report outcome", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
-		}
-	})
 }
 
 // setProgress stores the progress that the code of an attempt has reported.
@@ -345,31 +240,6 @@ func (e *Executor) Progress() []*fsm.TaskProgress {
 		}
 	}
 	return out
-}
-
-// The classes of the exceptions for which timeouts and exceeded memory limits count.
-var (
-	timeoutClasses = []string{"TimeoutError", "OSError", "TaskStopped", "Exception", "BaseException"}
-	memoryClasses  = []string{"MemoryError", "Exception", "BaseException"}
-)
-
-// decideRetry makes a failure permanent if the retry policy of the task does not allow another attempt after
-// it. The code can ask for one in any case. err is what the code returned.
-func (a *attempt) decideRetry(f *fsm.Finish, err error) *fsm.Finish {
-	names := []string{f.Reason, f.Error.Type}
-	var code *taskpacks.Error
-	switch {
-	case f.Reason == fsm.ReasonTimeout:
-		names = append(names, timeoutClasses...)
-	case f.Reason == fsm.ReasonMemory:
-		names = append(names, memoryClasses...)
-	case f.Reason == fsm.ReasonPanic:
-		names = append(names, fsm.ReasonError)
-	case errors.As(err, &code):
-		names = append(names, code.Classes...)
-	}
-	f.Permanent = f.Permanent || !f.WantsRetry && !a.task.Retry.Allows(names...)
-	return f
 }
 
 // Stack returns the current stack trace of an attempt as text. The error is fsm.ErrStale if the

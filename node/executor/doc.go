@@ -5,8 +5,9 @@
 // once.
 //
 // Start with executor.go, which decides what this node runs and when. attempt.go runs the code of
-// one attempt, stops it at its timeout, and reports the outcome. stop.go stops and requeues
-// attempts for other reasons, for example when the node shuts down or loses its leader. It also
-// fails attempts whose code does not stop after its timeout. tasklog.go keeps what tasks print.
+// one attempt and stops it at its timeout. outcome.go builds the outcome and reports it. stop.go
+// stops and requeues attempts for other reasons, for example when the node shuts down or loses its
+// leader. It also fails attempts whose code does not stop after its timeout. tasklog.go keeps what
+// tasks print.
 // executor.go also has the tokens with which tasks call the cluster.
 package executor

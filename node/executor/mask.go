@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/rawjson"
 )
 
 // masked replaces a secret in what a task prints.
@@ -166,4 +167,14 @@ func (m mask) hideInJSON(value json.RawMessage) string {
 		return ""
 	}
 	return string(hidden)
+}
+
+// hideInException is hideInJSON for a value with tags. If a secret resembles the key of a tag, hiding it would
+// turn the tag into an ordinary dict. Then it returns "", and the caller gets only the message.
+func (m mask) hideInException(exception json.RawMessage) string {
+	hidden := m.hideInJSON(exception)
+	if strings.Count(hidden, rawjson.TagKey) != bytes.Count(exception, []byte(rawjson.TagKey)) {
+		return ""
+	}
+	return hidden
 }
