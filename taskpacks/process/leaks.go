@@ -1,5 +1,7 @@
 package process
 
+import "time"
+
 const (
 	// checkEvery is the number of calls between two measurements of a worker.
 	checkEvery = 100
@@ -11,6 +13,11 @@ const (
 	allowedGrowth, leastGrowth = 64 << 20, 4 << 20
 	// allowedHandles is how many open files and threads a worker may gain.
 	allowedHandles = 128
+
+	// maxNewPIDs is the number of new process ids up to which checking each is cheaper than listing all processes.
+	maxNewPIDs = 64
+	// sameRound is too short for the system to use all process ids and come back to the same ones.
+	sameRound = 250 * time.Millisecond
 )
 
 // usage is what a process holds between two calls.
@@ -93,4 +100,43 @@ func (w *worker) isLeaking() bool {
 	}
 	w.host.log.Debug("a worker is replaced", "why", why, "calls", w.calls)
 	return true
+}
+
+// isAlone reports whether the call has left no other processes. Listing processes is slow, so it
+// first checks those that were started since the last time.
+func (w *worker) isAlone() bool {
+	before, last, isRecent := w.forks, w.host.lastPID(), time.Since(w.forksAt) < sameRound
+	w.forks, w.forksAt = last, time.Now()
+	if last != 0 && last == before {
+		return true
+	}
+	// If lastPID has changed again, a child may have started another one and ended before it was checked.
+	if isRecent && w.cgroup == nil && areStrangers(before, last, w.has) && w.host.lastPID() == last {
+		return true
+	}
+	left := w.members()
+	if len(left) > 1 {
+		w.host.log.Debug("a call left processes behind: they and their worker are ended", "processes", len(left)-1)
+	}
+	return len(left) <= 1
+}
+
+// areStrangers reports whether no process with an id after before, up to last, is a member. It returns false
+// if the ids are unknown or too many, or have started again from the lowest.
+func areStrangers(before, last int, isMember func(pid int) bool) bool {
+	if before == 0 || last < before || last-before > maxNewPIDs {
+		return false
+	}
+	for pid := before + 1; pid <= last; pid++ {
+		if isMember(pid) {
+			return false
+		}
+	}
+	return true
+}
+
+// isTooLarge reports whether the worker holds more memory than Config.MaxRSS.
+func (w *worker) isTooLarge() bool {
+	limit := w.host.cfg.MaxRSS
+	return limit > 0 && resident(w.pid) > limit
 }

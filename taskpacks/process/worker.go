@@ -29,10 +29,6 @@ const (
 	// exitGrace is how long a worker may take to exit on its own after it has closed its connection,
 	// or when it is no longer needed.
 	exitGrace = time.Second
-	// maxNewPIDs is the number of new process ids up to which checking each is cheaper than listing all processes.
-	maxNewPIDs = 64
-	// sameRound is too short for the system to use all process ids and come back to the same ones.
-	sameRound = 250 * time.Millisecond
 )
 
 // errUnread means that the worker died before it read the request, so no code has run.
@@ -323,45 +319,6 @@ func (w *worker) unread() (n int) {
 	}
 	raw.Control(func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), ioctlUnread) })
 	return n
-}
-
-// isAlone reports whether the call has left no other processes. Listing processes is slow, so it
-// first checks those that were started since the last time.
-func (w *worker) isAlone() bool {
-	before, last, isRecent := w.forks, w.host.lastPID(), time.Since(w.forksAt) < sameRound
-	w.forks, w.forksAt = last, time.Now()
-	if last != 0 && last == before {
-		return true
-	}
-	// If lastPID has changed again, a child may have started another one and ended before it was checked.
-	if isRecent && w.cgroup == nil && areStrangers(before, last, w.has) && w.host.lastPID() == last {
-		return true
-	}
-	left := w.members()
-	if len(left) > 1 {
-		w.host.log.Debug("a call left processes behind: they and their worker are ended", "processes", len(left)-1)
-	}
-	return len(left) <= 1
-}
-
-// areStrangers reports whether no process with an id after before, up to last, is a member. It returns false
-// if the ids are unknown or too many, or have started again from the lowest.
-func areStrangers(before, last int, isMember func(pid int) bool) bool {
-	if before == 0 || last < before || last-before > maxNewPIDs {
-		return false
-	}
-	for pid := before + 1; pid <= last; pid++ {
-		if isMember(pid) {
-			return false
-		}
-	}
-	return true
-}
-
-// isTooLarge reports whether the worker holds more memory than Config.MaxRSS.
-func (w *worker) isTooLarge() bool {
-	limit := w.host.cfg.MaxRSS
-	return limit > 0 && resident(w.pid) > limit
 }
 
 // shutDown kills the worker, waits until its processes and folders are gone, and returns the end of
