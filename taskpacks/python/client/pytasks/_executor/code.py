@@ -13,7 +13,7 @@ from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 
 from .. import _runtime
 from .._program.calls import program_of
-from .._program.definitions import cells_of
+from .._program.cells import cells_of
 from .._program.options import MODULE, Options
 from .._program.sources import file_of
 from .._program.texts import sources_of

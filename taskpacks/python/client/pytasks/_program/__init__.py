@@ -5,6 +5,7 @@ caller has computed since: options from the command line, or values that the mai
 carries the global variables that its functions use.
 
     project.py      finds the program's own modules, wherever they are
+    cells.py        parses the cells of a notebook, or a script, into statements
     definitions.py  takes definitions out of a notebook, or out of a script that must not run
     history.py      finds the values that these have read
     reach.py        finds the variables that a function uses

@@ -15,7 +15,8 @@ from typing import Any, Iterable
 
 from .. import _runtime, _script
 from . import NOTEBOOK, NoSource, project
-from .definitions import Definitions, header_in, main_block
+from .cells import header_in, main_block
+from .definitions import Definitions
 from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable

@@ -13,7 +13,7 @@ LOOPS = (ast.For, ast.While)
 
 
 class Cell(Protocol):
-    """See definitions.Cell."""
+    """See cells.Cell."""
 
     text: str
     statements: list[ast.stmt]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import ast
 from typing import Any
 
-from .definitions import Definitions, cells_of, header_in, no_source
+from .cells import cells_of, header_in
+from .definitions import Definitions, no_source
 from .reach import UNSET, Reach, Scope
 from .values import literal
 

@@ -12,7 +12,7 @@ from .. import _runtime
 from .._parts import is_constant, is_main_check, statements
 from .._text import decode_source
 from . import project
-from .definitions import Cell, cells_of
+from .cells import Cell, cells_of
 from .reach import UNSET, Scope
 from .syntax import bound_by, changed_by
 
