@@ -15,7 +15,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/netutil"
 	"golang.org/x/sync/semaphore"
 
 	"pytasks/cluster"
@@ -59,7 +58,7 @@ func (n *Node) listen(addr string) (net.Listener, error) {
 		}
 		return nil
 	})
-	return netutil.LimitListener(bound, n.cfg.MaxConnections), nil
+	return newLimitListener(bound, n.cfg.MaxConnections), nil
 }
 
 // taskURL returns the URL at which the tasks of this node reach its API.
