@@ -4107,7 +4107,8 @@ type FilePut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Blob          *Blob                  `protobuf:"bytes,1,opt,name=blob,proto3" json:"blob,omitempty"`
 	KeepMs        int64                  `protobuf:"varint,2,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
-	End           bool                   `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"` // removes the actor's record instead, to make room in the quota
+	End           bool                   `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`                    // removes the actor's record instead, to make room in the quota
+	NodeId        string                 `protobuf:"bytes,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // the node that received the file; only a hint for the scheduler
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4161,6 +4162,13 @@ func (x *FilePut) GetEnd() bool {
 		return x.End
 	}
 	return false
+}
+
+func (x *FilePut) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
 }
 
 // SchedulePlan says when a schedule is due, and what it runs. Each time at which it is due is a tick.
@@ -8818,11 +8826,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05count\x18\x06 \x01(\rB\x04\xc0\x8b$\x03R\x05count\x12%\n" +
 	"\vafter_index\x18\a \x01(\x04B\x04\xc0\x8b$\x03R\n" +
 	"afterIndex\x12+\n" +
-	"\x0eafter_position\x18\b \x01(\rB\x04\xc0\x8b$\x03R\rafterPosition\"a\n" +
+	"\x0eafter_position\x18\b \x01(\rB\x04\xc0\x8b$\x03R\rafterPosition\"\x80\x01\n" +
 	"\aFilePut\x12%\n" +
 	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobR\x04blob\x12\x17\n" +
 	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\x12\x16\n" +
-	"\x03end\x18\x03 \x01(\bB\x04\xc0\x8b$\x03R\x03end\"\xe7\x01\n" +
+	"\x03end\x18\x03 \x01(\bB\x04\xc0\x8b$\x03R\x03end\x12\x1d\n" +
+	"\anode_id\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x06nodeId\"\xe7\x01\n" +
 	"\fSchedulePlan\x12\x12\n" +
 	"\x04cron\x18\x01 \x01(\tR\x04cron\x12\x1a\n" +
 	"\btimezone\x18\x02 \x01(\tR\btimezone\x12\x13\n" +

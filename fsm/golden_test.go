@@ -123,7 +123,7 @@ func goldenCommands() []*Command {
 				Count: 9, AfterIndex: 805, AfterPosition: 1,
 			}},
 		}}}},
-		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000, End: true}}},
+		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000, End: true, NodeId: "id1"}}},
 		{Actor: root, Kind: &Command_SchedulePut{&SchedulePut{
 			Name: "nightly", Owner: "ann", Paused: true, Version: 44, NextMs: 1700000600000, Plan: &SchedulePlan{
 				Workflow: []byte(`{}`), Cron: "0 3 * * *", Timezone: "Europe/Berlin", AtMs: 1700000500000, Missed: MissedAll, Overlap: OverlapForbid,
@@ -221,7 +221,7 @@ func TestGoldenBefore(t *testing.T) {
 		"node_drain":   func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
 		"pack_put":     func(c *Command) { p := c.GetPackPut(); p.Script, p.Unlisted = false, false },
 		"schedule_put": func(c *Command) { c.GetSchedulePut().Plan.Tagged = false },
-		"file_put":     func(c *Command) { c.GetFilePut().End = false },
+		"file_put":     func(c *Command) { p := c.GetFilePut(); p.End, p.NodeId = false, "" },
 		"user_put":     func(c *Command) { c.GetUserPut().Restore = false },
 		"purge": func(c *Command) {
 			p := c.GetPurge()

@@ -145,6 +145,8 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		e.add(c, o)
 		t.addNextSteps(e, nodes, k.Finish)
 		return
+	case *fsm.Command_FilePut:
+		t.locality.noteUpload(nodes.workers, k.FilePut)
 	case *fsm.Command_SchedulePut:
 		if !t.prepareSchedulePut(k.SchedulePut, e.clock) {
 			o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_INVALID}

@@ -14,12 +14,15 @@ const (
 	minLocalFile = 256 << 10
 	// fullFetchCost is how many missing bytes count as much as a fully loaded node. More count the same.
 	fullFetchCost = 8 << 20
+	// diskCost is how much reading a file from the node's own disk counts, as a share of fetching it.
+	diskCost = 0.25
 	// maxRemembered is how many files, and how many workflows, the leader remembers at least.
 	maxRemembered = 20_000
 )
 
-// locality is what the leader knows about where files are. Voters fetch all files. Another node has a
-// file if one of its tasks took or returned it in this term. A wrong guess only costs a transfer.
+// locality is what the leader knows about where files are. A node holds a file, probably in memory,
+// if it received the upload or one of its tasks took or returned it in this term. Voters have all other
+// files on their disks. A wrong guess only costs a transfer.
 type locality struct {
 	isVoter func(id string) bool
 	holders recent[[32]byte, []uint32]              // numbers of nodes, by digest
@@ -50,9 +53,6 @@ func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) fl
 	if needs.GPUs == 0 && w.Capacity.GPUs > 0 {
 		return 1 // its CPUs are for tasks that need the GPUs, whatever files it has
 	}
-	if l.isVoter(w.ID) {
-		return 0
-	}
 	var missing, total int64
 	for _, f := range files {
 		if !isLarge(f) {
@@ -63,7 +63,18 @@ func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) fl
 			missing += f.Blob.Size
 		}
 	}
-	return float64(missing) / float64(max(total, fullFetchCost))
+	cost := float64(missing) / float64(max(total, fullFetchCost))
+	if l.isVoter(w.ID) {
+		return diskCost * cost
+	}
+	return cost
+}
+
+// noteUpload records which node has received a file.
+func (l *locality) noteUpload(workers []*Worker, put *fsm.FilePut) {
+	if i := slices.IndexFunc(workers, func(w *Worker) bool { return w.ID == put.NodeId }); i >= 0 {
+		l.add(workers[i].Number, []*fsm.File{{Blob: put.Blob}})
+	}
 }
 
 // pickNear is pick for a task that takes large files.

@@ -69,6 +69,23 @@ func TestTasksFollowResults(t *testing.T) {
 	}
 }
 
+// TestTasksFollowUploads: among voters, the node that has received a file runs its task, unless it is busy.
+func TestTasksFollowUploads(t *testing.T) {
+	d, term := leadWorkflows(t, Config{}, 2, 2, 2)
+	defer d.close()
+	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}})
+	for id := range byte(2) {
+		file := fileOf(id, 8<<20)
+		put := &fsm.FilePut{Blob: file.Blob, KeepMs: 1000, NodeId: "id3"}
+		term.commit(asked(&fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}}))
+		n := d.task("p.f", taking(file))
+		term.commit(asked(submit(n)))
+		if got := d.record(fsm.Key(n.Key)).NodeBoot.GetNode(); (got == 3) != (id == 0) {
+			t.Errorf("task %d runs on node %d; want only the first on node 3", id, got)
+		}
+	}
+}
+
 func TestFilesDoNotTakeGPUs(t *testing.T) {
 	l := &locality{isVoter: func(id string) bool { return id == "gpu" }}
 	gpu := worker(1, 8, 0, func(w *Worker) { w.ID, w.Capacity.GPUs = "gpu", 1 })

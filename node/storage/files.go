@@ -120,6 +120,9 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 		return nil, err
 	}
 	put := &fsm.FilePut{Blob: b, KeepMs: keepUpload.Milliseconds()}
+	if f.state.Level() >= fsm.Level3 {
+		put.NodeId = f.blobs.cfg.NodeID
+	}
 	_, err = f.queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}})
 	return b, err
 }
