@@ -68,6 +68,26 @@ func (n *network) holds(id, text string, want bool) {
 	}
 }
 
+// TestLargeCopies: direct writes need whole blocks at aligned addresses, which chunks do not always have.
+func TestLargeCopies(t *testing.T) {
+	for _, size := range []int{chunk, chunk + 1, 2*chunk + 512, 3*chunk - 1} {
+		for offset := range 2 {
+			n := newNetwork(t, "a", "b")
+			n.between = func(_, _, _ string, answer []byte) ([]byte, error) {
+				return append(make([]byte, offset, chunk+8192), answer...)[offset:], nil
+			}
+			text := strings.Repeat("0123456", size/7+1)[:size]
+			enough := func(have []string) bool { return len(have) == 1 }
+			err := n.replicators["a"].Replicate(t.Context(), n.put("a", text), int64(size), []string{"b"}, enough)
+			if err != nil {
+				t.Fatalf("%d bytes: %v", size, err)
+			}
+			clear(n.replicators["b"].Store.verified)
+			n.holds("b", text, true)
+		}
+	}
+}
+
 // TestOpenRepairs: Open fetches a blob that is missing or damaged on disk.
 func TestOpenRepairs(t *testing.T) {
 	n := newNetwork(t, "a", "b")

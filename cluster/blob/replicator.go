@@ -67,10 +67,11 @@ func (r *Replicator) Handlers() map[string]Handler {
 // with a different digest. If it fails, it returns the errors of all nodes, and ErrMissing if the
 // blob is lost.
 func (r *Replicator) Fetch(ctx context.Context, d Digest, size int64) error {
-	return r.fetch(ctx, d, size, r.Peers)
+	return r.fetch(ctx, d, size, r.Peers, false)
 }
 
-func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func() []string) error {
+// fetch copies a blob to this node. spare says that nobody here is waiting to read it.
+func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func() []string, spare bool) error {
 	for !r.Store.Has(d) {
 		r.mu.Lock()
 		f := r.fetching[d]
@@ -82,7 +83,7 @@ func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func(
 			r.fetching[d] = f
 			r.mu.Unlock()
 			if !r.Store.Has(d) { // another fetch may have just ended
-				f.err = r.fetchFromAny(ctx, d, size, from())
+				f.err = r.fetchFromAny(ctx, d, size, from(), spare)
 			}
 			r.mu.Lock()
 			delete(r.fetching, d)
@@ -116,7 +117,7 @@ func (r *Replicator) Open(ctx context.Context, d Digest, size int64) (*os.File, 
 	}
 }
 
-func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids []string) error {
+func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids []string, spare bool) error {
 	if r.CheckSpace != nil {
 		if err := r.CheckSpace(size); err != nil {
 			return fmt.Errorf("fetch blob %s: %w", d, err)
@@ -125,7 +126,7 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids
 	errs := []error{fmt.Errorf("blob %s could not be fetched from any node", d)}
 	missing := len(ids) > 0
 	for _, id := range ids {
-		err := r.fetchFrom(ctx, d, size, id)
+		err := r.fetchFrom(ctx, d, size, id, spare)
 		if err == nil {
 			return nil
 		}
@@ -141,12 +142,15 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids
 	return errors.Join(errs...)
 }
 
-func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string) error {
+func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string, spare bool) error {
 	w, err := r.Store.create(size)
 	if err != nil {
 		return err
 	}
 	defer w.discard()
+	if spare && size >= chunk {
+		w.out = uncached(w.file)
+	}
 	for w.size < size {
 		got, err := r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(w.size)))
 		if err != nil {
@@ -243,7 +247,7 @@ func (r *Replicator) handleKeep(ctx context.Context, from string, body []byte) (
 			return nil, nil
 		}
 	}
-	return nil, r.fetch(ctx, d, size, func() []string { return []string{from} })
+	return nil, r.fetch(ctx, d, size, func() []string { return []string{from} }, true)
 }
 
 // decodeRequest returns the digest and the offset or size in a request.
