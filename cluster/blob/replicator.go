@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"os"
@@ -17,6 +18,8 @@ import (
 const (
 	methodRead = "blob.read" // digest, offset -> the bytes from there
 	methodKeep = "blob.keep" // digest, size -> nothing; the called node fetches the blob from the caller
+	// methodKeepCRC is methodKeep with the blob's CRC-32C after the size. Nodes before level 3 lack it.
+	methodKeepCRC = "blob.keep_crc"
 
 	// chunk is how many bytes one call transfers.
 	chunk = rpc.ChunkSize
@@ -27,6 +30,9 @@ const (
 
 // ErrMissing means that all running nodes have answered, and none has an undamaged copy of the blob.
 var ErrMissing = errors.New("no running node has it")
+
+// errNoMethod has the code of cluster.ErrNoMethod.
+var errNoMethod = rpc.NewError("no_method", "the node has no such method")
 
 // notHereError is the answer of a node that does not have the blob. Its code lets the caller recognize it.
 type notHereError struct{}
@@ -58,20 +64,26 @@ type fetch struct {
 	err  error // set before done is closed
 }
 
+// source says where a transfer gets a blob, and how.
+type source struct {
+	nodes func() []string
+	spare bool    // nobody on this node is waiting to read the blob
+	crc   *uint32 // if set, the bytes are compared with it instead of the digest
+}
+
 // Handlers returns the methods that other nodes call.
 func (r *Replicator) Handlers() map[string]Handler {
-	return map[string]Handler{methodRead: r.handleRead, methodKeep: r.handleKeep}
+	return map[string]Handler{methodRead: r.handleRead, methodKeep: r.handleKeep, methodKeepCRC: r.handleKeepCRC}
 }
 
 // Fetch makes sure that this node has the blob. It asks one node after another and refuses bytes
 // with a different digest. If it fails, it returns the errors of all nodes, and ErrMissing if the
 // blob is lost.
 func (r *Replicator) Fetch(ctx context.Context, d Digest, size int64) error {
-	return r.fetch(ctx, d, size, r.Peers, false)
+	return r.fetch(ctx, d, size, source{nodes: r.Peers})
 }
 
-// fetch copies a blob to this node. spare says that nobody here is waiting to read it.
-func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func() []string, spare bool) error {
+func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from source) error {
 	for !r.Store.Has(d) {
 		r.mu.Lock()
 		f := r.fetching[d]
@@ -83,7 +95,7 @@ func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from func(
 			r.fetching[d] = f
 			r.mu.Unlock()
 			if !r.Store.Has(d) { // another fetch may have just ended
-				f.err = r.fetchFromAny(ctx, d, size, from(), spare)
+				f.err = r.fetchFromAny(ctx, d, size, from)
 			}
 			r.mu.Lock()
 			delete(r.fetching, d)
@@ -117,16 +129,17 @@ func (r *Replicator) Open(ctx context.Context, d Digest, size int64) (*os.File, 
 	}
 }
 
-func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids []string, spare bool) error {
+func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, from source) error {
 	if r.CheckSpace != nil {
 		if err := r.CheckSpace(size); err != nil {
 			return fmt.Errorf("fetch blob %s: %w", d, err)
 		}
 	}
 	errs := []error{fmt.Errorf("blob %s could not be fetched from any node", d)}
+	ids := from.nodes()
 	missing := len(ids) > 0
 	for _, id := range ids {
-		err := r.fetchFrom(ctx, d, size, id, spare)
+		err := r.fetchFrom(ctx, d, size, id, from)
 		if err == nil {
 			return nil
 		}
@@ -142,14 +155,17 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, ids
 	return errors.Join(errs...)
 }
 
-func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string, spare bool) error {
+func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string, from source) error {
 	w, err := r.Store.create(size)
 	if err != nil {
 		return err
 	}
 	defer w.discard()
-	if spare && size >= chunk {
+	if from.spare && size >= chunk {
 		w.out = uncached(w.file)
+	}
+	if from.crc != nil {
+		w.sum = nil
 	}
 	for w.size < size {
 		got, err := r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(w.size)))
@@ -163,6 +179,9 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 			return err
 		}
 		rpc.Recycle(got)
+	}
+	if from.crc != nil && w.crc != *from.crc {
+		return fmt.Errorf("blob %s: %w", d, ErrDigest)
 	}
 	return w.commit(d)
 }
@@ -187,11 +206,9 @@ func (r *Replicator) Replicate(
 	calls, stop := context.WithTimeout(context.WithoutCancel(ctx),
 		replicateTimeout+time.Duration(size/replicateRate)*time.Second)
 	var wg sync.WaitGroup
-	body := binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(size))
 	for _, id := range ids {
 		wg.Go(func() { // ends when the context of calls ends, or the connection
-			_, err := r.Call(calls, id, methodKeep, body)
-			answers <- answer{id, err}
+			answers <- answer{id, r.askToKeep(calls, id, d, size)}
 		})
 	}
 	go func() { wg.Wait(); stop() }()
@@ -216,6 +233,20 @@ func (r *Replicator) Replicate(
 	return errors.Join(errs...)
 }
 
+// askToKeep makes another node fetch a blob from this one. If this node has just hashed a large blob, the
+// other only compares its CRC, which costs a tenth. It checks the digest before it reads the blob.
+func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size int64) error {
+	body := binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(size))
+	if crc := r.Store.crcOf(d); crc != nil && size >= chunk {
+		_, err := r.Call(ctx, id, methodKeepCRC, binary.BigEndian.AppendUint32(body, *crc))
+		if !errors.Is(err, errNoMethod) {
+			return err
+		}
+	}
+	_, err := r.Call(ctx, id, methodKeep, body)
+	return err
+}
+
 func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	d, offset, err := decodeRequest(body)
 	if err != nil {
@@ -238,16 +269,28 @@ func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]b
 }
 
 func (r *Replicator) handleKeep(ctx context.Context, from string, body []byte) ([]byte, error) {
-	d, size, err := decodeRequest(body)
+	return nil, r.keep(ctx, from, body, nil)
+}
+
+func (r *Replicator) handleKeepCRC(ctx context.Context, from string, body []byte) ([]byte, error) {
+	end := len(body) - crc32.Size
+	if end < 0 {
+		return nil, fmt.Errorf("blob request has only %d bytes", len(body))
+	}
+	crc := binary.BigEndian.Uint32(body[end:])
+	return nil, r.keep(ctx, from, body[:end], &crc)
+}
+
+// keep makes sure that this node has an undamaged copy of the blob in a request.
+func (r *Replicator) keep(ctx context.Context, from string, request []byte, crc *uint32) error {
+	d, size, err := decodeRequest(request)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if r.Store.touch(d) {
-		if err := r.Store.verify(d); err == nil {
-			return nil, nil
-		}
+	if r.Store.touch(d) && r.Store.verify(d) == nil {
+		return nil
 	}
-	return nil, r.fetch(ctx, d, size, func() []string { return []string{from} }, true)
+	return r.fetch(ctx, d, size, source{nodes: func() []string { return []string{from} }, spare: true, crc: crc})
 }
 
 // decodeRequest returns the digest and the offset or size in a request.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"maps"
@@ -240,7 +241,8 @@ type writer struct {
 	store *Store
 	file  *os.File  // nil after commit or discard
 	out   io.Writer // file, unless it has the bytes already
-	sum   hash.Hash
+	sum   hash.Hash // nil if the caller checks crc instead
+	crc   uint32    // CRC-32C
 	size  int64
 	limit int64
 }
@@ -262,7 +264,10 @@ func (w *writer) Write(p []byte) (int, error) {
 		return 0, fmt.Errorf("%w: the limit is %d bytes", ErrTooLarge, w.limit)
 	}
 	n, err := w.out.Write(p)
-	w.sum.Write(p[:n])
+	if w.sum != nil {
+		w.sum.Write(p[:n])
+	}
+	w.crc = crc32.Update(w.crc, crc32.MakeTable(crc32.Castagnoli), p[:n])
 	w.size += int64(n)
 	return n, err
 }
@@ -271,7 +276,7 @@ func (w *writer) digest() Digest { return Digest(w.sum.Sum(nil)) }
 
 // commit adds the written bytes to the store as blob d, if their digest matches.
 func (w *writer) commit(d Digest) error {
-	if w.digest() != d {
+	if w.sum != nil && w.digest() != d {
 		return fmt.Errorf("blob %s: %w", d, ErrDigest)
 	}
 	f, name := w.file, w.file.Name()
@@ -285,7 +290,9 @@ func (w *writer) commit(d Digest) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("store blob: %w", err), os.Remove(name))
 	}
-	w.store.trust(d, info)
+	if w.sum != nil {
+		w.store.trust(d, info, new(w.crc))
+	}
 	return w.store.sync()
 }
 

@@ -26,16 +26,24 @@ const (
 type verified struct {
 	file fs.FileInfo
 	at   time.Time
+	crc  *uint32 // of the bytes that were hashed; nil if it was not computed
 }
 
 // trust records that the file of a blob has just been hashed.
-func (s *Store) trust(d Digest, file fs.FileInfo) {
+func (s *Store) trust(d Digest, file fs.FileInfo, crc *uint32) {
 	if file.Size() < minTrusted || time.Since(file.ModTime()).Abs() < timestampSlack {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.verified[d] = verified{file, time.Now()}
+	s.verified[d] = verified{file, time.Now(), crc}
+}
+
+// crcOf returns the CRC-32C that a blob had when this node hashed it, or nil if that is unknown.
+func (s *Store) crcOf(d Digest) *uint32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.verified[d].crc
 }
 
 // isTrusted reports whether a file was hashed recently, and has not been written since.
@@ -80,7 +88,7 @@ func (s *Store) hash(d Digest, f *os.File, info fs.FileInfo) error {
 	if Digest(sum.Sum(nil)) != d {
 		return errors.Join(fmt.Errorf("blob %s: %w", d, ErrDigest), s.removeDamaged(d, f))
 	}
-	s.trust(d, info)
+	s.trust(d, info, nil)
 	return nil
 }
 
