@@ -40,7 +40,7 @@ type NewClusterChanges struct {
 // StartNewCluster before the first log entry is applied.
 func (s *State) StartNewCluster() (*NewClusterChanges, error) {
 	s.mu.Lock()
-	a := &applier{State: s, changes: Changes{
+	a := &applier{State: s, byHolder: s.Level() >= Level3, changes: Changes{
 		Index: s.applied + newClusterGap, Nodes: true, SigningKeys: true, SecretRotation: true,
 	}}
 	out := &NewClusterChanges{Index: a.changes.Index}

@@ -123,6 +123,53 @@ func TestStartNewCluster(t *testing.T) {
 	m.is(Status_RETRY, 2, k(2)) // one of two attempts has failed
 }
 
+// TestPurgeAfterStartNewCluster checks that StartNewCluster files the tasks that it fails in the format of
+// the cluster level, and that the first Purge gets within its limits, with or without another restore.
+func TestPurgeAfterStartNewCluster(t *testing.T) {
+	restore := func(t *testing.T, from *machine) *machine {
+		m := newMachine(t)
+		if err := m.Restore(bytes.NewReader(snapshotBytes(t, from.State))); err != nil {
+			t.Fatal(err)
+		}
+		m.index, m.clock = m.Applied(), from.clock
+		return m
+	}
+	for _, tt := range []struct {
+		level uint32
+		mixed int // records without a holder
+		want  []int
+	}{
+		{Level2, 4, []int{2, 3}},
+		{Level3, 0, []int{0, 3}},
+	} {
+		t.Run(fmt.Sprint("level ", tt.level), func(t *testing.T) {
+			old := sharedMachine(t, tt.level)
+			old.results("ann", 0, 1)
+			old.results("bob", 1, 3)
+			old.ok(by("bob", submit(task(3, at(place(1, 1)), retryOn()))))
+
+			first := restore(t, old)
+			if _, err := first.StartNewCluster(); err != nil {
+				t.Fatal(err)
+			}
+			first.index = first.Applied()
+			first.is(Status_FAILURE, 1, k(3))
+			if got := first.finished.mixed; got != tt.mixed {
+				t.Errorf("got %d records without a holder, want %d", got, tt.mixed)
+			}
+
+			second := restore(t, first)
+			for _, m := range []*machine{first, second} {
+				m.ok(purge(&Purge{MaxCount: 2, MaxBytes: 1 << 30, Limit: 100}))
+				m.hasTasks(tt.want...)
+			}
+			if got, want := snapshotBytes(t, second.State), snapshotBytes(t, first.State); !bytes.Equal(got, want) {
+				t.Errorf("the states differ:\n%s", diffSnapshots(t, t.TempDir(), want, got))
+			}
+		})
+	}
+}
+
 // TestExport checks that an export is the state's snapshot, with its index and all blobs that it
 // refers to, and that Summarize describes it.
 func TestExport(t *testing.T) {
