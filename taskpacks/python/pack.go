@@ -102,8 +102,9 @@ type Pack struct {
 	Warnings []string // for its author: which tasks are left out, and what could be better
 
 	dir    string
-	script string // Manifest.Script
-	calls  bool   // Manifest.Calls
+	script string       // Manifest.Script
+	calls  bool         // Manifest.Calls
+	flags  *callerFlags // nil if the pack is installed
 	host   *process.Host
 	base   interpreter
 	env    environment
@@ -145,6 +146,10 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 			return nil, err
 		}
 	}
+	flags, err := readCallerFlags(o.Dir, o.Manifest)
+	if err != nil {
+		return nil, err
+	}
 	env, err := openEnvironment(ctx, base, o)
 	if err != nil && ignored != "" {
 		return nil, fmt.Errorf("%w\nNote: %s", err, ignored)
@@ -155,7 +160,7 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	p := &Pack{
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
 		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
-		host: o.Host, base: base, env: env,
+		flags: flags, host: o.Host, base: base, env: env,
 	}
 	specs, err := p.describe(ctx)
 	if err != nil {
@@ -167,6 +172,7 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 			p.Warnings = append(p.Warnings, RequirementsWarning+text)
 		}
 	}
+	p.Warnings = append(p.Warnings, flags.warnings(base.Version, o.Host.Env())...)
 	p.pool = o.Host.NewPool(p.program("serve"))
 	for _, spec := range specs {
 		spec.Settings = p.script != ""
@@ -236,8 +242,10 @@ func (p *Pack) program(mode string) process.Program {
 	if p.calls {
 		vars = append(vars, "_PYTASKS_CALLS=1")
 	}
+	options, startVars := p.flags.launch(p.base.Runner, p.host.Env())
 	return process.Program{
-		Argv: []string{python, "-I", "-u", "-B", p.base.Runner, mode, p.dir, p.Name, p.script}, Env: vars,
+		Argv: slices.Concat([]string{python}, options, []string{p.base.Runner, mode, p.dir, p.Name, p.script}),
+		Env:  append(vars, startVars...),
 		Read: slices.DeleteFunc(
 			append([]string{filepath.Dir(p.base.Runner), p.dir, p.env.path, p.env.outside.path}, p.base.Folders...),
 			func(path string) bool { return path == "" }),

@@ -11,7 +11,8 @@ are four exceptions. Each holds only while the code that counts cannot see the t
 3. Documents at the top of the pack, tests, and the comments in requirements.txt.
 4. The options of the task's own @task that say when and where it runs.
 
-The files that a script includes are copied to where its tasks run, so they count byte for byte.
+The files that a script includes are copied to where its tasks run, so they count byte for byte. The hash seed
+and -O of its caller count too, although they are in package.json.
 """
 
 from __future__ import annotations
@@ -112,6 +113,13 @@ class Files:
         with open(self.folder + path, "rb") as file:
             return file.read()
 
+    def field(self, name: str) -> object:
+        """Returns a field of the manifest, or None."""
+        try:
+            return json.loads(self.read(MANIFEST))[name]
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
     def included(self) -> set[str]:
         """Returns the paths of the files that a script includes."""
         try:
@@ -135,6 +143,8 @@ class Files:
         """Returns two hashes of everything but the text of the parsed files: for Sight.NAMES and for Sight.CODE."""
         included = self.included()
         start = ascii((list(self.modules.items()), sorted(included))).encode()
+        flags = self.field("python_flags")
+        start += ascii(flags).encode() if flags else b""
         narrow, wide = hashlib.sha256(start), hashlib.sha256(start)
         skipped = set(parsed) - included
         for path in self.paths:

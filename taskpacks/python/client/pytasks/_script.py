@@ -13,7 +13,7 @@ import re
 import sys
 import threading
 
-from . import _project, _runtime
+from . import _flags, _project, _runtime
 from ._runtime import original, sources, started
 from ._values import encode
 
@@ -331,7 +331,7 @@ def read_files(file, source=None, in_package=False, code=None, modules=(), roots
 
 def make_script(files, version=None, name=None, extra=None):
     contents = {**files.contents, **_project.files_for(files.folder)}
-    extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {})}
+    extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {}), **_flags.for_manifest()}
     return Script(name or pack_name(files.file), files.script, contents, version, files.included, extra)
 
 
