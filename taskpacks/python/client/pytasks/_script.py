@@ -21,6 +21,7 @@ MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives
 CELLS = "notebook"  # the name of scripts from notebooks
 AUTORELOAD = "IPython.extensions.autoreload"
 INPUTS = rb"argv|parse_\w*args|docopt|environ|getenv|input\(|stdin|getpass|BaseSettings"
+HASHES = "hashes: "  # see hashWarning in launch.go
 INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
 
 
@@ -73,6 +74,10 @@ class Script:
             # The others are advice for packs that are installed.
             if warning.startswith("requirements: ") or warning.endswith(NOT_CONVERTED):
                 print("pytasks: " + warning, file=sys.stderr)
+            elif warning.startswith(HASHES):
+                from ._program.hashes import explain_other_seed
+
+                explain_other_seed(warning[len(HASHES):])
         for task in pack.get("tasks", ()):
             if task.get("schedule"):
                 print(
@@ -127,7 +132,13 @@ def settings_for(task, queue):
             script.settings[task] = Settings(task, script.release, script.origins, cells)
         if script.notebook and script.notebook.definitions.literals and not script.notebook.sends_values:
             script.notebook.sends_values = queue.nodes.takes_tags()
-        return script.settings[task].for_call(queue.nodes)
+        settings = script.settings[task]
+        look, text = settings.look, settings.for_call(queue.nodes)
+        if settings.look is not look:
+            from ._program.hashes import check_task
+
+            check_task(settings.look)
+        return text
 
 
 _settings_lock = threading.RLock()
