@@ -133,7 +133,13 @@ def settings_for(task, queue):
         if script.notebook and script.notebook.definitions.literals and not script.notebook.sends_values:
             script.notebook.sends_values = queue.nodes.takes_tags()
         settings = script.settings[task]
-        look, text = settings.look, settings.for_call(queue.nodes)
+        look = settings.look
+        try:
+            text = settings.for_call(queue.nodes)
+        except ValueError as err:
+            if script.notebook:
+                script.notebook.check_classes(err)
+            raise
         if settings.look is not look:
             from ._program.hashes import check_task
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import __future__
 import ast
 import inspect
-import linecache
 import re
 import sys
 import types
@@ -21,6 +20,7 @@ from . import NoSource
 from .cells import Cell, Part
 from .history import History, fixed_parts
 from .notes import tell
+from .patches import defines, has_own_methods, patches_of
 from .reach import Reach, Scope, attributes_of, closure_of
 from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now
 from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
@@ -155,13 +155,33 @@ class Definitions:
         if defined == name:
             self.check_bases(value)
             self.add_statement(cell, node, name)
+            self.add_patches(name, value, cell, node)
         elif self.scope.get(defined) is value:
             self.add_chain((defined,), user, is_needed_now=True)
             self.write("%s = %s" % (name, defined))
         else:  # the name in its definition now means something else
             self.write("_kept = globals().get(%r)" % defined)
             self.add_statement(cell, node, name)
+            self.add_patches(defined, value, cell, node)
             self.write("%s, %s = %s, _kept" % (name, defined, defined))
+
+    def add_patches(self, name: str, cls: object, cell: Cell, node: ast.stmt) -> None:
+        """Gives a class the methods that it has got since its definition. name is its variable on the worker."""
+        if not isinstance(cls, type) or not isinstance(node, ast.ClassDef):
+            return
+        for member, home, step, form in patches_of(cls, cell, node, self.history, self.scope):
+            if home is None:
+                tell("%s.%s was set after the definition of the class, and the cluster does not get that change: define"
+                     " the method in the class, or assign a plain function to it" % (cls.__name__, member))
+            elif step is None:
+                self.write("del %s.%s" % (name, member))
+            elif form:
+                function = getattr(step, "name")
+                self.write("_kept_%s = globals().get(%r)" % (function, function))
+                self.add_statement(home, step, name)
+                self.write("%s.%s, %s = %s, _kept_%s" % (name, member, function, form % function, function))
+            else:
+                self.add_statement(home, step, name)
 
     def check_bases(self, value: object) -> None:
         for base in value.__bases__ if isinstance(value, type) else ():
@@ -270,6 +290,8 @@ class Definitions:
     def find(self, name: str, value: Any) -> tuple[Cell, ast.stmt] | None:
         """Returns the statement that has defined a value, or None if it is data."""
         codes = self.codes_in(value)
+        if isinstance(value, type) and self.scope.get(value.__name__) is value:
+            codes = codes if has_own_methods(value, self.scope) else []  # a later cell may have replaced them all
         names = name, getattr(value, "__name__", name) if codes or isinstance(value, type) else name
         for cell in reversed(self.cells):
             for node in reversed(cell.statements):
@@ -323,16 +345,9 @@ def no_source(name: str) -> NoSource:
 
 def has_made(cell: Cell, node: ast.stmt, codes: list[types.CodeType]) -> bool:
     """Reports whether a definition contains one of some functions. A notebook may have several with the same name."""
-    functions = {
-        (inner.name, first_line(inner)) for inner in ast.walk(node)
-        if isinstance(inner, (ast.FunctionDef, ast.AsyncFunctionDef))
-    }
-    for code in codes:
-        if (code.co_name, code.co_firstlineno) in functions:
-            known = "".join(linecache.getlines(code.co_filename)) if cell.label else ""
-            if not known or known.strip() == cell.text.strip():
-                return True
-    return not functions and isinstance(node, ast.ClassDef)
+    if any(defines(cell, node, code) for code in codes if code.co_name != "<lambda>"):
+        return True
+    return isinstance(node, ast.ClassDef) and not any(isinstance(inner, FUNCTIONS) for inner in ast.walk(node))
 
 
 def is_made_by(value: object, node: ast.stmt) -> bool:

@@ -38,6 +38,20 @@ class Notebook:
         self.source = found.text(header_in(cell.text for cell in cells if "In" in self.scope))[0]
         self.sends_values = False  # whether the cluster is known to take settings
 
+    def check_classes(self, error: ValueError) -> None:
+        """Raises a better error if a variable cannot be sent because a cell has defined its class again."""
+        for variable in self.reach.variables.values():
+            if "the variable %s," % variable.name not in str(error):
+                continue
+            inside = Reach(lambda scope: scope is self.scope, self.scope)
+            inside.add([[variable.value]])
+            for cls in map(type, inside.seen.values()):
+                if cls.__module__ == self.scope["__name__"] and self.scope.get(cls.__name__, cls) is not cls:
+                    raise ValueError(
+                        "the variable %s holds an object of an earlier definition of the class %s, and a task gets only"
+                        " the latest one: create %s again" % (variable.name, cls.__name__, variable.name)
+                    ) from None
+
     def is_outdated(self) -> bool:
         """Reports whether the script must be made again. A loop that changes a value needs no new script for each
         round, because the calls can carry the value."""

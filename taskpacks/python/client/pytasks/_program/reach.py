@@ -77,6 +77,7 @@ class Reach:
         self.classes: list[type] = []  # those whose subclasses have not been looked at
         self.bases: list[tuple[type, int]] = []  # the others, and how many they have
         self.lists_subclasses = False
+        self.methods: list[tuple[type, int, dict[str, object]]] = []  # of a notebook's classes, after their size
 
     def add(self, objects: Iterable[object]) -> None:
         for item in objects:
@@ -126,6 +127,10 @@ class Reach:
             return True
         if self.bases and any(count != len(type.__subclasses__(cls)) for cls, count in self.bases):
             return True
+        for cls, count, methods in self.methods:
+            now = vars(cls)
+            if len(now) - ("__slotnames__" in now) != count or any(now.get(key) is not methods[key] for key in methods):
+                return True
         if self.dispatchers and any(count != len(fn.registry) for fn, count in self.dispatchers):
             return True
         return bool(self.undefined) and any(name in scope for scope, name in self.undefined)
@@ -217,6 +222,9 @@ class Reach:
         if self.scope_of(cls) is None:
             return
         self.classes.append(cls)
+        if "In" in (self.scope_of(cls) or ()):
+            methods = {name: value for name, value in vars(cls).items() if hasattr(type(value), "__get__")}
+            self.methods.append((cls, len(vars(cls)) - ("__slotnames__" in vars(cls)), methods))  # pickle adds that
         self.todo += [(base, None, ()) for base in (*cls.__bases__, type(cls))]
         for name, value in list(vars(cls).items()):
             is_code = hasattr(type(value), "__get__") or isinstance(value, type)
