@@ -49,6 +49,25 @@ class Seeds(ProgramTest):
         self.assertRegex(warnings, r"^pytasks: row depends on the order of the set GENES.*sorted\(GENES\).*\n$")
         self.assertEqual(self.quiet("genes.py", PYTHONHASHSEED="3"), "True")
 
+    def test_executor_and_lists_that_the_import_makes(self):
+        self.write({"lists.py": """
+            from checks import *
+            GENES = {"tp53", "brca1", "egfr", "myc", "kras", "pten"}
+            COLUMNS = list(GENES - {"myc"})
+
+            @pytasks.task
+            def columns(): return COLUMNS
+
+            def row(): return "".join(GENES)
+
+            if __name__ == "__main__":
+                same(columns)
+                with pytasks.Executor(1) as pool:
+                    pool.submit(row).result()
+        """})
+        warnings = self.python("lists.py", PYTHONHASHSEED="")[1]
+        self.assertRegex(warnings, r"^pytasks: row depends on the order of the set GENES.*\n$")
+
     def test_optimize(self):
         self.write({"checked.py": """
             from checks import *

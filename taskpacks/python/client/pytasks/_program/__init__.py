@@ -8,9 +8,11 @@ carries the global variables that its functions use.
     cells.py        parses the cells of a notebook, or a script, into statements
     definitions.py  takes definitions out of a notebook, or out of a script that must not run
     history.py      finds the values that these have read
+    patches.py      finds what later cells have assigned to their classes
     reach.py        finds the variables that a function uses
     texts.py        finds those that it names in a text
     options.py      reads and sets the options of libraries
+    order.py        finds code that depends on the order of a set, and hashes.py warns about it
     origins.py      finds out whether the worker's import gives a variable the same value
     calls.py        puts these together for an Executor, whose variables are pickled
     settings.py     does so for @task, whose variables must be data

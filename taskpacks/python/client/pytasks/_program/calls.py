@@ -17,6 +17,7 @@ from .. import _runtime, _script
 from . import NOTEBOOK, NoSource, project
 from .cells import header_in, main_block
 from .definitions import Definitions
+from .hashes import check_calls
 from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
@@ -66,6 +67,7 @@ class Program:
         self.origins.watch(self.reach.scopes.values())
         if not self.in_task:
             self.script = self.make_script()
+            check_calls(self.reach)
         self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
         self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
         self.environment = self.read_environment()

@@ -12,6 +12,7 @@ from typing import Any, Callable, Iterable, Iterator, cast
 from .._parts import chain_of
 from .._uses import FUNCTIONS
 from .changes import Changes, changes_of, effects_of
+from .order import orders_a_set
 from .reach import UNSET, Scope, Variable, attributes_of, read_code
 from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
 from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
@@ -195,6 +196,7 @@ class Origins:
         origin.named |= variables
         origin.computes_names |= "" in variables
         origin.words |= {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+        origin.chance |= orders_a_set(statement, nodes, scope)
         for name in map(called, calls):
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
             origin.machine |= name in MACHINE
