@@ -79,7 +79,7 @@ func TestExecutorWithTestsOfCPython(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, test.test_concurrent_futures")
-	ps := harness.StartCluster(t, 1, "--slots", "24", "--python", debianPython)
+	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", debianPython)
 	run(t, program(t, debianPython, ps, "cpython.py"))
 }
 

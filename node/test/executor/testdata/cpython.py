@@ -30,9 +30,10 @@ EXCLUDED = {
     "test_shutdown_no_wait": PROCESSES,
 }
 AT_LEAST = 45  # so many tests must run; otherwise their names have changed
-# In these tests, a call must end before another one or before a timeout. The start of its worker can take seconds on a
-# busy machine, so all their durations are multiplied.
-RACES, SLOWER = ("test_first_completed", "test_first_exception", "test_timeout", "test_map_timeout"), 5
+# These tests race a call against another one, a timeout or the caller. The start of a worker can take seconds on a busy
+# machine, so all their durations are multiplied.
+RACES = "test_cancel_futures", "test_first_completed", "test_first_exception", "test_map_timeout", "test_timeout"
+SLOWER = 5
 
 # Some tests start a program that imports the executor from concurrent.futures by its name.
 PRELUDE = """import sys; sys.path.insert(0, %r)
@@ -49,8 +50,14 @@ class OnCluster(pytasks.Executor):
 
 
 class Slower(pytasks.Executor):
+    has_begun = False
+
     def submit(self, fn, *args):
-        return super().submit(fn, *([SLOWER * args[0]] if fn in (time.sleep, theirs.sleep_and_raise) else args))
+        future = super().submit(fn, *([SLOWER * args[0]] if fn in (time.sleep, theirs.sleep_and_raise) else args))
+        while not self.has_begun:  # test_cancel_futures expects that the executor's thread has had a turn
+            self.has_begun = future.running() or future.done()
+            time.sleep(0.001)
+        return future
 
     def map(self, fn, seconds, timeout):
         return super().map(fn, [SLOWER * each for each in seconds], timeout=SLOWER * timeout)
