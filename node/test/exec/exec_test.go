@@ -77,6 +77,8 @@ func TestOneNode(t *testing.T) {
 		}
 	})
 
+	t.Run("links and modes", func(t *testing.T) { testLinksAndModes(t, nodes, token) })
+
 	t.Run("options", func(t *testing.T) {
 		u := newUser(t, nodes, token, map[string]string{"s.sh": "#!/bin/sh\ncat $1.in", "07.in": "seven\n", "08.in": "eight\n"})
 		u.env = append(u.env, "A=a b", "PRIVATE=x")

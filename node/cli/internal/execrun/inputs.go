@@ -33,11 +33,14 @@ type finder struct {
 	scanner *cmdline.Scanner
 	warn    func(string)
 	inputs  map[inputKey]*input
+
+	hasReplacedLink bool // see warnReplaced
 }
 
 type inputKey struct {
 	path   string
 	isTree bool
+	isLink bool
 }
 
 // How sure it is that a text is the name of a file.
@@ -114,18 +117,11 @@ func (f *finder) add(j *job, text string, c certainty) error {
 	if path.IsAbs(text) {
 		return f.checkAbsolute(text, c)
 	}
-	for i := range len(text) {
-		if text[i] != '/' {
-			continue
-		}
-		info, err := os.Stat(f.Dir + "/" + text[:i])
-		if err != nil || !info.IsDir() {
-			break
-		}
-		if name := f.clean(text[:i]); !isAncestor(name) {
-			j.add(f.single(name, info))
-		}
+	text, ok := f.addLinks(j, text, c)
+	if !ok {
+		return nil
 	}
+	f.addFolders(j, text)
 	info, err := os.Stat(f.Dir + "/" + text)
 	name := f.clean(text)
 	switch {
@@ -158,6 +154,22 @@ func (f *finder) add(j *job, text string, c certainty) error {
 	return nil
 }
 
+// addFolders adds the folders on the way to a file, without their content.
+func (f *finder) addFolders(j *job, text string) {
+	for i := range len(text) {
+		if text[i] != '/' {
+			continue
+		}
+		info, err := os.Stat(f.Dir + "/" + text[:i])
+		if err != nil || !info.IsDir() {
+			break
+		}
+		if name := f.clean(text[:i]); !isAncestor(name) {
+			j.add(f.single(name, info))
+		}
+	}
+}
+
 // clean returns the shortest form of a relative path.
 func (f *finder) clean(text string) string {
 	name, _ := filepath.Rel(f.Dir, path.Join(f.Dir, text)) // cannot fail for absolute paths
@@ -177,9 +189,7 @@ func (f *finder) checkReadable(name string) error {
 // checkAbsolute refuses a path that means something on this machine, because on a node it is another file.
 func (f *finder) checkAbsolute(text string, c certainty) error {
 	name := path.Clean(text)
-	isIn := func(dir string) bool {
-		return strings.HasPrefix(name+"/", strings.TrimSuffix(path.Clean(dir), "/")+"/")
-	}
+	isIn := func(dir string) bool { return isInside(name, dir) }
 	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil && name != "/" }
 	fd, isPipe := strings.CutPrefix(name, "/dev/fd/")
 	switch {
@@ -211,7 +221,7 @@ func (f *finder) relative(absolute string) string {
 
 // single returns the input for a file, or for a folder without its content.
 func (f *finder) single(name string, info fs.FileInfo) *input {
-	key := inputKey{name, false}
+	key := inputKey{path: name}
 	if f.inputs[key] == nil {
 		f.inputs[key] = &input{entries: []command.Entry{command.NewEntry(name, info)}}
 	}
@@ -220,7 +230,7 @@ func (f *finder) single(name string, info fs.FileInfo) *input {
 
 // tree returns the input for a folder with its content. Links in it stay links.
 func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error) {
-	key := inputKey{name, true}
+	key := inputKey{path: name, isTree: true}
 	if f.inputs[key] != nil {
 		return f.inputs[key], nil
 	}
