@@ -152,8 +152,9 @@ func (a *applier) isFresh(result, t *Task) bool {
 	return maxAge == 0 || result.Cache.ComputedMs+maxAge > a.now
 }
 
-// mayCopy reports whether t can have the outcome of an equal task. A task from before Level3 cannot have tags.
-func (t *Task) mayCopy(from *Task) bool { return t.Tagged || !from.Tagged }
+// mayCopy reports whether t can have the outcome of an equal task. A task from before Level3 cannot have tags,
+// and its result has null where a later task's has NaN or infinity.
+func (t *Task) mayCopy(from *Task) bool { return t.Tagged == from.Tagged }
 
 // copyOutcome ends t with the outcome of an equal task.
 func (a *applier) copyOutcome(t, from *Task) {

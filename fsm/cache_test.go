@@ -151,3 +151,15 @@ func TestCacheTags(t *testing.T) {
 	m.ok(tick(10))
 	m.is(pending, 0, k(1), k(4))
 }
+
+// TestCacheWithoutTags checks that a result from before Level3 is computed again: it may lack NaN and infinity.
+func TestCacheWithoutTags(t *testing.T) {
+	m := cacheMachine(t)
+	tagged := func(n *NewTask) { n.Tagged = true }
+	m.ok(submit(task(1, cached("a"))))
+	m.run(k(1), true)
+	m.ok(levelRaise(Level3), submit(task(2, cached("a"), tagged)))
+	m.is(pending, 0, k(2))
+	m.ok(assign(k(2), 1, place(1, 1)), finish(k(2), 1, "2"), submit(task(3, cached("a"), tagged)))
+	m.hasResult(3, "2", 2)
+}

@@ -67,7 +67,7 @@ func (m *model) share(t *Task) {
 
 // outcomeFor returns the task whose outcome t can copy, or nil.
 func (m *model) outcomeFor(t *Task) *Task {
-	if o := m.tasks[m.outcomes[callOf(t)]]; t.Tagged || !o.GetTagged() {
+	if o := m.tasks[m.outcomes[callOf(t)]]; t.Tagged == o.GetTagged() {
 		return o
 	}
 	return nil

@@ -1,0 +1,48 @@
+package upgrade
+
+import (
+	"net/http"
+	"path/filepath"
+	"testing"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/test/harness"
+)
+
+// TestCachedInfinity: below level 3, a result has null for infinity. After the upgrade, no call gets such a result
+// from the cache, whether the release or this program has computed it.
+func TestCachedInfinity(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	ps := harness.Cluster{harness.NewProcess(t, "n1", "--bootstrap-expect", "1")}
+	ps[0].Program = releases[1].program(t)
+	ps[0].Start()
+	ps.WaitReady()
+	password := adminPassword(ps)
+	ps[0].CLI("pack", "install", filepath.Join("testdata", "limits"))
+	call := func(want string) {
+		t.Helper()
+		ps.WaitPackReady("limits", len(ps))
+		headers := append(newSession(ps[0], password).admin, wire.ValuesHeader, wire.ValuesExact)
+		const task = `{"type":"limits.main.upper","args":{}}`
+		got := ps[0].Request(http.StatusOK, http.MethodPost, "/task?wait=60s", task, headers...).Body
+		if why := difference(got, []byte(want)); why != "" {
+			t.Fatalf("%s: %s", why, got)
+		}
+	}
+	restart := func(upgradeDelay string) {
+		p := ps[0]
+		p.Stop()
+		p.Program, p.Env = harness.Program(t), append(p.Env, "PYTASKS_UPGRADE_DELAY="+upgradeDelay)
+		p.Start()
+		ps.WaitReady()
+	}
+	call(`{"result":[null]}`)
+	restart("1h")
+	call(`{"result":[null]}`)
+	call(`{"result":[null],"cached":true}`)
+	restart("0s")
+	newSession(ps[0], password).await("/cluster", `{"level":3}`)
+	call(`{"result":[{"$pytasks":"float","text":"inf"}]}`)
+	call(`{"result":[{"$pytasks":"float","text":"inf"}],"cached":true}`)
+}

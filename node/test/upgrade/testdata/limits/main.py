@@ -1,0 +1,6 @@
+from pytasks import task
+
+
+@task(cache=True, version=1)
+def upper():
+    return [float("inf")]
