@@ -14,6 +14,7 @@ from typing import Any, Dict, List, Optional, Sequence, Tuple
 from pytasks import Permanent, TaskStopped, _program
 from pytasks._executor import by_value, display
 from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Part, Request, Setup, seal, unseal
+from pytasks._executor.inherited import Applied
 from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
 from pytasks._files import File
 from pytasks._values import encode
@@ -76,6 +77,7 @@ class Process:
         self.worker, self.observer = worker, Observer()
         self.tasks = 0
         self.is_initialized = False
+        self.inherited = Applied()
         self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
@@ -99,6 +101,7 @@ class Process:
         if not self.is_initialized:
             notes["started"] = [str(os.getpid())]
             sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
+        notes["threads"] = self.inherited.apply(setup.settings)
         changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
         if changed and setup.variables is not None:
             self.apply(unpack(setup.variables, notes)[-1], changed)

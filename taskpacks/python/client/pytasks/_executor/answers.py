@@ -92,6 +92,8 @@ class Reader:
                 warnings.warn(difference + ": its objects may be read wrongly, and results may differ", RuntimeWarning)
         for message in self.differences.messages(notes["files"], name) if "files" in notes else ():
             warnings.warn(message, RuntimeWarning)
+        for message in filter(self.is_new, notes.get("threads", ())):
+            warnings.warn(message, RuntimeWarning)
         if "changed" in notes and self.is_new(("changed", name)):
             warnings.warn(
                 "the calls of %s change an object that they share, such as a random generator, so the results depend on"

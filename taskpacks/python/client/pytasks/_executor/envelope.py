@@ -24,7 +24,7 @@ class Setup(NamedTuple):
     variables: Optional[Parcel]  # the global variables of the program: {module: {name: value}}
     digests: Dict[Tuple[str, str], bytes]  # of each of them, by module and name
     initializer: Optional[Parcel]  # the function, then its arguments
-    settings: Dict[str, Any]  # of the caller's interpreter
+    settings: Dict[str, Any]  # of the caller's interpreter and process
     max_tasks: Optional[int]
 
 
