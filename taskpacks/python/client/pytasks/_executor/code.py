@@ -19,6 +19,7 @@ from .._program.sources import file_of
 from .._program.texts import sources_of
 from . import by_value, pickling
 from .envelope import Setup
+from .inherited import Inherited
 from .jobs import Code
 from .pickling import Parcel, is_atom
 from .store import Store
@@ -68,6 +69,7 @@ class CodeTracker:
         self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
+        self.inherited = Inherited()
         main = vars(sys.modules["__main__"])
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
         self.known_options = self.options.read()
@@ -134,7 +136,8 @@ class CodeTracker:
         # One pickle, because variables may share objects. Large ones are apart, so that they are not sent again.
         large = [variable.value for variable in variables.values() if variable.is_large]
         parcel = self.store.parcel(self.store.dump([*large, state]), shared=True) if state else None
-        return Code(pack, release, Setup(parcel, digests, self.initializer, settings(), self.max_tasks))
+        inherited = {**settings(), **self.inherited.read()}
+        return Code(pack, release, Setup(parcel, digests, self.initializer, inherited, self.max_tasks))
 
     def read_options(self) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""

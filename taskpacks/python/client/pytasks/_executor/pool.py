@@ -58,6 +58,7 @@ class Pool:
             options=options, breaks=False, wrap=encoding_error,
         )
         self._session.wait_at_exit = False
+        self._session.tracker.inherited.read()  # a local Pool starts its processes now
         self._changed = threading.Condition(threading.RLock())  # guards the fields below
         self._open: Set[Any] = set()  # the results with calls that have not ended
         self._callbacks: Optional[queue.SimpleQueue[Optional[Callable[[], None]]]] = None
