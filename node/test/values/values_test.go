@@ -55,7 +55,7 @@ func TestThreeNodes(t *testing.T) {
 	needLibraries(t)
 	ps := harness.StartCluster(t, 3, "--python", debianPython, "--max-args", "2MiB", "--max-result", "2MiB")
 	install(ps, "lab", "project", "science")
-	for _, file := range []string{"results.py", "libraries.py", "large.py"} {
+	for _, file := range []string{"results.py", "libraries.py", "large.py", "changes.py"} {
 		run(t, debianPython, ps, file)
 	}
 }

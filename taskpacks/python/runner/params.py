@@ -92,9 +92,9 @@ class Converters:
         self.tagged = {}  # a TaggedParameter for each one that has got tags
         self.objects = {}  # those that are several arguments of the current call, by their numbers
 
-    def call(self, values, has_tags, messages):
-        """Converts arguments and runs the task. It adds warnings for the caller to messages."""
-        converted, self.objects = {}, {}
+    def call(self, values, has_tags, results):
+        """Converts arguments and runs the task. results gets the warnings for the caller."""
+        converted, self.objects, messages = {}, {}, results.messages
         for name in self.named:  # in the order of the parameters, which the cache relies on
             if name in values:
                 value = values.pop(name)
@@ -102,6 +102,8 @@ class Converters:
                     converted[name] = [self.convert(name, name, inner, has_tags, messages) for inner in items_of(value)]
                 else:
                     converted[name] = self.convert(name, name, value, has_tags, messages)
+        arguments = [(self.rest, value) for value in converted.get(self.rest, ())] if self.rest else []
+        arguments += [pair for pair in converted.items() if pair[0] != self.rest]
         args = self.take_positional(converted) if self.positional else []
         for name, value in values.items():
             if KEYWORDS in self.parameters:
@@ -111,7 +113,10 @@ class Converters:
                 if name in converted or p is not None and p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY):
                     raise ArgumentError("there are two values for %s" % name)
             converted[name] = value
+            arguments.append((name, value))
         task, self.objects = self.task, {}
+        if not task.is_celery:
+            results.watch(arguments)
         if not self.positional:
             return task.run(converted)
         if not task.wrapper_is_known:
@@ -151,8 +156,8 @@ def items_of(rest):
     return items_in(rest)
 
 
-def call_task(task, values, has_tags, messages):
+def call_task(task, values, has_tags, results):
     """Runs a task with the arguments of a request. has_tags is whether there may be tags in them."""
     if task.converters is None:
         task.converters = Converters(task)
-    return task.converters.call(values, has_tags, messages) if task.converters else task.run(values)
+    return task.converters.call(values, has_tags, results) if task.converters else task.run(values)

@@ -17,6 +17,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable, Iterator
 
+    from .changes import Arguments
+
 MAX_RESULT = 64 << 20  # if the node does not say, in bytes
 PATH_TAG = '{"%s":"path","value":' % TAG
 SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file
@@ -35,9 +37,22 @@ class Results:
         self.messages: list[Any] = []  # for the caller; they go with the next value
         self.has_warned = False
         self.files = ResultFiles(request["dir"], False)  # of the latest text
+        self.arguments: Arguments | None = None  # None if there is no change left to report
+
+    def watch(self, arguments: list[tuple[str, Any]]) -> None:
+        """Notes the state of the arguments, so that the caller learns if the task changes one in place."""
+        mutable = [pair for pair in arguments if type(pair[1]) not in SCALARS]
+        if mutable and self.request.get("tags"):
+            from .changes import Arguments
+
+            self.arguments = Arguments(mutable)
 
     def write(self, value: Any, continues: bool = False) -> str:
         """Returns the JSON of a result, or with continues of an item. Afterwards, files has its new files."""
+        changed = self.arguments and self.arguments.changed(value, continues)
+        if changed:
+            self.arguments = None
+            self.messages.append({"task": self.request["task"], "changed": changed})
         self.limit = self.room
         if continues:  # leave room for the references to further items in files
             self.limit = max(SMALL_ITEM, self.room - (self.request.get("max_result") or MAX_RESULT) // 128)

@@ -230,7 +230,7 @@ class Worker(_runtime.Runtime):
                 try:
                     values = request["args"] or {}
                     self.pack.prepare(values.pop("$settings", None), task)
-                    result = call_task(task, values, has_tags and request.get("tags"), self.results.messages)
+                    result = call_task(task, values, has_tags and request.get("tags"), self.results)
                     if isinstance(result, types.GeneratorType):
                         self.send_items(result)
                         return '{"yielded":true}'
@@ -248,6 +248,7 @@ class Worker(_runtime.Runtime):
         except BaseException as err:
             return self.error_frame(err, task.is_permanent(err))
         finally:
+            self.results.arguments = None  # the next call can reuse a mapping only if nothing refers to it
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
             with self.wait_lock, self.lock:
                 self.call = None

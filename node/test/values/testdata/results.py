@@ -33,7 +33,7 @@ class ResultsTest(Case):
     def test_object_inside_several_arguments_stays_one(self):
         inner, append = [], cluster.lab.main.append
         self.same(append.remote(inner, {"a": inner}, (inner, 2), inner, 3), ({"a": [1]}, ([1], 2), [1], 3))
-        with self.warns("inside several arguments of lab.main.append"):
+        with self.warns("inside several arguments of lab.main.append", "changed its argument first"):
             self.same(append.remote(inner, [inner, *map(str, range(200_000))])[0][0], [])
 
     def test_caller_hears_of_a_file_that_was_not_returned(self):

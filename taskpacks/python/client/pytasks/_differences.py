@@ -4,7 +4,9 @@ The notes come from runner/lookups.py. Each one about a file has one of these ke
 
     relative    to the working directory
     beside      relative to the folder with the program's top modules
-    absolute"""
+    absolute
+
+The note "changed" is from runner/changes.py."""
 
 from __future__ import annotations
 
@@ -131,6 +133,17 @@ def is_of_machine(variable: str) -> bool:
 
 
 of_tasks = Differences()
+
+
+def change_in_task(notes: Dict[str, Any]) -> str:
+    """Returns the warning about an argument that a @task has changed, or "" if there is none or it is not the first."""
+    name = str(notes.get("task"))
+    if "changed" not in notes or not of_tasks.is_new(name, "changed"):
+        return ""
+    return (
+        "%s changed its argument %s in place. It has only a copy, so this program's object is unchanged: return the"
+        " argument and use the result, or copy it in the function." % (name, notes["changed"])
+    )
 
 
 def messages_for_task(notes: Dict[str, Any]) -> List[str]:

@@ -120,9 +120,12 @@ class Received:
         """Returns the value, and gives its warnings in the caller's thread."""
         self.load()
         for notes in self.files:
-            from .._differences import messages_for_task
+            from .._differences import change_in_task, messages_for_task
 
             self.messages += messages_for_task(notes)  # it returns each only once
+            change = change_in_task(notes)
+            if change:
+                warn_without_error(change)
         for message in self.messages:
             warn_once(message)
         return self.value
@@ -159,3 +162,19 @@ def warn_once(message: str) -> None:
     while frame.f_back is not None and frame.f_code.co_filename.startswith(PACKAGE):
         frame, level = frame.f_back, level + 1
     warnings.warn("pytasks: " + message, UserWarning, level)
+
+
+def warn_without_error(message: str) -> None:
+    """Is like warn_once, but only prints the warning under -W error: the call has succeeded, and the program may not
+    need what the warning is about."""
+    try:
+        warn_once(message)
+    except UserWarning as err:
+        warnings.showwarning(err, UserWarning, *program_line())
+
+
+def program_line() -> tuple[str, int]:
+    frame = sys._getframe()
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(PACKAGE):
+        frame = frame.f_back
+    return frame.f_code.co_filename, frame.f_lineno
