@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"slices"
 	"sync"
+
+	"pytasks/taskpacks/rawjson"
 )
 
 // maxItemsPart limits what one call of Items.Read returns, in bytes.
@@ -17,6 +19,7 @@ type Items struct {
 	mu      sync.Mutex
 	lines   []byte        // JSON, a line for each item
 	freed   int64         // size of the items before lines, which End has freed, in bytes
+	escapes bool          // lines has tags, but Add and List have plain JSON
 	ended   bool          // the code has returned
 	changed chan struct{} // closed at the next change; nil if nobody waits for it
 }
@@ -29,10 +32,21 @@ func ItemsFrom(ctx context.Context) *Items {
 	return &Items{}
 }
 
+// Escape is for code that yields plain JSON in a task with tags: Read then returns items that no reader mistakes
+// for tags. Call it before Add.
+func (i *Items) Escape() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.escapes = true
+}
+
 // Add appends an item, a valid JSON value. It returns the size of all items, in bytes.
 func (i *Items) Add(item json.RawMessage) int64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	if i.escapes {
+		item = rawjson.Escape(item)
+	}
 	if bytes.IndexByte(item, '\n') < 0 {
 		i.lines = append(i.lines, item...)
 	} else {
@@ -59,6 +73,9 @@ func (i *Items) List() json.RawMessage {
 		next := bytes.IndexByte(list[at:], '\n')
 		if at += next; at == len(list)-1 {
 			list[at] = ']'
+			if i.escapes {
+				return rawjson.Plain(list)
+			}
 			return list
 		}
 		list[at] = ','

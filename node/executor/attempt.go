@@ -154,6 +154,9 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
 	defer files.release()
+	if a.task.Tagged && !code.Tags {
+		a.items.Escape()
+	}
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,

@@ -121,3 +121,25 @@ func TestItemsOfFailedAttempt(t *testing.T) {
 		}
 	})
 }
+
+// TestItemsThatLookLikeTags: code that knows no tags may yield their key. Readers get such an item as it is stored
+// in the result.
+func TestItemsThatLookLikeTags(t *testing.T) {
+	const item = `{"$pytasks":"tuple","value":[1]}`
+	for tagged, want := range map[bool]string{false: item, true: `{"$pytasks":"escaped","value":` + item + `}`} {
+		testExecutor(t, 1, func(t *testing.T, h *harness) {
+			task := newTask(1, "blocks", 1)
+			task.Tagged = tagged
+			h.assign(task)
+			synctest.Wait()
+			items := h.callOf("b").Items
+			items.Add(json.RawMessage(item))
+			if got, _, _ := h.Items(fsm.Key(task.Key), 1).Read(t.Context(), 0); string(got) != want+"\n" {
+				t.Errorf("tagged %v: a reader got %s, want %s", tagged, got, want)
+			}
+			if got := string(items.List()); got != "["+item+"]" { // the executor escapes the result
+				t.Errorf("tagged %v: the code got the list %s, want the item as it was", tagged, got)
+			}
+		})
+	}
+}
