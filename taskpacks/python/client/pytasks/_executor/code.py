@@ -18,6 +18,7 @@ from .._program.options import MODULE, Options
 from .._program.sources import file_of
 from .._program.texts import sources_of
 from . import by_value, pickling
+from .connected import Connected, Name
 from .envelope import Setup
 from .inherited import Inherited
 from .jobs import Code
@@ -25,8 +26,6 @@ from .pickling import Parcel, is_atom
 from .store import Store
 
 LARGE = 64 << 10  # bytes; see Variable
-
-Name = Tuple[str, str]  # a module, and a variable in it
 
 
 class Variable:
@@ -65,6 +64,7 @@ class CodeTracker:
         self.lock = threading.RLock()
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
         self.variables: Dict[Name, Variable] = {}
+        self.digests: Dict[Name, bytes] = {}  # of the variables in self.code
         self.unsent = initializer
         self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
@@ -101,7 +101,8 @@ class CodeTracker:
         has changed. is_busy says whether earlier calls are under way."""
         with self.lock:
             if self.unsent is not None:
-                pickled = self.store.dump(self.unsent)
+                values = list(self.unsent)
+                pickled = Connected({("", "initargs"): values}, self.store.inspect).dump(values)
                 self.initializer, self.unsent = self.store.parcel(pickled, shared=True), None
                 self.add(pickled.named)
             before = dict(self.objects)
@@ -128,16 +129,18 @@ class CodeTracker:
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = place_of(program)
         last = self.code
-        if last is not None and last.setup.digests == digests:
+        if last is not None and self.digests == digests:
             return last if last.release == release else Code(pack, release, last.setup)
         state: Dict[str, Dict[str, Any]] = {}
         for module, name in digests:
             state.setdefault(module, {})[name] = variables[module, name].value
-        # One pickle, because variables may share objects. Large ones are apart, so that they are not sent again.
+        connected = Connected({name: variables[name].value for name in digests}, self.store.inspect)
         large = [variable.value for variable in variables.values() if variable.is_large]
-        parcel = self.store.parcel(self.store.dump([*large, state]), shared=True) if state else None
+        parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
         inherited = {**settings(), **self.inherited.read()}
-        return Code(pack, release, Setup(parcel, digests, self.initializer, inherited, self.max_tasks))
+        setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
+        self.digests = digests
+        return Code(pack, release, setup)
 
     def read_options(self) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""

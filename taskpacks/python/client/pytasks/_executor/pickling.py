@@ -35,7 +35,7 @@ LOCAL_MODULES = frozenset(
 without_source: set[str] = set()  # modules of this program whose functions can travel only as compiled code
 
 Place = Callable[[List[Any]], Any]  # turns a list of buffers into bytes or a file
-Inspect = Callable[[Any], object]  # raises an error for an object that must not be pickled
+Inspect = Callable[[Any], object]  # may raise an error for an object, or return what its __reduce__ should
 
 
 class Parcel(NamedTuple):
@@ -90,7 +90,9 @@ class Recorder:
 
     def reducer_override(self, obj: Any) -> Any:
         if self.inspect is not None:
-            self.inspect(obj)
+            reduced = self.inspect(obj)
+            if reduced is not None:
+                return reduced
         cls = type(obj)
         if cls in self.ordinary:
             return NotImplemented

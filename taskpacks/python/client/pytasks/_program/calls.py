@@ -200,7 +200,9 @@ class Program:
             is_changed = self.origins.is_changed(variable, self.reach.lines(), by_name=type(value) not in (dict, list))
             return origin.is_input or is_changed  # cloudpickle may manage it; otherwise the Executor says so
         is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
-        return content.size < LARGE or not is_fixed or self.origins.is_changed(variable)
+        if content.size < LARGE or not is_fixed:
+            return True
+        return self.origins.is_changed(variable) or self.origins.is_changed_through_other(variable)
 
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""

@@ -12,6 +12,7 @@ from typing import Any, Callable, Iterable, Iterator, cast
 from .._parts import chain_of
 from .._uses import FUNCTIONS
 from .changes import Changes, changes_of, effects_of
+from .contents import memory_of
 from .order import orders_a_set
 from .reach import UNSET, Scope, Variable, attributes_of, read_code
 from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
@@ -67,7 +68,9 @@ class Origins:
         self.origins: dict[tuple[int, ...], Origin] = {}
         self.found: dict[frozenset[int], Changes] = {}
         self.inputs: dict[int, list[ast.stmt]] = {}
+        self.functions: dict[int, list[ast.FunctionDef | ast.AsyncFunctionDef]] = {}  # of each source
         self.effects: list[tuple[Scope, ast.stmt, Changes]] | None = None
+        self.memory: dict[tuple[int, str], set[int]] = {}  # of the variables of the import: see memory_of
         self.scopes: list[Scope] = []  # the modules whose variables matter
 
     def source(self, scope: Scope) -> Source:
@@ -130,6 +133,19 @@ class Origins:
             if value is variable.value
         }
         return not changes.touched.isdisjoint(aliases | {name})
+
+    def is_changed_through_other(self, variable: Variable) -> bool:
+        """Reports whether the program may change a variable through another one, such as the base of a view."""
+        memory = memory_of(variable.value)
+        touched = self.changes().touched if memory else set()
+        for source in list(self.sources.values()):
+            for name in touched & source.makers.keys():
+                key = id(source.scope), name
+                if key not in self.memory:
+                    self.memory[key] = memory_of(source.scope.get(name))
+                if not memory.isdisjoint(self.memory[key]):
+                    return True
+        return False
 
     def of_side_effects(self, variable: Variable) -> Origin | None:
         """Returns the origin of what other statements of the import may do to a variable, as setup() does with
@@ -263,14 +279,19 @@ class Origins:
         """Returns the environment variables that some functions read by name."""
         names: set[str] = set()
         for fn in functions:
-            code = fn.__code__
-            place = code.co_name, code.co_firstlineno
-            if any(word in name for name in read_code(code)[2] for word in ("environ", "getenv")):
-                for cell in self.source(fn.__globals__).cells:
-                    for node in (node for top in cell.body for node in ast.walk(top)):
-                        if isinstance(node, FUNCTIONS) and (node.name, first_line(node)) == place:
-                            names |= environment_in(list(ast.walk(node)), fn.__globals__)
+            if any(word in name for name in read_code(fn.__code__)[2] for word in ("environ", "getenv")):
+                for node in self.definitions_of(fn):
+                    names |= environment_in(list(ast.walk(node)), fn.__globals__)
         return names - {""}
+
+    def definitions_of(self, fn: types.FunctionType) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
+        """Returns the statements that may have made a function. A notebook may have several."""
+        source = self.source(fn.__globals__)
+        if id(source) not in self.functions:
+            nodes = (node for cell in source.cells for top in cell.body for node in ast.walk(top))
+            self.functions[id(source)] = [node for node in nodes if isinstance(node, FUNCTIONS)]
+        place = fn.__code__.co_name, fn.__code__.co_firstlineno
+        return [node for node in self.functions[id(source)] if (node.name, first_line(node)) == place]
 
 
 def has_metaclass(variable: Variable) -> bool:

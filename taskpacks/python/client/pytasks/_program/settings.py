@@ -4,6 +4,7 @@ They are the argument $settings. So the cache, retries and schedules have them, 
 calls have none. It is an object with these members:
 
     values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
+    views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
     argv     the options of the program, if a function reads them
     options  of libraries, and the time zone: see options.py
@@ -23,6 +24,7 @@ from .._parts import fingerprint as tree_hash
 from .._runtime import original
 from .._values import encode
 from .definitions import Definitions
+from .links import check_writes, views_in
 from .notes import tell
 from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
@@ -101,6 +103,9 @@ class Look:
             self.add_value(variable)
             if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
                 self.watch(variable)
+        sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
+        self.views = views_in(sent)
+        check_writes(self.fn.__name__, self.reach, self.origins, list(sent.values()))
         self.check_environment()
         self.check_seed()
         self.libraries = self.follow_options()
@@ -197,7 +202,8 @@ class Look:
             return not (is_member and has_metaclass(variable))
         if origin.machine or is_member and has_metaclass(variable):
             return self.is_changed(variable, by_name=True)
-        return origin.chance and not is_code(value) or self.is_changed(variable)
+        is_random = origin.chance and not is_code(value)
+        return is_random or self.is_changed(variable) or self.origins.is_changed_through_other(variable)
 
     def is_side_effect(self, variable: Variable) -> bool:
         """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
@@ -368,6 +374,8 @@ class Look:
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
         values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
         members: dict[str, Any] = {"values": dict(sorted(values.items()))}
+        if self.views:
+            members["views"] = self.views
         if self.again:
             steps = in_order(self.again.values())
             again = members["again"] = {

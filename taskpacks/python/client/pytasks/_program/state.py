@@ -116,6 +116,8 @@ class Variables:
                 put(module_for(module, load=True), name.split("."), unpack(values[key]))
             else:
                 self.set_value(key, values[key])
+        for view in settings.get("views", ()):
+            self.join(view, values)
         if "options" in settings:
             self.set_options(settings["options"])
 
@@ -136,6 +138,19 @@ class Variables:
             module, _, name = key.partition(":")
             owner = module_for(module, load=True)
             layer.set(owner, name.split("."), unpack(packed, get(owner, name)))
+            self.layers[known] = layer
+
+    def join(self, view: dict[str, Any], values: dict[str, Any]) -> None:
+        """Lets some arrays share memory, as they do in the caller."""
+        known = json.dumps(view), *(values[key]["id"] for key in view["arrays"])
+        layer = self.enter(known)
+        if layer is not None:
+            from .views import joined
+
+            places = [(unpack(values[key]), offset, strides) for key, (offset, strides) in view["arrays"].items()]
+            for key, array in zip(view["arrays"], joined(view["size"], places)):
+                module, _, name = key.partition(":")
+                layer.set(module_for(module, load=True), name.split("."), array)
             self.layers[known] = layer
 
     def run_again(self, again: dict[str, Any]) -> None:

@@ -1,0 +1,63 @@
+"""Pickles what the workers of a local pool inherit: the global variables, and the arguments of the initializer.
+
+A pickle of its own would give each array separate memory."""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+import types
+from typing import Any, Dict, List, Mapping, Optional, Sequence, Tuple
+
+from .._program import views
+from .._program.contents import parts_of
+from . import by_value
+from .pickling import MAX_APART, Inspect, Pickled, is_atom
+from .store import size_of
+
+Name = Tuple[str, str]  # a module, and a variable in it
+
+
+class Connected:
+    """Some variables, and what they have in common."""
+
+    def __init__(self, values: Mapping[Name, Any], inspect: Optional[Inspect]) -> None:
+        self.values, self.inspect = values, inspect
+        self.parts = {name: {id(part): part for part in parts_of(value)} for name, value in values.items()}
+        self.reduced: Dict[int, Any] = {}  # how to pickle some of the parts, by id
+        self.memory: Dict[int, Any] = {}  # for each array that overlaps others, the memory of them all
+        for group in views.overlapping({key: parts[key] for parts in self.parts.values() for key in parts}.values()):
+            self.add_views(group)
+
+    def add_views(self, arrays: List[Any]) -> None:
+        start, end = views.bounds_of(arrays)
+        interface = {"version": 3, "data": (start, False), "shape": (end - start,), "typestr": "|u1"}
+        memory = sys.modules["numpy"].asarray(types.SimpleNamespace(__array_interface__=interface, owners=arrays))
+        for array in arrays:
+            place = array.dtype, array.shape, views.address_of(array) - start, array.strides
+            self.memory[id(array)] = memory
+            self.reduced[id(array)] = views.view_of, (memory, *place, array.flags.writeable)
+
+    def digests(self, own: Mapping[Name, bytes]) -> Dict[Name, bytes]:
+        """Returns the digests for a worker, which replaces only the variables that have a new one. So those that are
+        connected must change together."""
+        whole = {id(value) for value in self.values.values() if not is_atom(value)} | self.memory.keys()
+        groups = {name: {name} for name in own}
+        first: Dict[int, Name] = {}
+        for name, parts in self.parts.items():
+            for key in parts.keys() & whole:
+                other = first.setdefault(id(self.memory[key]) if key in self.memory else key, name)
+                if groups[other] is not groups[name]:
+                    group = groups[other] | groups[name]
+                    groups.update(dict.fromkeys(group, group))
+        return {name: hashlib.sha256(b"".join(own[item] for item in sorted(groups[name]))).digest() for name in own}
+
+    def reduce(self, obj: Any) -> Any:
+        if self.inspect is not None:
+            self.inspect(obj)
+        return self.reduced.get(id(obj))
+
+    def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:
+        """Pickles values that consist of the variables. The large ones are apart, so that they are not sent again."""
+        apart = sorted((value for value in large if not is_atom(value)), key=lambda value: -size_of(value))
+        return by_value.dump([*large, *rest], apart[:MAX_APART], self.reduce)
