@@ -12,7 +12,7 @@ from binascii import crc32
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
 from pytasks import Permanent, TaskStopped, _program
-from pytasks._executor import by_value, display
+from pytasks._executor import by_value, display, shared_memory
 from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Part, Request, Setup, seal, unseal
 from pytasks._executor.inherited import Applied
 from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
@@ -274,6 +274,7 @@ class Batch:
     def failure(self, err: BaseException, is_fatal: bool = False) -> Failure:
         if isinstance(err, TaskStopped) or self.worker.forked:
             raise err
+        shared_memory.explain(err)
         described = describe_error(self.worker.pack, err, "the call")
         if self.error is None:
             self.error = dict(described, permanent=is_fatal or isinstance(err, (Permanent, Incompatible)))

@@ -34,7 +34,9 @@ def describe_error(pack, err, whose):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:
         message = message_of(err)
-        if isinstance(err, OSError) and pack.modules.contains(err.filename):
+        if is_missing_memory(err):
+            message += MEMORY_HINT
+        elif isinstance(err, OSError) and pack.modules.contains(err.filename):
             if is_refused(err):
                 message += READ_ONLY_HINT
             elif pack.script and isinstance(err, FileNotFoundError):
@@ -90,6 +92,25 @@ READ_ONLY_HINT = (
     " and start the nodes with --task-write"
 )
 INCLUDE_HINT = ". If this file is beside the script on your machine, add it to the list include in the script's header"
+MEMORY_HINT = (
+    ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
+    " Pass values as arguments, and return the results"
+)
+
+
+def is_missing_memory(err):
+    """Reports whether the code has failed to open a block of shared memory by its name."""
+    frame = last_frame(err) if isinstance(err, (PermissionError, FileNotFoundError)) else None
+    is_there = frame is not None and frame.f_globals.get("__name__") == "multiprocessing.shared_memory"
+    return is_there and frame.f_locals.get("create") is False
+
+
+def last_frame(err):
+    """Returns the frame that has raised an exception, or None."""
+    last = err.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    return last and last.tb_frame
 
 
 def is_refused(err):
@@ -118,11 +139,9 @@ SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task,
 def missing_variable(err):
     """Returns the name of the environment variable that the code looked up in os.environ, if err says
     that it is not set."""
-    last = err.__traceback__ if isinstance(err, KeyError) else None
-    while last is not None and last.tb_next is not None:
-        last = last.tb_next
-    if last is not None and last.tb_frame.f_code is os._Environ.__getitem__.__code__:
-        return os.fsdecode(last.tb_frame.f_locals["key"])  # os.environb has bytes
+    frame = last_frame(err) if isinstance(err, KeyError) else None
+    if frame is not None and frame.f_code is os._Environ.__getitem__.__code__:
+        return os.fsdecode(frame.f_locals["key"])  # os.environb has bytes
     return None
 
 

@@ -102,7 +102,7 @@ class CodeTracker:
         with self.lock:
             if self.unsent is not None:
                 values = list(self.unsent)
-                pickled = Connected({("", "initargs"): values}, self.store.inspect).dump(values)
+                pickled = Connected({("", "an argument of the initializer"): values}, self.store.inspect).dump(values)
                 self.initializer, self.unsent = self.store.parcel(pickled, shared=True), None
                 self.add(pickled.named)
             before = dict(self.objects)

@@ -1,6 +1,6 @@
 """Pickles what the workers of a local pool inherit: the global variables, and the arguments of the initializer.
 
-A pickle of its own would give each array separate memory."""
+A pickle of its own would give each array separate memory, and hide that a write to shared memory is lost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, Dict, List, Mapping, Optional, Sequence, Tuple
 
 from .._program import views
 from .._program.contents import parts_of
-from . import by_value
+from . import by_value, shared_memory
 from .pickling import MAX_APART, Inspect, Pickled, is_atom
 from .store import size_of
 
@@ -26,7 +26,8 @@ class Connected:
         self.parts = {name: {id(part): part for part in parts_of(value)} for name, value in values.items()}
         self.reduced: Dict[int, Any] = {}  # how to pickle some of the parts, by id
         self.memory: Dict[int, Any] = {}  # for each array that overlaps others, the memory of them all
-        for group in views.overlapping({key: parts[key] for parts in self.parts.values() for key in parts}.values()):
+        parts = {key: part for parts in self.parts.values() for key, part in parts.items()}
+        for group in views.overlapping(part for part in parts.values() if not shared_memory.is_shared(part)):
             self.add_views(group)
 
     def add_views(self, arrays: List[Any]) -> None:
@@ -55,6 +56,9 @@ class Connected:
     def reduce(self, obj: Any) -> Any:
         if self.inspect is not None:
             self.inspect(obj)
+        if shared_memory.is_shared(obj):
+            names = (name for (_, name), parts in self.parts.items() if id(obj) in parts)
+            return shared_memory.reduce(obj, next(names, "an array"))
         return self.reduced.get(id(obj))
 
     def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:

@@ -14,6 +14,7 @@ from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Se
 from .._files import File
 from .._program import module_for
 from .._stdlib import is_library_file
+from . import shared_memory
 
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
@@ -79,7 +80,7 @@ class Recorder:
     """The part of a pickler that notes which code and which files the values need."""
 
     def begin(self, inspect: Optional[Inspect]) -> None:
-        self.inspect = inspect
+        self.inspect = inspect or (shared_memory.as_result if shared_memory.copies else None)
         self.named: List[Any] = []  # functions and classes
         self.files: List[File] = []
         self.ordinary: set[type] = set()  # classes whose instances need no attention
