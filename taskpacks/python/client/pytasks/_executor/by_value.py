@@ -12,17 +12,20 @@ import sys
 import types
 from typing import Any, Dict, Optional, Sequence, Tuple
 
-from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Recorder, find_cloudpickle, import_module
+from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Pickler, Recorder, find_cloudpickle, import_module
 
 ATTRIBUTES = (
     "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__annotations__", "__dict__"
 )
 
 
-def dump(values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None) -> Pickled:
-    """Pickles values. It uses cloudpickle only if they need it."""
+def dump(
+    values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None,
+    names: Optional[Dict[int, Tuple[str, str]]] = None,
+) -> Pickled:
+    """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name."""
     try:
-        return Pickled(values, apart, inspect)
+        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler)
     except NeedsCode as err:
         nameless = err.args[0]
     pickler = cloud_pickler()
@@ -31,7 +34,12 @@ def dump(values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Ins
             "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
             " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
         )
-    return Pickled(values, apart, inspect, pickler)
+    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler)
+
+
+def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:
+    """Returns a slower class of pickler. Only persistent_id gets to see numbers."""
+    return type("Pickler", (pickler,), {"persistent_id": lambda self, obj: names.get(id(obj))})
 
 
 @functools.lru_cache(maxsize=None)
@@ -43,7 +51,7 @@ def cloud_pickler() -> Optional[type]:
 
     base: Any = cloudpickle.CloudPickler
 
-    class Pickler(Recorder, base):  # type: ignore[misc]
+    class CloudPickler(Recorder, base):  # type: ignore[misc]
         versions = {"python": PYTHON}
 
         def by_value(self, obj: Any) -> Any:
@@ -55,7 +63,7 @@ def cloud_pickler() -> Optional[type]:
                     return new_function, (obj.__code__, module), state_of(obj), None, None, set_state
             return base.reducer_override(self, obj)
 
-    return Pickler
+    return CloudPickler
 
 
 def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, Any]]:

@@ -65,6 +65,7 @@ class CodeTracker:
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
         self.variables: Dict[Name, Variable] = {}
         self.digests: Dict[Name, bytes] = {}  # of the variables in self.code
+        self.markers: object = None  # those that it names
         self.unsent = initializer
         self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
@@ -101,10 +102,7 @@ class CodeTracker:
         has changed. is_busy says whether earlier calls are under way."""
         with self.lock:
             if self.unsent is not None:
-                values = list(self.unsent)
-                pickled = Connected({("", "an argument of the initializer"): values}, self.store.inspect).dump(values)
-                self.initializer, self.unsent = self.store.parcel(pickled, shared=True), None
-                self.add(pickled.named)
+                self.add(self.store.dump(self.unsent).named)
             before = dict(self.objects)
             try:
                 self.add(named)
@@ -128,19 +126,25 @@ class CodeTracker:
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = place_of(program)
+        if self.unsent is not None:
+            arguments = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
+            self.initializer, self.unsent = self.store.parcel(arguments, shared=True), None
         last = self.code
-        if last is not None and self.digests == digests:
+        if last is not None and self.digests == digests and self.markers == (program.markers, program.nans):
             return last if last.release == release else Code(pack, release, last.setup)
         state: Dict[str, Dict[str, Any]] = {}
         for module, name in digests:
             state.setdefault(module, {})[name] = variables[module, name].value
-        connected = Connected({name: variables[name].value for name in digests}, self.store.inspect)
+        connected = self.connect({name: variables[name].value for name in digests}, program)
         large = [variable.value for variable in variables.values() if variable.is_large]
         parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
         inherited = {**settings(), **self.inherited.read()}
         setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
-        self.digests = digests
+        self.digests, self.markers = digests, (program.markers, program.nans)
         return Code(pack, release, setup)
+
+    def connect(self, values: Dict[Name, Any], program: Any) -> Connected:
+        return Connected(values, self.store.inspect, program.markers, program.nans)
 
     def read_options(self) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""

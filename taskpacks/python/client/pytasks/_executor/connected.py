@@ -1,6 +1,7 @@
 """Pickles what the workers of a local pool inherit: the global variables, and the arguments of the initializer.
 
-A pickle of its own would give each array separate memory, and hide that a write to shared memory is lost."""
+A pickle of its own would give each array separate memory, turn a marker such as object() into another one, and hide
+that a write to shared memory is lost."""
 
 from __future__ import annotations
 
@@ -9,8 +10,9 @@ import sys
 import types
 from typing import Any, Dict, List, Mapping, Optional, Sequence, Tuple
 
-from .._program import views
+from .._program import state, views
 from .._program.contents import parts_of
+from .._program.markers import Markers
 from . import by_value, shared_memory
 from .pickling import MAX_APART, Inspect, Pickled, is_atom
 from .store import size_of
@@ -21,10 +23,10 @@ Name = Tuple[str, str]  # a module, and a variable in it
 class Connected:
     """Some variables, and what they have in common."""
 
-    def __init__(self, values: Mapping[Name, Any], inspect: Optional[Inspect]) -> None:
-        self.values, self.inspect = values, inspect
-        self.parts = {name: {id(part): part for part in parts_of(value)} for name, value in values.items()}
-        self.reduced: Dict[int, Any] = {}  # how to pickle some of the parts, by id
+    def __init__(self, values: Mapping[Name, Any], inspect: Optional[Inspect], markers: Markers, nans: Markers) -> None:
+        self.values, self.inspect, self.nans, self.named = values, inspect, nans, {**markers, **nans}
+        self.parts = {name: {id(part): part for part in parts_of(value, nans)} for name, value in values.items()}
+        self.reduced: Dict[int, Any] = {key: (state.marker, name) for key, name in markers.items()}  # by id
         self.memory: Dict[int, Any] = {}  # for each array that overlaps others, the memory of them all
         parts = {key: part for parts in self.parts.values() for key, part in parts.items()}
         for group in views.overlapping(part for part in parts.values() if not shared_memory.is_shared(part)):
@@ -51,7 +53,11 @@ class Connected:
                 if groups[other] is not groups[name]:
                     group = groups[other] | groups[name]
                     groups.update(dict.fromkeys(group, group))
-        return {name: hashlib.sha256(b"".join(own[item] for item in sorted(groups[name]))).digest() for name in own}
+        digests = {}
+        for name, group in groups.items():  # a later function may be the first to name a marker
+            markers = sorted(self.named[key] for key in self.parts[name].keys() & self.named.keys())
+            digests[name] = hashlib.sha256(repr([sorted(own[item] for item in group), markers]).encode()).digest()
+        return digests
 
     def reduce(self, obj: Any) -> Any:
         if self.inspect is not None:
@@ -64,4 +70,4 @@ class Connected:
     def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:
         """Pickles values that consist of the variables. The large ones are apart, so that they are not sent again."""
         apart = sorted((value for value in large if not is_atom(value)), key=lambda value: -size_of(value))
-        return by_value.dump([*large, *rest], apart[:MAX_APART], self.reduce)
+        return by_value.dump([*large, *rest], apart[:MAX_APART], self.reduce, self.nans)

@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Se
 
 from .._files import File
 from .._program import module_for
+from .._program.state import marker
 from .._stdlib import is_library_file
 from . import shared_memory
 
@@ -267,6 +268,9 @@ class Segments(io.RawIOBase):
 class Unpickler(pickle.Unpickler):
     files: List[File]
     here = ""  # what errors call this side
+
+    def persistent_load(self, name: Tuple[str, str]) -> Any:
+        return marker(*name)
 
     def find_class(self, module: str, name: str) -> Any:
         if name == "file_at" and module == __name__:

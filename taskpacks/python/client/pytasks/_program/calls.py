@@ -16,14 +16,18 @@ from typing import Any, Iterable
 from .. import _runtime, _script
 from . import NOTEBOOK, NoSource, project
 from .cells import header_in, main_block
+from .contents import parts_of
 from .definitions import Definitions
 from .hashes import check_calls
+from .markers import markers_in, nans_in
 from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .sources import cell_of, file_of, is_own, own_scopes
 from .syntax import CURRENT, Chain
-from .values import fingerprint, has_secret_option, is_per_process, is_proxy, looks_secret, reference_to, secret_in
+from .values import (
+    fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, looks_secret, reference_to, secret_in,
+)
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
@@ -69,7 +73,13 @@ class Program:
             self.script = self.make_script()
             check_calls(self.reach)
         self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
+        self.tables: list[Variable] = []  # large ones that the worker's import can make
         self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
+        copied = {id(variable.value) for variable in self.sent if not is_immutable(variable.value)}
+        self.sent += [table for table in self.tables if not copied.isdisjoint(map(id, parts_of(table.value)))]
+        sent = set(self.sent)
+        self.markers = markers_in(variable for variable in self.reach.variables.values() if variable not in sent)
+        self.nans = nans_in(self.reach)
         self.environment = self.read_environment()
         self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
         if self.reach.reads_command_line() and not self.sends_argv:
@@ -202,7 +212,10 @@ class Program:
         is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
         if content.size < LARGE or not is_fixed:
             return True
-        return self.origins.is_changed(variable) or self.origins.is_changed_through_other(variable)
+        if self.origins.is_changed(variable) or self.origins.is_changed_through_other(variable):
+            return True
+        self.tables.append(variable)
+        return False
 
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""

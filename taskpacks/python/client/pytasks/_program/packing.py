@@ -4,6 +4,7 @@
     {"name": [MODULE, NAME]}                        a module, function or class
     {"new": [MODULE, NAME], "attributes": {...}}    a plain object, such as the result of parse_args
     {"list": [...]}, {"tuple": [...]}, {"dict": [[KEY, VALUE], ...]}    containers with such things in them
+    {"marker": [MODULE, NAME]}                      an object from markers.py
     {"variable": NAME}                              an environment variable that the task gets as a secret"""
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ from typing import AbstractSet, Any, Callable
 
 from .. import _exact
 from .._json import JSONError
+from .contents import parts_of
+from .markers import Markers
 from .reach import MAX_ITEMS, Scope, attributes_of
 from .sources import is_own
-from .values import is_namespace, reference_to, secret_in
+from .values import fingerprint, is_namespace, reference_to, secret_in
 
 MAX_DEPTH = 8
 INLINE = 8 << 10  # bytes; larger values go into a file, which all calls share
@@ -34,6 +37,7 @@ class Packer:
         """main is the scope of the script."""
         self.main, self.is_sent = main, is_sent
         self.names_code = False  # whether a value names a function or class of the project
+        self.markers: Markers = {}
         self.left_out: list[NotData] = []  # attributes of namespaces
 
     def pack(self, name: str, value: Any, attributes: AbstractSet[str] | None = None, depth: int = 0) -> dict[str, Any]:
@@ -43,14 +47,19 @@ class Packer:
         secret = secret_in(name, value)
         if secret:
             raise Secret(secret)
+        if id(value) in self.markers:
+            module, inner = self.markers[id(value)]
+            return {"marker": ["__main__" if module == self.main["__name__"] else module, inner]}
+        kind = type(value)
+        is_open = depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS
         try:
-            return {"value": _exact.encode(value, name, INLINE)}
+            if not (is_open and self.has_marker(value)):
+                return {"value": _exact.encode(value, name, INLINE)}
         except JSONError:
             pass
-        kind = type(value)
         if reference_to(value) or getattr(value, "__module__", None) == self.main["__name__"] and callable(value):
             return {"name": self.name_of(name, value)}
-        if depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS:
+        if is_open:
             if kind is dict:
                 return {"dict": [[self.pack(name, part, None, depth + 1) for part in pair] for pair in value.items()]}
             return {kind.__name__: [self.pack(name, item, None, depth + 1) for item in value]}
@@ -58,6 +67,13 @@ class Packer:
             parts = {key: self.pack(name + "." + key, item, None, depth + 1) for key, item in vars(value).items()}
             return {"new": self.name_of(name, kind), "attributes": parts}
         raise NotData(name)
+
+    def has_marker(self, value: object) -> bool:
+        """Ignores large values, which must remain in one piece to become a file."""
+        if not self.markers or not any(id(part) in self.markers for part in parts_of(value, self.markers)):
+            return False
+        content = fingerprint(value)
+        return content is None or content.size < INLINE
 
     def pack_anyway(self, name: str, value: object) -> dict[str, Any]:
         return {"value": _exact.encode(value, name, INLINE)}

@@ -25,6 +25,7 @@ from .._runtime import original
 from .._values import encode
 from .definitions import Definitions
 from .links import check_writes, views_in
+from .markers import markers_in, nans_in
 from .notes import tell
 from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
@@ -99,6 +100,8 @@ class Look:
                     self.add(variable)
                 except RecursionError:  # the code is nested too deeply
                     tell("%s uses %s, which may differ on the cluster" % (self.fn.__name__, variable.name))
+        own = (variable for variable in self.reach.variables.values() if variable not in self.differing)
+        self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
         for variable in filter(None, self.differing):  # only now are all uses of its attributes known
             self.add_value(variable)
             if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):

@@ -241,6 +241,8 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
         return decode(packed["value"])
     if "variable" in packed:
         return os.environ[packed["variable"]]
+    if "marker" in packed:
+        return marker(*packed["marker"])
     if "dict" in packed:
         return {unpack(key): unpack(value) for key, value in packed["dict"]}
     if "list" in packed or "tuple" in packed:
@@ -256,6 +258,17 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
         vars(value).update(vars(old))
     vars(value).update({key: unpack(item) for key, item in packed["attributes"].items()})
     return value
+
+
+def marker(module: str, name: str) -> object:
+    """Returns the worker's own object for one of markers.py."""
+    try:
+        found: object = module_for(module, load=True)
+    except ImportError:  # then no code here can compare with it
+        return float("nan") if name == "nan" else object()
+    for step in name.split("."):
+        found = get(found, step)
+    return found if type(found) in (object, float) and found is not UNSET else object()
 
 
 def get(owner: Any, step: str) -> Any:
