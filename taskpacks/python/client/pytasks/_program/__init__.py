@@ -16,6 +16,7 @@ carries the global variables that its functions use.
     origins.py      finds out whether the worker's import gives a variable the same value
     contents.py     finds what variables have in common, and views.py the arrays that share memory
     markers.py      finds the objects that code compares with "is"
+    resources.py    finds the files and other objects that cannot be copied
     calls.py        puts these together for an Executor, whose variables are pickled
     settings.py     does so for @task, whose variables must be data
     links.py        keeps those connected

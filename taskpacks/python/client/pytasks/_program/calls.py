@@ -23,6 +23,7 @@ from .markers import markers_in, nans_in
 from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
+from .resources import check_files
 from .sources import cell_of, file_of, is_own, own_scopes
 from .syntax import CURRENT, Chain
 from .values import (
@@ -78,8 +79,10 @@ class Program:
         copied = {id(variable.value) for variable in self.sent if not is_immutable(variable.value)}
         self.sent += [table for table in self.tables if not copied.isdisjoint(map(id, parts_of(table.value)))]
         sent = set(self.sent)
-        self.markers = markers_in(variable for variable in self.reach.variables.values() if variable not in sent)
-        self.nans = nans_in(self.reach)
+        own = [variable for variable in self.reach.variables.values() if variable not in sent]
+        self.markers, self.nans = markers_in(own), nans_in(self.reach)
+        for variable in own:
+            check_files(variable)
         self.environment = self.read_environment()
         self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
         if self.reach.reads_command_line() and not self.sends_argv:

@@ -31,6 +31,7 @@ from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable, read_code
+from .resources import check_files
 from .sources import in_order
 from .syntax import CURRENT, DEFINITIONS, Chain, configures, same_scope
 from .texts import sources_of
@@ -88,6 +89,7 @@ class Look:
         self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
         self.differing: list[Variable | None] = []  # None stands for a statement
+        self.explained: list[Variable | None] = []  # the user knows that these differ
         self.watched: list[tuple[Variable, Callable[[object], object], object]] = []  # may change in place
         self.origins.watch(self.reach.scopes.values())
         self.add_library_options()
@@ -107,6 +109,9 @@ class Look:
             if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
                 self.watch(variable)
         sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
+        for variable in self.reach.variables.values():
+            if self.key_of(variable) not in sent and variable not in self.explained:
+                check_files(variable)
         self.views = views_in(sent)
         check_writes(self.fn.__name__, self.reach, self.origins, list(sent.values()))
         self.check_environment()
@@ -284,6 +289,7 @@ class Look:
         return (is_constant or is_new) and not self.origins.is_changed(variable)
 
     def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:
+        self.explained.append(variable)
         if isinstance(err, Secret) or hidden:
             tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add'
                  ' secrets=["%s"] to @task, and set it with `pytasks env set`' % (
