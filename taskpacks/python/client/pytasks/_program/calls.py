@@ -23,7 +23,7 @@ from .markers import markers_in, nans_in
 from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
-from .resources import check_files
+from .resources import check_files, is_stale
 from .sources import cell_of, file_of, is_own, own_scopes
 from .syntax import CURRENT, Chain
 from .values import (
@@ -211,6 +211,7 @@ class Program:
         if content is None:
             # What the functions themselves do, such as filling a cache, they also do on a worker.
             is_changed = self.origins.is_changed(variable, self.reach.lines(), by_name=type(value) not in (dict, list))
+            is_changed = is_changed or is_stale(variable, self.origins, self.reach.lines())
             return origin.is_input or is_changed  # cloudpickle may manage it; otherwise the Executor says so
         is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
         if content.size < LARGE or not is_fixed:

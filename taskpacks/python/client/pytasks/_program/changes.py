@@ -11,6 +11,8 @@ from .syntax import DEFINITIONS, HARMLESS, bound_by, called, names_in, run_now, 
 
 REMOTE = ("remote", "submit", "map", "stream", "options")  # f.remote() does not run f here
 PLAIN = {"cache", "dataclass", "lru_cache"}  # decorators that do not hand their definition to anybody
+# Methods that leave the content of a database or a similar object as it is.
+KEEPERS = ("close", "commit", "shutdown", "dispose", "acquire", "release", "fetchone", "fetchall")
 SETTERS = ("setattr", "globals", "vars", "exec", "setitem", "patch", "object")  # the last is patch.object
 
 
@@ -29,6 +31,7 @@ class Changes:
         self.assigned: set[str] = set()  # global variables
         self.attributes: set[str] = set()  # as in config.X = 1
         self.touched: set[str] = set()  # objects, as in X[0] = 1, X.load() and load(X)
+        self.filled: set[str] = set()  # those of them that are not merely called, queried or closed
         self.mentioned: set[str] = set()
         self.sets_any = False  # as in setattr(config, name, value)
 
@@ -48,12 +51,15 @@ class Changes:
                 self.assigned.update(node.names)
             elif isinstance(node, ast.AugAssign):
                 self.touched.update(names_in(node.target))
+                self.filled.update(names_in(node.target))
         remote = {id(node.value) for node in nodes if isinstance(node, ast.Attribute) and node.attr in REMOTE}
+        kept = {id(part) for node in nodes for part in kept_by(node)}
         for node in nodes:
             if isinstance(node, (ast.Name, ast.Attribute)) and id(node) not in remote:
                 self.mentioned.add(node.id if isinstance(node, ast.Name) else node.attr)
             if isinstance(node, (ast.Name, ast.Attribute, ast.Subscript)) and id(node) not in only_read:
                 self.touched.update(names_in(node))  # the object gets another name, or goes to a function
+                self.filled.update(names_in(node) if id(node) not in kept else ())
 
     def add_call(self, call: ast.Call) -> list[ast.expr]:
         """Returns the parts of a call that it does not change."""
@@ -67,9 +73,22 @@ class Changes:
     def add_store(self, place: ast.Attribute | ast.Subscript) -> None:
         names = names_in(place)
         self.touched.update(names)
+        self.filled.update(names)
         self.sets_any |= "__dict__" in names or isinstance(place.value, ast.Call) and called(place.value) == "vars"
         if isinstance(place, ast.Attribute) and names[:-1] != ["self"]:
             self.attributes.add(place.attr)
+
+
+def kept_by(node: ast.AST) -> list[ast.expr]:
+    """Returns the parts of a node that it uses without putting anything into them."""
+    if isinstance(node, ast.withitem):
+        return [node.context_expr] if node.optional_vars is None else []
+    if not isinstance(node, ast.Call):
+        return []
+    text = getattr(node.args[0], "value", None) if node.args else None
+    if called(node).startswith("read_sql") or isinstance(text, str) and text.lstrip().lower().startswith("select "):
+        return [node.func, *node.args, *(item.value for item in node.keywords)]
+    return [node.func] if isinstance(node.func, ast.Name) or called(node) in KEEPERS else []
 
 
 def effects_of(statement: ast.stmt, sources: Sequence[Source]) -> Changes:

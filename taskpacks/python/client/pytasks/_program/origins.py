@@ -128,11 +128,14 @@ class Origins:
         is_fixed = is_immutable(variable.value) or isinstance(variable.value, (type, types.FunctionType))
         if is_fixed or isinstance(variable.value, types.ModuleType):
             return False
-        aliases = {
+        return not changes.touched.isdisjoint(self.names_of(variable))
+
+    def names_of(self, variable: Variable) -> set[str]:
+        """Returns the names that the object of a variable has in any module."""
+        return {variable.path[-1]} | {
             other for source in self.sources.values() for other, value in list(source.scope.items())
             if value is variable.value
         }
-        return not changes.touched.isdisjoint(aliases | {name})
 
     def is_changed_through_other(self, variable: Variable) -> bool:
         """Reports whether the program may change a variable through another one, such as the base of a view."""

@@ -31,7 +31,7 @@ from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable, read_code
-from .resources import check_files
+from .resources import check_files, is_stale
 from .sources import in_order
 from .syntax import CURRENT, DEFINITIONS, Chain, configures, same_scope
 from .texts import sources_of
@@ -280,7 +280,7 @@ class Look:
         if self.origins.is_changed(variable, outside, by_name=True):
             return True
         if self.origins.is_changed(variable, outside):
-            return fingerprint(variable.value) is not None
+            return fingerprint(variable.value) is not None or is_stale(variable, self.origins, outside)
         is_constant = source.constant(variable.name) is not UNSET
         is_new = len(variable.path) == 1 and not source.makers_of(variable.name)
         effects = self.origins.of_side_effects(variable)
@@ -297,8 +297,9 @@ class Look:
                  ))
         else:
             kind = ", a %s" % type(variable.value).__name__ if variable and variable.name == str(err) else ""
-            tell("%s uses %s%s, which differs on the cluster: only data can be sent. Create it inside the function, or"
-                 " use pytasks.Executor" % (self.fn.__name__, err, kind))
+            other = "" if variable and fingerprint(variable.value) is None else ", or use pytasks.Executor"
+            tell("%s uses %s%s, which differs on the cluster: only data can be sent. Create it inside the function%s"
+                 % (self.fn.__name__, err, kind, other))
 
     def run_again(self, variable: Variable) -> bool:
         """Lets the worker make a value as the import did. Returns False if that is impossible."""
