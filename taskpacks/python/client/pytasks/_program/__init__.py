@@ -20,6 +20,7 @@ carries the global variables that its functions use.
     calls.py        puts these together for an Executor, whose variables are pickled
     settings.py     does so for @task, whose variables must be data
     links.py        keeps those connected
+    seeds.py        finds the random generators that its workers would all start in the same state
     loader.py and state.py are the worker's side
 
 Workers import this file to look up classes, so it imports little."""

@@ -24,6 +24,7 @@ from .notes import tell
 from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .resources import check_files, is_stale
+from .seeds import is_generator
 from .sources import cell_of, file_of, is_own, own_scopes
 from .syntax import CURRENT, Chain
 from .values import (
@@ -236,11 +237,6 @@ class Program:
 def identity(value: object) -> object:
     """Returns what must stay the same for the analysis to hold. Another number needs no new one."""
     return type(value) if type(value) in (bool, int, float, complex, type(None)) else value
-
-
-def is_generator(value: object) -> bool:
-    kind = type(value)
-    return kind.__name__ in ("Random", "RandomState", "Generator") and "random" in kind.__module__.split(".")
 
 
 def is_from_environment(value: object) -> bool:

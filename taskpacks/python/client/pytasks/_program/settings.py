@@ -24,20 +24,20 @@ from .._parts import fingerprint as tree_hash
 from .._runtime import original
 from .._values import encode
 from .definitions import Definitions
-from .links import check_writes, views_in
+from .links import check_sharing, views_in
 from .markers import markers_in, nans_in
 from .notes import tell
 from .options import Options
 from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable, read_code
-from .resources import check_files, is_stale
+from .resources import is_stale
 from .sources import in_order
-from .syntax import CURRENT, DEFINITIONS, Chain, configures, same_scope
+from .syntax import CURRENT, DEFINITIONS, configures, same_scope
 from .texts import sources_of
 from .values import (
-    fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, literal, looks_secret, reference_to,
-    secret_in, snapshot,
+    fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_per_process, is_proxy, literal,
+    looks_secret, reference_to, secret_in, snapshot,
 )
 
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
@@ -109,13 +109,9 @@ class Look:
             if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
                 self.watch(variable)
         sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
-        for variable in self.reach.variables.values():
-            if self.key_of(variable) not in sent and variable not in self.explained:
-                check_files(variable)
         self.views = views_in(sent)
-        check_writes(self.fn.__name__, self.reach, self.origins, list(sent.values()))
         self.check_environment()
-        self.check_seed()
+        check_sharing(self.fn, self.reach, self.origins, list(sent.values()), self.explained)
         self.libraries = self.follow_options()
         self.options = self.libraries.values
 
@@ -130,15 +126,6 @@ class Look:
                 self.fn.__name__, name,
             ))
         return options
-
-    def check_seed(self) -> None:
-        """Warns if the task draws from a global generator that only the caller has seeded."""
-        codes = [(fn.__globals__, read_code(fn.__code__)) for fn in self.reach.functions]
-        draws = any(draws_numbers(scope, chain) for scope, code in codes for chain in code[0])
-        if draws and not any("seed" in chain[1:] or chain == ("seed",) for _, code in codes for chain in code[0]):
-            local = (node for top in self.origins.source(self.main).local for node in same_scope(top))
-            if any(isinstance(node, ast.stmt) and configures(node)[-1:] == ("seed",) for node in local):
-                tell("%s draws random numbers, and does not get your seed: pass a seed to each call" % self.fn.__name__)
 
     def is_empty(self) -> bool:
         return not self.differing and not self.options
@@ -416,24 +403,5 @@ class Look:
                      " cluster" % (self.fn.__name__, variable.name))
 
 
-def draws_numbers(scope: Scope, chain: Chain) -> bool:
-    """Reports whether a name means a function of the global generator of random or numpy.random."""
-    value = scope.get(chain[0])
-    for step in chain[1:]:
-        value = vars(value).get(step) if type(value) is type(sys) else None
-    home = getattr(sys.modules.get("numpy.random.mtrand"), "_rand", UNSET)
-    is_method = type(value).__name__ in ("method", "builtin_function_or_method")
-    owner = getattr(value, "__self__", None) if is_method else None
-    return owner is home or owner is getattr(sys.modules.get("random"), "_inst", UNSET)
-
-
 def digest(text: str) -> str:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
-
-
-def has_path(value: object) -> bool:
-    return isinstance(value, os.PathLike) or isinstance(value, str) and os.path.isabs(value)
-
-
-def has_environment(value: object) -> bool:
-    return isinstance(value, dict) and value.get("PATH", UNSET) == os.environ.get("PATH")

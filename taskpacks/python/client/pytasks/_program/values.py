@@ -13,7 +13,7 @@ import sys
 import types
 from typing import Any, NamedTuple
 
-from .reach import ATOMS, MAX_ITEMS, attributes_of
+from .reach import ATOMS, MAX_ITEMS, UNSET, attributes_of
 
 MAX_LITERAL = 10_000  # characters
 SECRET_NAME = re.compile(
@@ -149,6 +149,14 @@ def looks_secret(name: str, text: str) -> bool:
 def has_secret_option(argv: list[str]) -> bool:
     words = [part for word in argv for part in word.split("=", 1)]
     return any(secret_in(name.strip("-").replace("-", "_"), text) for name, text in zip(words, words[1:]))
+
+
+def has_path(value: object) -> bool:
+    return isinstance(value, os.PathLike) or isinstance(value, str) and os.path.isabs(value)
+
+
+def has_environment(value: object) -> bool:
+    return isinstance(value, dict) and value.get("PATH", UNSET) == os.environ.get("PATH")
 
 
 def secret_variables() -> dict[str, str]:
