@@ -20,6 +20,9 @@ var (
 	marker    = regexp.MustCompile(`PytasksMarker(\d+)_`)
 )
 
+// comparisons are the operators of [[ ]] that compute with their operands.
+var comparisons = []string{"-eq", "-ne", "-le", "-ge", "-lt", "-gt"}
+
 // Quote returns a text as one word for the shell.
 func Quote(text string) string {
 	if plainText.MatchString(text) {
@@ -212,7 +215,7 @@ func (p *place) inside(n, child syntax.Node) {
 	case *syntax.ArithmExp, *syntax.ArithmCmd, *syntax.LetClause, *syntax.CStyleLoop:
 		arithmetic = true
 	case *syntax.BinaryTest:
-		arithmetic = slices.Contains([]string{"-eq", "-ne", "-le", "-ge", "-lt", "-gt"}, n.Op.String())
+		arithmetic = slices.Contains(comparisons, n.Op.String())
 	case *syntax.Assign:
 		if arithmetic = n.Index != nil && child == n.Index; child == n.Name {
 			p.only, p.why = plainText, "it is part of the name of a variable"

@@ -17,12 +17,12 @@ import (
 
 // Words are what a command mentions.
 type Words struct {
+	Needs
 	Program string   // the name of its first program, without the folder; "" if there is none
 	Whole   []string // its words, with patterns such as *.txt expanded, and the values of options such as --in=a
 	// Parts are pieces of words that may be names, such as a.txt in -fa.txt or in "open('a.txt')".
-	Parts     []string
-	Variables []string // that it uses and does not set; ~ counts as HOME
-	Err       error    // why the command could not be read; then the words are only a guess
+	Parts []string
+	Err   error // why the command could not be read; then the words are only a guess
 }
 
 // Scanner reads commands. It reads each folder once.
@@ -76,12 +76,18 @@ func (s *Scanner) Scan(command string) (w Words) {
 		w.addParts(command)
 		return w
 	}
-	var set []string
+	r := s.newShellReader()
+	r.readFile(file)
+	w.Needs = r.Needs
+	var dot *syntax.Word // as a program, it is not a folder
 	syntax.Walk(file, func(n syntax.Node) bool {
 		switch n := n.(type) {
 		case *syntax.CallExpr:
 			if len(n.Args) > 0 && (w.Program == "" || slices.Contains(preparing, w.Program)) {
 				w.Program = path.Base(restoreBytes(constant(n.Args[0])))
+			}
+			if len(n.Args) > 0 && n.Args[0].Lit() == "." {
+				dot = n.Args[0]
 			}
 			for _, word := range n.Args {
 				var p place
@@ -90,31 +96,19 @@ func (s *Scanner) Scan(command string) (w Words) {
 					w.Whole, w.Parts = append(w.Whole, inner.Whole...), append(w.Parts, inner.Parts...)
 				}
 			}
-		case *syntax.Assign:
-			if n.Name != nil {
-				set = append(set, n.Name.Value)
-			}
-		case *syntax.WordIter:
-			set = append(set, n.Name.Value)
-		case *syntax.ParamExp:
-			if n.Param != nil {
-				w.Variables = append(w.Variables, n.Param.Value)
-			}
 		case *syntax.Word:
-			s.addWord(&w, n)
+			if n != dot {
+				s.addWord(&w, n)
+			}
 		}
 		return true
 	})
-	w.Variables = slices.DeleteFunc(w.Variables, func(name string) bool { return slices.Contains(set, name) })
 	return w
 }
 
 func (s *Scanner) addWord(w *Words, word *syntax.Word) {
 	if len(word.Parts) == 0 {
 		return
-	}
-	if first, ok := word.Parts[0].(*syntax.Lit); ok && (first.Value == "~" || strings.HasPrefix(first.Value, "~/")) {
-		w.Variables = append(w.Variables, "HOME")
 	}
 	if usesPWD(word) { // on the node, too, $PWD/a is a
 		config := s.config
