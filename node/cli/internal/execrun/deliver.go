@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
@@ -33,6 +34,7 @@ type report struct {
 	causes              list // why commands have failed
 	misplaced           list // files that do not have their paths
 	deleted             list
+	hasMissedFile       bool // see hint
 }
 
 // list keeps its first lines, and counts all.
@@ -64,7 +66,9 @@ func (r *run) deliver(ctx context.Context, j *job) error {
 		}
 		misplaced := r.report.misplaced.count
 		digests, err := r.saveFiles(ctx, j)
-		err = errors.Join(err, r.print(ctx, j, j.outcome.Stdout, r.Stdout), r.print(ctx, j, j.outcome.Stderr, r.Stderr))
+		var stderr excerpt
+		err = errors.Join(err, r.print(ctx, j, j.outcome.Stdout, r.Stdout, io.Discard),
+			r.print(ctx, j, j.outcome.Stderr, r.Stderr, &stderr))
 		_, isBroken := errors.AsType[outputError](err)
 		_, isGone := errors.AsType[*client.UnreachableError](err)
 		switch {
@@ -79,8 +83,8 @@ func (r *run) deliver(ctx context.Context, j *job) error {
 		}
 		if status != 0 {
 			r.log.addLeftovers(digests)
-			r.hint(j)
 		}
+		r.hint(j, stderr.String())
 	}
 	r.report.delivered++
 	if r.report.lastStatus = status; status != 0 {
@@ -117,8 +121,16 @@ func (j *job) status() (status int, why string) {
 	return j.outcome.Exit, j.task.Error.Message
 }
 
-// hint explains failures that the same command would not have on this machine.
-func (r *run) hint(j *job) {
+// hint explains failures that the same command would not have on this machine. A pipeline can hide them in a status
+// of 0. It names only the first file that was missed, because each command may have its own.
+func (r *run) hint(j *job, errorOutput string) {
+	if !r.report.hasMissedFile {
+		if name := missedFile(r.Dir, j, errorOutput); name != "" {
+			r.report.hasMissedFile = true
+			r.warn(fmt.Sprintf("command %d did not find %s: only the files that a command names go along; "+
+				"send others with --input", j.number, cmdline.Quote(name)))
+		}
+	}
 	if j.task.Error == nil {
 		return
 	}
@@ -126,6 +138,7 @@ func (r *run) hint(j *job) {
 	case strings.Contains(stderr, "command not found"):
 		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +
 			"functions and aliases of your shell do not go along")
+	case r.report.hasMissedFile:
 	case strings.Contains(stderr, "No such file or directory") || strings.Contains(stderr, "No module named"):
 		r.warn("only the files that a command names go along; send others with --input")
 	}
@@ -133,7 +146,7 @@ func (r *run) hint(j *job) {
 
 // saveFiles stores the files of a job, and returns the digests of those that have their paths.
 func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string, err error) {
-	digests = map[string]string{}
+	digests, r.target.isBlind = map[string]string{}, j.appendsBlindly()
 	open := func(f taskpacks.File) (io.ReadCloser, error) { return r.open(ctx, j, f), nil }
 	return digests, j.outcome.Files.Each(open, func(e command.Entry, content io.Reader) error {
 		if e.Kind == command.KindDeleted {
@@ -156,14 +169,14 @@ func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string,
 	})
 }
 
-// print writes standard output or error of a job to w.
-func (r *run) print(ctx context.Context, j *job, s command.Stream, w io.Writer) error {
+// print writes standard output or error of a job to w, and without tags to plain.
+func (r *run) print(ctx context.Context, j *job, s command.Stream, w, plain io.Writer) error {
 	content := io.NopCloser(strings.NewReader(string(s.Text)))
 	if s.File != nil {
 		content = r.open(ctx, j, *s.File)
 	}
 	defer content.Close()
-	_, err := io.Copy(&output{w: w, tag: j.tag}, content)
+	_, err := io.Copy(&output{w: w, tag: j.tag}, io.TeeReader(content, plain))
 	return err
 }
 

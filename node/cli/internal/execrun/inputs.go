@@ -33,6 +33,7 @@ type finder struct {
 	scanner *cmdline.Scanner
 	warn    func(string)
 	inputs  map[inputKey]*input
+	scripts map[scriptKey]*script // nil for files that are none
 
 	hasReplacedLink bool // see warnReplaced
 }
@@ -64,6 +65,14 @@ var (
 // find sets the program and the inputs of a job.
 func (f *finder) find(j *job, args []string) error {
 	words := f.scanner.Scan(j.command)
+	if err := f.addNamed(j, words, args); err != nil {
+		return err
+	}
+	return f.followScripts(j, words.Needs, args)
+}
+
+// addNamed adds the files that --input and the command name.
+func (f *finder) addNamed(j *job, words cmdline.Words, args []string) error {
 	j.program = words.Program
 	f.checkVariables(words.Variables)
 	var requests []string
@@ -91,15 +100,21 @@ func (f *finder) find(j *job, args []string) error {
 // checkVariables warns about variables that have a value here, and another one or none on the node.
 func (f *finder) checkVariables(names []string) {
 	for _, name := range names {
-		isSet := func(v string) bool { return strings.HasPrefix(v, name+"=") }
 		switch {
-		case slices.ContainsFunc(f.Env, isSet) || slices.ContainsFunc(f.Locale, isSet) || f.Getenv(name) == "":
+		case !f.staysHere(name):
 		case name == "HOME":
 			f.warn("on the node, ~ and $HOME are an empty folder, and files in it do not come back; use relative paths")
-		case name != "PWD" && name != "TMPDIR" && name != "_" && !strings.HasPrefix(name, "PYTASKS_"):
+		default:
 			f.warn(fmt.Sprintf("$%s does not have your value on the node; to send it, add --env %[1]s", name))
 		}
 	}
+}
+
+// staysHere reports whether a variable has a value here that commands do not get.
+func (f *finder) staysHere(name string) bool {
+	isSet := func(v string) bool { return strings.HasPrefix(v, name+"=") }
+	return f.Getenv(name) != "" && !slices.ContainsFunc(f.Env, isSet) && !slices.ContainsFunc(f.Locale, isSet) &&
+		name != "PWD" && name != "TMPDIR" && name != "_" && !strings.HasPrefix(name, "PYTASKS_")
 }
 
 func (f *finder) addAll(j *job, texts []string, c certainty) error {

@@ -63,6 +63,8 @@ type job struct {
 	program string
 	tag     string // for Config.Tag
 	inputs  []*input
+	// appenders has the files of the command and of each of its scripts, if that appends to any.
+	appenders [][]cmdline.Mention
 
 	id       string        // of its task
 	finished chan struct{} // closed when task or err is set
@@ -138,7 +140,10 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 // plan builds the jobs. It finds every mistake in them before one runs. earlierFailures reports whether it has
 // left out commands that have failed.
 func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
-	f := &finder{Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn, inputs: map[inputKey]*input{}}
+	f := &finder{
+		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn,
+		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{},
+	}
 	var rows []int
 	for row := range r.Rows.Len() {
 		args := r.Rows.At(row)

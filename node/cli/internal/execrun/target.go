@@ -26,6 +26,8 @@ type target struct {
 	overwrite bool
 	keptDir   string            // in root; created when it is first needed
 	leftovers map[string]string // SHA-256 by path: files of commands that failed in an earlier run, which may be replaced
+	// isBlind reports whether the current command may have appended to a file that it did not get. It may be nil.
+	isBlind func(name string) bool
 
 	written map[fileID]int // the number of the command that has written each file
 	same    int            // how many files existed already with the same content
@@ -137,6 +139,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 		}
 		oldDigest, other := t.digestOf(name, old), t.written[idOf(old)]
 		isSame := oldDigest == digest && old.Mode() == mine.Mode()
+		isLeftover := oldDigest != "" && oldDigest == t.leftovers[name]
 		switch {
 		case other != 0 && isSame:
 			_ = t.root.Remove(temp) // we have just created it
@@ -145,7 +148,9 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 			return fmt.Sprintf("was also written by command %d", other), ""
 		case old.Mode().Type() != mine.Mode().Type():
 			return "exists, and is another kind of file", ""
-		case t.overwrite || oldDigest != "" && oldDigest == t.leftovers[name]:
+		case !isLeftover && old.Size() > 0 && t.isBlind != nil && t.isBlind(name):
+			return "exists, and the command may append to it but did not get it (send it with --input, or delete it)", ""
+		case t.overwrite || isLeftover:
 			err = t.root.Rename(temp, name)
 		case isSame:
 			t.same++

@@ -1,0 +1,261 @@
+package execrun
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"pytasks/node/cli/internal/cmdline"
+)
+
+// This file finds the files and variables that the scripts of a command use by themselves. Without them, many
+// scripts fall back to defaults and succeed.
+
+const (
+	maxScriptSize    = 256 << 10
+	maxScripts       = 50       // for each command
+	maxMentionedSize = 16 << 20 // of a file that goes along only because a script names it
+)
+
+var (
+	// machineVariable matches variables that a script should take from the machine that runs it.
+	machineVariable = regexp.MustCompile(`^(?:PATH|HOME|USER|LOGNAME|SHELL|SHLVL|HOST(?:NAME)?|TERM|` +
+		`COLORTERM|COLUMNS|LINES|DISPLAY|OLDPWD|TE?MP|IFS|PS\d|E?UID|EDITOR|PAGER|LANG|LANGUAGE|VIRTUAL_ENV|` +
+		`JAVA_HOME|PYTHONPATH|MANPATH|(?:BASH|CONDA|CUDA|DYLD|LC|LD|PARALLEL|SSH|XDG)_\w+|\w+_NUM_THREADS)$`)
+	// private matches paths that only the user may send: all who see a task can read its files.
+	private = regexp.MustCompile(`(?i)(?:^|/)\.|secret|credential|passw|token|id_[a-z]+\d*$|key(?:s?\.\w+)?$|\.pem$`)
+)
+
+// script is what a file that a command runs needs. It is the same for all commands of a run.
+type script struct {
+	cmdline.Needs
+	name    string
+	dirs    []string          // where its relative paths may start
+	fixed   []found           // for the mentions without gaps
+	varying []cmdline.Mention // those with gaps
+}
+
+// found is a mention that means something on this machine.
+type found struct {
+	use     cmdline.Use
+	name    string
+	matches []string // for cmdline.Lists
+}
+
+// followScripts handles the needs of the scripts that a command runs, and of those that they run.
+func (f *finder) followScripts(j *job, command cmdline.Needs, args []string) error {
+	top := &script{Needs: command, name: "the command", dirs: append([]string{"."}, command.Dirs...)}
+	for _, m := range command.Files {
+		if m.InCode && m.Use == cmdline.Lists && !m.HasGaps() { // find has sent the others
+			top.fixed = append(top.fixed, f.lookUp(top, m.Name, m.Use)...)
+		}
+	}
+	all := []*script{top}
+	for i := 0; i < len(all) && i < maxScripts; i++ {
+		for _, run := range all[i].Scripts {
+			if s := f.script(run, all[i].dirs); s != nil && !slices.Contains(all, s) {
+				all = append(all, s)
+			}
+		}
+	}
+	for _, s := range all {
+		if slices.ContainsFunc(s.Files, func(m cmdline.Mention) bool { return m.Use == cmdline.Appends }) {
+			j.appenders = append(j.appenders, s.Files)
+		}
+		if s != top {
+			f.checkScriptVariables(s, all)
+		}
+	}
+	if f.OnlyInputs {
+		return nil
+	}
+	return f.addMentioned(j, all, args)
+}
+
+func (f *finder) checkScriptVariables(s *script, all []*script) {
+	var missing []string
+	for _, name := range s.Variables {
+		sets := func(other *script) bool { return slices.Contains(other.Sets, name) }
+		if f.staysHere(name) && !machineVariable.MatchString(name) && !slices.ContainsFunc(all, sets) {
+			missing = append(missing, name)
+		}
+	}
+	if len(missing) > 0 {
+		f.warn(fmt.Sprintf("%s reads variables that do not have your values on the node; to send them, add --env %s",
+			s.name, strings.Join(missing, " --env ")))
+	}
+}
+
+// script reads a file that is run in one of some folders. It returns nil if that is no small text.
+func (f *finder) script(run cmdline.Script, dirs []string) *script {
+	for _, dir := range dirs {
+		key := run
+		key.Path = path.Join(dir, cmdline.Mention{Name: run.Path}.Fill(".")) // as in $(dirname "$0")/lib.sh
+		s, isKnown := f.scripts[scriptKey{key, dir}]
+		if !isKnown && !path.IsAbs(run.Path) {
+			s = f.readScript(key, dir)
+			f.scripts[scriptKey{key, dir}] = s
+		}
+		if s != nil {
+			return s
+		}
+	}
+	return nil
+}
+
+type scriptKey struct {
+	cmdline.Script
+	dir string
+}
+
+func (f *finder) readScript(run cmdline.Script, dir string) *script {
+	if info, err := os.Stat(f.Dir + "/" + run.Path); err != nil || !info.Mode().IsRegular() || info.Size() > maxScriptSize {
+		return nil
+	}
+	text, err := os.ReadFile(f.Dir + "/" + run.Path)
+	if err != nil || bytes.IndexByte(text, 0) >= 0 {
+		return nil
+	}
+	s := &script{Needs: f.scanner.ScanScript(run, string(text)), name: cmdline.Quote(run.Path)}
+	s.dirs = []string{".", dir, path.Dir(run.Path)}
+	for _, to := range s.Dirs {
+		s.dirs = append(s.dirs, path.Join(dir, to))
+	}
+	slices.Sort(s.dirs)
+	s.dirs = slices.Compact(s.dirs)
+	for _, m := range s.Files {
+		switch {
+		case m.IsVague():
+		case m.HasGaps():
+			s.varying = append(s.varying, m)
+			if strings.HasPrefix(m.Fill("\x00"), "\x00/") && strings.Count(m.Fill("\x00"), "\x00") == 1 {
+				s.fixed = append(s.fixed, f.lookUp(s, m.Fill("."), m.Use)...) // perhaps the folder of the script
+			}
+		default:
+			s.fixed = append(s.fixed, f.lookUp(s, m.Name, m.Use)...)
+		}
+	}
+	return s
+}
+
+// lookUp returns what a text in a script means on this machine.
+func (f *finder) lookUp(s *script, text string, use cmdline.Use) (all []found) {
+	if path.IsAbs(text) {
+		home := f.Getenv("HOME")
+		if _, err := os.Stat(text); err == nil && (isInside(text, f.Dir) || len(home) > 1 && isInside(text, home)) {
+			all = append(all, found{use: use, name: text})
+		}
+		return all
+	}
+	for _, dir := range s.dirs {
+		name := f.clean(path.Join(dir, text))
+		info, err := os.Stat(f.Dir + "/" + name)
+		switch isFile := err == nil && info.Mode().IsRegular(); {
+		case isFile && use != cmdline.Writes:
+			all = append(all, found{use: cmdline.Reads, name: name})
+		case use == cmdline.Lists:
+			if err == nil {
+				name = path.Join(name, "*")
+			}
+			if matches := slices.DeleteFunc(f.glob(name), s.writes); len(matches) > 0 {
+				all = append(all, found{use, name, matches})
+			}
+		}
+	}
+	if (use == cmdline.Writes || use == cmdline.Appends) && strings.Contains(text, "/") {
+		all = append(all, found{use: cmdline.Writes, name: text})
+	}
+	return all
+}
+
+// glob returns the paths that match a pattern, except hidden ones. ** stands for up to two folders.
+func (f *finder) glob(pattern string) (names []string) {
+	for _, folders := range []string{"", "*/", "*/*/"} {
+		if folders == "" || strings.Contains(pattern, "**/") {
+			matches, _ := filepath.Glob(path.Join(globSign.ReplaceAllString(f.Dir, `\$0`), // none if it is no pattern
+				strings.Replace(pattern, "**/", folders, 1)))
+			for _, match := range matches {
+				if !strings.HasPrefix(path.Base(match), ".") {
+					names = append(names, f.relative(match))
+				}
+			}
+		}
+	}
+	return names
+}
+
+var globSign = regexp.MustCompile(`[*?[\\]`)
+
+func (s *script) writes(name string) bool { return mentions(s.Files, cmdline.Writes, name) }
+
+// mentions reports whether code clearly has this use for a file.
+func mentions(all []cmdline.Mention, use cmdline.Use, name string) bool {
+	return slices.ContainsFunc(all, func(m cmdline.Mention) bool { return m.Use == use && !m.IsVague() && m.Matches(name) })
+}
+
+// addMentioned sends the files that scripts name, and warns about those that only the user can choose.
+func (f *finder) addMentioned(j *job, scripts []*script, args []string) error {
+	var checks []func(sent)
+	for _, s := range scripts {
+		all := slices.Clip(s.fixed)
+		for _, m := range s.varying {
+			for _, arg := range args { // most gaps are the argument
+				all = append(all, f.lookUp(s, m.Fill(arg), m.Use)...)
+			}
+		}
+		for _, m := range all {
+			var err error
+			switch {
+			case path.IsAbs(m.name):
+				err = f.checkAbsolute(m.name, partOfWord)
+			case m.use == cmdline.Writes:
+				if text, ok := f.addLinks(j, path.Dir(m.name)+"/", partOfWord); ok {
+					f.addFolders(j, text)
+				}
+			case m.use == cmdline.Reads && f.maySend(m.name):
+				err = f.add(j, m.name, partOfWord)
+			default:
+				checks = append(checks, func(has sent) { f.warnUnsent(s, m, has) })
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	if len(checks) > 0 {
+		has := j.sent()
+		for _, check := range checks {
+			check(has)
+		}
+	}
+	return nil
+}
+
+// maySend reports whether a file may go along although the user has not named it.
+func (f *finder) maySend(name string) bool {
+	real, err := filepath.EvalSymlinks(f.Dir + "/" + name)
+	if err != nil || private.MatchString(name) || private.MatchString(f.relative(real)) { // .. is private, too
+		return false
+	}
+	info, err := os.Stat(real)
+	return err == nil && info.Size() <= maxMentionedSize && f.checkReadable(name) == nil
+}
+
+func (f *finder) warnUnsent(s *script, m found, has sent) {
+	if m.use == cmdline.Reads && !has.path(m.name) {
+		f.warn(fmt.Sprintf("%s names %s, which is large or may be private, so it does not go along; "+
+			"to send it, add --input %[2]s", s.name, cmdline.Quote(m.name)))
+	} else if slices.ContainsFunc(m.matches, func(name string) bool { return !has.path(name) }) {
+		folder := m.name
+		for strings.ContainsAny(folder, "*?[") {
+			folder = path.Dir(folder)
+		}
+		f.warn(fmt.Sprintf("%s looks for %s, but those files do not go along; to send them, add --input %s",
+			s.name, m.name, cmdline.Quote(folder)))
+	}
+}
