@@ -1,7 +1,8 @@
-"""Watches the functions with which a script looks at files and starts commands.
+"""Watches the functions with which a script looks at files and environment variables, and starts commands.
 
 os.path.exists, glob, or code that catches an OSError would otherwise give another answer than on the caller's machine,
-and nobody would know. Every worker of a script imports this file, so the rest is in lookups.py."""
+and nobody would know. Every worker of a script imports this file, so the rest is in lookups.py and
+environment.py."""
 
 from __future__ import annotations
 
@@ -14,8 +15,10 @@ from .imports import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Dict, Optional
+    from types import FrameType
+    from typing import Any, Dict, Iterator, Optional
 
+    from .environment import Missed
     from .lookups import Lookups
 
 # What each function of os does with its first argument.
@@ -23,6 +26,12 @@ ACTIONS = {
     "stat": "read", "lstat": "read", "access": "test", "listdir": "list", "scandir": "list", "open": "open",
     "mkdir": "write", "unlink": "remove", "remove": "remove", "system": "run",
 }
+# Modules that look up only the environment variables that they are told to. Other libraries probe for their own.
+READERS = frozenset((
+    "os", "collections", "_collections_abc", "posixpath", "string", "decouple", "environ", "environs", "envparse",
+    "omegaconf",
+))
+SETTINGS = ("pydantic.env_settings", "pydantic.v1.env_settings", "pydantic_settings.main")  # these have BaseSettings
 
 
 class Watcher:
@@ -30,20 +39,30 @@ class Watcher:
         self.pack = pack
         self.request: Optional[Dict[str, Any]] = None  # of the running call
         self.lookups: Optional[Lookups] = None  # None until the call has done something worth a note
+        self.missed: Optional[Missed] = None  # the same for environment variables
         for name, action in ACTIONS.items():
             Watched(self, os, name, action)
         for module in builtins, io:
             Watched(self, module, "open", "open")
         after_import("pathlib", adapt_pathlib)
         after_import("subprocess", self.adapt_subprocess)
+        variables = Variables(getattr(os.environ, "_data"))
+        variables.watcher = self
+        for environ in os.environ, os.environb:
+            setattr(environ, "_data", variables)
+        for name in SETTINGS:
+            after_import(name, self.adapt_settings)
 
     def start(self, request: Dict[str, Any]) -> None:
-        self.request, self.lookups = request, None
+        self.request, self.lookups, self.missed = request, None, None
 
     def take(self, continues: bool = False) -> Dict[str, Any]:
         """Returns the new notes for pytasks._differences. Unless the call continues, it stops watching."""
         request, lookups, self.request, self.lookups = self.request, self.lookups, None, None
         notes = lookups.notes() if lookups else {}
+        missed, self.missed = self.missed, None
+        if missed and missed.found:
+            notes["environment"] = missed.found
         self.request = request if continues else None
         return notes
 
@@ -58,6 +77,53 @@ class Watcher:
             lookups.add(action, args, kwargs, error, sys._getframe(2))
         except Exception:
             pass  # the code must get the outcome of its own call, even if it has replaced parts of os
+
+    def note_variable(self, frame: Optional[FrameType], name: Any = None, settings: Any = None) -> None:
+        """Takes the name of a missing variable, or the class and the arguments of a BaseSettings. Without either, the
+        code reads all variables."""
+        request, is_removed = self.request, False
+        if request is None:
+            return
+        try:
+            while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in READERS:
+                if self.pack.modules.contains(frame.f_globals.get("__file__")):
+                    break
+                is_removed, frame = frame.f_code.co_name == "pop", frame.f_back
+            if frame is None or not self.is_program(frame):
+                return
+            if self.missed is None:
+                from .environment import Missed
+
+                self.missed = Missed(self.pack, request)
+            if name is not None:
+                self.missed.add_name(os.fsdecode(name), frame, is_removed)
+            elif settings is not None:
+                self.missed.add_settings(settings[0], settings[1], frame)
+            else:
+                self.missed.add_search(frame)
+        except Exception:
+            pass  # as in note
+
+    def is_program(self, frame: FrameType) -> bool:
+        scope = frame.f_globals
+        if scope.get("__name__", "").partition(".")[0] == __name__.partition(".")[0]:
+            return frame.f_code.co_name == "run_call"  # as with submit(os.getenv, name)
+        is_pickled = "__spec__" not in scope  # a function that has travelled by value is in no module
+        return is_pickled or bool(self.pack.modules.contains(scope.get("__file__")))
+
+    def adapt_settings(self, module: Any) -> None:
+        import functools
+
+        if not hasattr(module, "BaseSettings"):
+            return  # in pydantic 2, one of the modules only says where the class has gone
+        original = module.BaseSettings.__init__
+
+        @functools.wraps(original)
+        def __init__(settings: Any, /, *args: Any, **kwargs: Any) -> None:
+            self.note_variable(sys._getframe().f_back, settings=(type(settings), kwargs))
+            original(settings, *args, **kwargs)
+
+        module.BaseSettings.__init__ = __init__
 
     def adapt_subprocess(self, subprocess: Any) -> None:
         original = subprocess.Popen._execute_child
@@ -77,6 +143,23 @@ def adapt_pathlib(pathlib: Any) -> None:
         for watched in getattr(os, name, None), getattr(io, name, None):
             if isinstance(watched, Watched) and watched.__wrapped__ is function:
                 setattr(accessor, name, watched)
+
+
+class Variables(dict):  # type: ignore[type-arg]
+    """Replaces the dict inside os.environ, so that finding a variable runs none of our code."""
+
+    watcher: Watcher
+
+    def __missing__(self, name: bytes) -> bytes:
+        self.watcher.note_variable(sys._getframe().f_back, name)
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[bytes]:
+        self.watcher.note_variable(sys._getframe().f_back)
+        return super().__iter__()
+
+    def __reduce__(self) -> Any:
+        return dict, (dict(self.items()),)
 
 
 class Watched:

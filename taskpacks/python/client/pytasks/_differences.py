@@ -6,7 +6,7 @@ The notes come from runner/lookups.py. Each one about a file has one of these ke
     beside      relative to the folder with the program's top modules
     absolute
 
-The note "changed" is from runner/changes.py."""
+The note "changed" is from runner/changes.py. For "environment", see _environment.py."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ import re
 import sys
 from typing import Any, Dict, Iterator, List, Set, Tuple
 
-from . import _written
+from . import _environment, _written
+from ._environment import is_of_machine
 
 INCLUDE = "add it to the list include in the header of the script, or pass a pytasks.File"
 REMEDIES = {
@@ -68,6 +69,9 @@ class Differences:
                     "%s ran a command that uses the environment variable %s, which only this program has: pass its"
                     " value as an argument, and give it to the command with env=" % (name, variable)
                 )
+        missed = [item for item in _environment.missed(notes.get("environment", ())) if self.is_new(name, "$", item)]
+        if missed:
+            messages.append(_environment.message(missed, name))
         return messages
 
     def is_new(self, *key: str) -> bool:
@@ -126,12 +130,6 @@ def shown(path: str) -> str:
     return full[len(here):] if full.startswith(here) else full
 
 
-def is_of_machine(variable: str) -> bool:
-    from ._program.origins import MACHINE_VARIABLE
-
-    return bool(MACHINE_VARIABLE.fullmatch(variable))
-
-
 of_tasks = Differences()
 
 
@@ -150,5 +148,5 @@ def messages_for_task(notes: Dict[str, Any]) -> List[str]:
     """Returns the new warnings about notes in the result of a @task. Any task can write these."""
     try:
         return of_tasks.messages(notes, str(notes["task"]))
-    except (AttributeError, LookupError, OSError, StopIteration, TypeError):
+    except (AttributeError, LookupError, OSError, StopIteration, TypeError, ValueError):
         return []

@@ -1,0 +1,106 @@
+"""Calls that miss environment variables or folders of the caller."""
+
+import re
+import textwrap
+import unittest
+
+from tools import ProgramTest
+
+HEAD = """\
+import glob, os, subprocess, sys, warnings
+from pathlib import Path
+import pytasks
+warnings.showwarning = lambda message, *more: print(message, file=sys.stderr)
+"""
+CALL = "", "pool.submit(%s).exception()"
+TASK = "@pytasks.task\n", "%s.remote()"
+
+
+class LookupTest(ProgramTest):
+    def check(self, form, cases, top="", main="", **variables):
+        """cases has the bodies of functions, and a pattern for the only warning about each, or None."""
+        code = "".join("%sdef f%d():\n    %s\n" % (form[0], at, body) for at, body in enumerate(cases))
+        calls = "".join(("    " + form[1] % ("f%d" % at) + "\n") * 2 for at in range(len(cases)))
+        block = "if __name__ == '__main__':\n    %s\n    pool = pytasks.Executor(1)\n" % main
+        self.write({"job.py": HEAD + textwrap.dedent(top) + code + block + calls})
+        lines = self.python("job.py", **variables)[1].splitlines()
+        for at, (body, want) in enumerate(cases.items()):
+            with self.subTest(body):
+                got = [line for line in lines if re.search(r"\bf%d " % at, line)]
+                self.assertEqual(len(got), 1 if want else 0, got)
+                self.assertRegex("".join(got), want or "^$")
+        self.assertEqual(len(lines), len(list(filter(None, cases.values()))), lines)
+        return "\n".join(lines)
+
+
+SETTINGS = """
+    import conf
+    try:
+        from pydantic_settings import BaseSettings
+    except ImportError:
+        from pydantic import BaseSettings
+
+    class Sim(BaseSettings):
+        dt: float = 0.1
+        unset: int = 0
+        class Config:
+            env_prefix = "SIM_"
+            env_nested_delimiter = "__"
+
+    class Nested(Sim):
+        grid: dict = {}
+
+    class Bare(BaseSettings):
+        home: str = ""
+        columns: int = 0
+"""
+CONF = """
+    import os
+    def get(key, default=None):
+        return os.getenv("SIM_" + key.upper(), default)
+    TOP = get("top")
+"""
+VARIABLES = dict(
+    SIM_DT="0.54321", SIM_TOP="1", SIM_GRID__N="3", OTHER_NAME="a", LITERAL="b", COLUMNS="99", XDG_CACHE_HOME="/x",
+    LANGUAGE="en", GONE="1",
+)
+READS = {
+    "conf.get('dt'), conf.get('unset')": "variable SIM_DT, ",
+    "return 'other_name'.upper() in os.environ": "variable OTHER_NAME, ",
+    "os.environb.get(b'other_name'.upper())": "variable OTHER_NAME, ",
+    "os.path.expandvars('$OTHER_NAME/a')": "variable OTHER_NAME, ",
+    "return [k for k in os.environ if k.startswith('SIM_')]": "variables SIM_DT, SIM_GRID__N, SIM_TOP, ",
+    "Sim()": "variable SIM_DT, ",
+    "Nested(dt=1)": "variable SIM_GRID__N, ",
+    "Sim(dt=1), Bare()": None,
+    "return conf.TOP": None,
+    "return [os.getenv(name) for name in ('COLUMNS', 'XDG_CACHE_HOME', 'UNSET')]": None,
+    "import gettext, shutil; gettext.find('a'), shutil.get_terminal_size()": None,
+    "subprocess.run('true', env={**os.environ, 'OTHER_NAME': 'b'})": None,
+    "name = 'gone'.upper(); os.environ.pop(name, None), os.getenv(name)": None,
+    "import copy; assert copy.deepcopy(os.environ) == os.environ": None,
+}
+
+
+class Variables(LookupTest):
+    def test_calls(self):
+        self.write({"conf.py": CONF})
+        cases = {**READS, "os.environ['other_name'.upper()]": "OTHER_NAME", "os.getenv('LITERAL')": None}
+        self.assertNotIn("54321", self.check(CALL, cases, SETTINGS, **VARIABLES))
+
+    def test_tasks(self):
+        self.write({"conf.py": CONF})
+        cases = {**READS, "os.getenv('LITERAL')": "LITERAL"}
+        self.assertNotIn("54321", self.check(TASK, cases, SETTINGS, **VARIABLES))
+
+    def test_functions_without_a_module(self):
+        self.write({"job.py": HEAD + """
+with pytasks.Executor(1) as pool:
+    pool.submit(lambda key: os.getenv("SIM_" + key), "DT").result()
+    pool.submit(os.getenv, "OTHER_NAME").result()
+"""})
+        self.assertRegex(self.python("job.py", **VARIABLES)[1], "^.* SIM_DT, .*\n.* OTHER_NAME, .*\n$")
+
+
+if __name__ == "__main__":
+    unittest.main()
