@@ -102,5 +102,22 @@ with pytasks.Executor(1) as pool:
         self.assertRegex(self.python("job.py", **VARIABLES)[1], "^.* SIM_DT, .*\n.* OTHER_NAME, .*\n$")
 
 
+ASSIGNS = """
+    os.environ["PATH"] += os.pathsep + "/opt/tools"
+    os.environ["CUDA_VISIBLE_DEVICES"] = "1"
+"""
+
+
+class NodeVariables(LookupTest):
+    def warnings_of(self, form, top, main):
+        code = "%s%sdef f(): pass\nif __name__ == '__main__':\n%s" % (textwrap.dedent(top), form[0], main)
+        self.write({"job.py": HEAD + code + "    pool = pytasks.Executor(2)\n" + ("    %s\n" % form[1] % "f") * 2})
+        return self.python("job.py", HIP_VISIBLE_DEVICES="0")[1]
+
+    def test_calls(self):
+        self.assertRegex(self.warnings_of(CALL, "", ASSIGNS), "^.*sets CUDA_VISIBLE_DEVICES.*\n.*sets PATH.*\n$")
+        self.assertEqual(self.warnings_of(CALL, ASSIGNS, ""), "")
+
+
 if __name__ == "__main__":
     unittest.main()

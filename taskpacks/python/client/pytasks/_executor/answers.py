@@ -13,6 +13,7 @@ from .. import _runtime
 from .._differences import Differences
 from .._failures import TaskFailed, failure_of
 from .._lost import log
+from .._program.assigned import check_assigned
 from . import records
 from .envelope import Answer, Failure, unseal
 from .pickling import Incompatible, Parcel, differences, load
@@ -101,6 +102,8 @@ class Reader:
                 " or a seed of its own%s" % (name, notes["changed"]), RuntimeWarning
             )
         self.workers += "started" in notes
+        if "started" in notes and self.workers == 1 and not _runtime.current().id:
+            check_assigned()
         if "started" in notes and self.workers > 1 and self.needs_one_worker() and self.is_new("worker"):
             warnings.warn(
                 "%s ran in another process than the calls before it, although there is one worker at a time, so it did"
