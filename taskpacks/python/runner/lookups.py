@@ -20,6 +20,11 @@ MACHINE = ("/proc/", "/sys/", "/dev/", "/run/")
 SYSTEM = ("/etc/", "/usr/", "/lib", "/bin/", "/sbin/", "/var/", "/opt/")  # where libraries try many paths
 PLAIN = ("os", "posixpath", "genericpath", "glob", "pathlib")  # modules that look only where they are told to
 UNRELATED = ("importlib", "_frozen_importlib", "linecache", "inspect", "tempfile", "pytasks")
+# These functions give the same answer for an empty folder as for none.
+INDIFFERENT = (
+    "walk", "_walk", "fwalk", "glob", "rglob", "select_from", "_select_from", "realpath", "_joinrealpath", "resolve",
+)
+WRITERS = ("check_parent_directory",)  # pandas looks for the folder before it writes
 
 
 class Lookups:
@@ -38,6 +43,9 @@ class Lookups:
         named = self.found.pop("named", {})
         for path in [path for path in named if not access(path, os.R_OK)]:  # the others were the command's output
             self.found.setdefault("missing", {})[path] = named[path]
+        for path, note in self.found.get("missing", {}).items():
+            if note.get("even_empty") and access(path, os.F_OK):  # the call has created it
+                note["even_empty"] = False
         notes: Dict[str, Any] = {kind: list(found.values()) for kind, found in self.found.items() if found}
         return dict(notes, script=self.pack.script) if notes else {}
 
@@ -57,8 +65,22 @@ class Lookups:
             self.add_listing(path, frame, *pattern_in(frame))
         elif action == "write" and error is not None and error.errno == errno.ENOENT:
             self.keep("folders", os.path.dirname(path.rstrip(os.sep)), frame)
+        elif action in ("write", "remove"):
+            self.keep("refused" if action == "write" else "removed", path, frame)
         elif action != "test" or not access(path, os.R_OK):
-            self.keep({"write": "refused", "remove": "removed"}.get(action, "missing"), path, frame)
+            self.add_missing(path, frame)
+
+    def add_missing(self, path: str, frame: FrameType) -> None:
+        frames = plain_frames(frame)
+        asker = frames[-1].f_back if frames else frame
+        if asker is not None and asker.f_code.co_name in WRITERS:
+            self.keep("folders", path, frame)
+            return
+        note = self.keep("missing", path, frame)
+        if note is not None and not self.asker(frame):
+            note["even_empty"] = not any(
+                inner.f_code.co_name in INDIFFERENT or module_of(inner) == "glob" for inner in frames
+            )
 
     def add_listing(self, path: str, frame: FrameType, pattern: str, only_folders: bool) -> None:
         note = self.keep("listed", path, frame, pattern, only_folders)
@@ -147,14 +169,19 @@ def is_for_writing(mode: Any) -> bool:
     return bool(mode & os.O_CREAT if isinstance(mode, int) else set(mode or "") & set("wax"))
 
 
-def pattern_in(frame: Optional[FrameType]) -> Tuple[str, bool]:
-    """Returns the regular expression for the names that a glob wants from a folder, and whether it wants only folders.
-    Other code wants everything. The variables are those of glob and pathlib in several versions of Python."""
+def plain_frames(frame: Optional[FrameType]) -> List[FrameType]:
+    """Returns the frames between a watched function and the code that has chosen the path."""
     frames: List[FrameType] = []
     while frame is not None and module_of(frame) in PLAIN:
         frames.append(frame)
         frame = frame.f_back
-    for frame in frames:
+    return frames
+
+
+def pattern_in(frame: Optional[FrameType]) -> Tuple[str, bool]:
+    """Returns the regular expression for the names that a glob wants from a folder, and whether it wants only folders.
+    Other code wants everything. The variables are those of glob and pathlib in several versions of Python."""
+    for frame in plain_frames(frame):
         function, scope = frame.f_code.co_name, frame.f_locals
         if function in ("_glob1", "_glob2"):
             import fnmatch

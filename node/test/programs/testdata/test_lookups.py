@@ -119,5 +119,28 @@ class NodeVariables(LookupTest):
         self.assertEqual(self.warnings_of(CALL, ASSIGNS, ""), "")
 
 
+WRITES = "tried to write into out, .*pytasks.File"
+
+
+class Folders(LookupTest):
+    def test_empty_folder(self):
+        self.check(CALL, {
+            "import pandas; pandas.DataFrame().to_csv('out/0.csv')": WRITES,
+            "import numpy; numpy.save('out/0.npy', 1)": WRITES,
+            "open('out/0.txt', 'w')": WRITES,
+            "Path('out').is_dir()": "looked for the folder out, .*pytasks.File",
+            "os.path.exists('out')": "looked for the folder out, ",
+            "os.listdir('out')": "looked for the folder out, ",
+            "glob.glob('out/*'), list(Path('out').glob('*')), list(Path('out').rglob('*')), list(os.walk('out'))": None,
+            "Path('out/a').resolve(), os.path.exists('out/a'), os.path.isdir('nowhere')": None,
+            "Path('out').exists() or os.mkdir('out')": None,
+            "os.makedirs('out/a', exist_ok=True)": None,
+        }, main="os.mkdir('out')")
+
+    def test_folder_of_an_earlier_run(self):
+        self.write({"out/0.csv": ""})
+        self.check(CALL, {"import pandas; pandas.DataFrame().to_csv('out/0.csv')": WRITES})
+
+
 if __name__ == "__main__":
     unittest.main()

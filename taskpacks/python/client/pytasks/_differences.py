@@ -6,6 +6,8 @@ The notes come from runner/lookups.py. Each one about a file has one of these ke
     beside      relative to the folder with the program's top modules
     absolute
 
+With "even_empty", an empty folder at a missing path would have made a difference.
+
 The note "changed" is from runner/changes.py. For "environment", see _environment.py."""
 
 from __future__ import annotations
@@ -28,11 +30,17 @@ REMEDIES = {
 }
 TEXTS = {
     "missing": "%s looked for %s, which is on this machine but not on the cluster: ",
+    "empty": "%s looked for the folder %s, which is on this machine but not on the cluster: workers have other files."
+             " If it is for output, ",
     "removed": "%s cannot delete %s from this machine: delete it in this program",
-    "folders": "%s tried to write into %s, which is on this machine but not on the cluster: ",
+    "folders": "%s tried to write into %s, which is on this machine but not on the cluster: workers have other files,"
+               " so ",
     "refused": "%s tried to write %s, but tasks run in a sandbox, in which their code is read-only: ",
 }
-WRITE = "return the content and write it in this program, or use a shared disk and start the nodes with --task-write"
+WRITE = (
+    "return the content or a pytasks.File and save it in this program, or use a shared disk and start the nodes with"
+    " --task-write"
+)
 
 
 class Differences:
@@ -52,10 +60,12 @@ class Differences:
                 if place == "beside" and not roots:
                     roots = roots_of(notes["script"])
                 paths = [os.path.join(root, path) for root in roots] if place == "beside" else [path]
-                key = "missing" if kind == "listed" else kind, "above" if path.startswith("../") else place
-                if (name, *key) not in self.told:
-                    for path in paths[:1] if kind == "refused" else paths:
-                        found.setdefault(key, {}).update(dict.fromkeys(map(shown, differing(kind, path, note))))
+                place = "above" if path.startswith("../") else place
+                for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
+                    if (name, text, place) not in self.told:
+                        for path in paths[:1] if kind == "refused" else paths:
+                            differ = differing("empty" if text == "empty" else kind, path, note)
+                            found.setdefault((text, place), {}).update(dict.fromkeys(map(shown, differ)))
         messages = []
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(_written.message(notes["written"], name))
@@ -87,6 +97,9 @@ def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
             yield from unseen(path, note)
         elif kind == "refused":
             if os.access(path if os.path.exists(path) else os.path.dirname(path) or ".", os.W_OK):
+                yield path
+        elif kind == "empty":
+            if not os.listdir(path):
                 yield path
         elif kind == "missing" and os.path.isdir(path):
             if os.listdir(path):
