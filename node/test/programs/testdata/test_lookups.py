@@ -142,5 +142,18 @@ class Folders(LookupTest):
         self.check(CALL, {"import pandas; pandas.DataFrame().to_csv('out/0.csv')": WRITES})
 
 
+class Paths(LookupTest):
+    def test_later_calls_name_other_paths(self):
+        self.write({name + "/1.txt": "" for name in "abcde"})
+        self.write({"job.py": HEAD + """
+with pytasks.Executor(1) as pool:
+    for name in "aabacde":
+        pool.submit(glob.glob, name + "/*.txt").result()
+"""})
+        self.assertRegex(
+            self.python("job.py")[1], r"^.* for a, .*File\n.* for b, .*File\n.* for c, .*Further paths .*\n$",
+        )
+
+
 if __name__ == "__main__":
     unittest.main()

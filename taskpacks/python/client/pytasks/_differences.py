@@ -20,6 +20,7 @@ from typing import Any, Dict, Iterator, List, Set, Tuple
 from . import _environment, _written
 from ._environment import is_of_machine
 
+MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
 INCLUDE = "add it to the list include in the header of the script, or pass a pytasks.File"
 REMEDIES = {
     "relative": INCLUDE,
@@ -44,10 +45,11 @@ WRITE = (
 
 
 class Differences:
-    """Gives each kind of warning once for each function."""
+    """Names each path once for each function, in a few warnings of each kind."""
 
     def __init__(self) -> None:
         self.told: Set[Tuple[str, ...]] = set()
+        self.counts: Dict[Tuple[str, str, str], int] = {}  # of the warnings, by function, kind and place
 
     def messages(self, notes: Dict[str, Any], name: str) -> List[str]:
         """Returns the new warnings about the notes of a call. name is that of its function."""
@@ -62,7 +64,7 @@ class Differences:
                 paths = [os.path.join(root, path) for root in roots] if place == "beside" else [path]
                 place = "above" if path.startswith("../") else place
                 for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
-                    if (name, text, place) not in self.told:
+                    if self.counts.get((name, text, place), 0) < MAX_WARNINGS:
                         for path in paths[:1] if kind == "refused" else paths:
                             differ = differing("empty" if text == "empty" else kind, path, note)
                             found.setdefault((text, place), {}).update(dict.fromkeys(map(shown, differ)))
@@ -70,9 +72,12 @@ class Differences:
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(_written.message(notes["written"], name))
         for (kind, place), names in found.items():
-            if names and self.is_new(name, kind, place):
+            new = [path for path in names if self.is_new(name, kind, place, path)]
+            if new:
+                count = self.counts[name, kind, place] = self.counts.get((name, kind, place), 0) + 1
                 remedy = {"missing": REMEDIES[place], "removed": ""}.get(kind, WRITE)
-                messages.append(TEXTS[kind] % (name, _written.listing(list(names))) + remedy)
+                end = ". Further paths are not reported" if count >= MAX_WARNINGS else ""
+                messages.append(TEXTS[kind] % (name, _written.listing(new)) + remedy + end)
         for variable in notes.get("variables", ()):
             if os.environ.get(variable) and not is_of_machine(variable) and self.is_new(name, "$", variable):
                 messages.append(
