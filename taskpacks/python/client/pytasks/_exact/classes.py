@@ -57,7 +57,7 @@ def sort_of(cls: type) -> str | None:
     if cls.__module__ in URL_MODULES and cls.__name__.endswith(("Url", "Dsn")):
         return "url"
     if issubclass(cls, tuple):
-        return "namedtuple" if hasattr(cls, "_fields") and hasattr(cls, "_make") else None
+        return "namedtuple" if hasattr(cls, "_fields") and (hasattr(cls, "_make") or is_bunch(cls)) else None
     if not all(base.__flags__ & HEAP_TYPE for base in cls.__mro__[:-1] if base.__name__ != "Generic"):
         return None  # a base in C, such as dict, has state that attributes do not show
     if hasattr(cls, "__dataclass_fields__"):
@@ -65,6 +65,11 @@ def sort_of(cls: type) -> str | None:
     if hasattr(cls, "__attrs_attrs__"):
         return "attrs"
     return "pydantic" if "pydantic.BaseModel" in lineage(cls) else None
+
+
+def is_bunch(cls: type) -> bool:
+    """Reports whether a tuple is like the results of scipy.stats, which have attributes beside their items."""
+    return hasattr(cls, "_extra_fields")
 
 
 def fields_of(cls: Any, sort: str) -> list[str]:
@@ -167,20 +172,31 @@ def read_enum(reader: Reader, made: Tag) -> Any:
 
 
 def write_namedtuple(writer: Writer, value: Any) -> Tag:
-    if dict_of(value) or len(value) != len(value._fields):
+    state = dict_of(value)
+    if state and not is_bunch(type(value)) or len(value) != len(value._fields):
         raise refuse(value, " with more than its fields: use a dataclass")
     items = [writer.child(item, "." + name) for name, item in zip(value._fields, tuple.__iter__(value))]
-    return tag("namedtuple", items, **{"class": class_name(value), "fields": list(value._fields)})
+    made = tag("namedtuple", items, **{"class": class_name(value), "fields": list(value._fields)})
+    if state:
+        made["state"] = attributes(writer, state)
+    return made
 
 
 def read_namedtuple(reader: Reader, made: Tag) -> Any:
     cls, items = class_for(reader, made, "namedtuple"), reader.items(made["value"])
+    state = reader.fields(made.get("state", {}))
     if cls is None:
         return tuple(items)
     check_fields(cls, "namedtuple", made["fields"])
     if len(items) != len(cls._fields):
         raise ValueError("it has %d items for %d fields" % (len(items), len(cls._fields)))
-    return tuple.__new__(cls, items)
+    value = tuple.__new__(cls, items)
+    own = dict_of(value) if is_bunch(cls) else None
+    for name, inner in state.items():
+        if own is None or name in cls._fields or is_method(cls, name):
+            raise ValueError("%s cannot have the attribute %s here" % (cls.__qualname__, short(name)))
+        own[name] = inner
+    return value
 
 
 def write_instance(writer: Writer, value: Any) -> Tag:
@@ -270,6 +286,8 @@ def write_placeholder(writer: Writer, value: Any) -> Any:
 
 def refuse_other(writer: Writer, value: Any) -> Tag:
     cls = type(value)
+    if isinstance(value, tuple) and (hasattr(cls, "n_fields") or hasattr(cls, "_fields") or dict_of(value)):
+        raise refuse(value, ", a tuple with named fields: use a dict of those that you need, or pytasks.Executor")
     for base in lineage(cls)[1:]:
         if base in CONVERSIONS:
             raise refuse(value, ", a subclass of %s: use %s of it" % (base.partition(".")[2], CONVERSIONS[base]))

@@ -1,0 +1,35 @@
+"""Tests tuples with further attributes. bunches_test.go runs it with a Python that has scipy."""
+
+import time
+import unittest
+
+import numpy as np
+from exact_values import trip
+from scipy import stats
+
+from pytasks._exact import DecodeError, decode, encode
+from pytasks._json import JSONError
+
+
+class BunchTest(unittest.TestCase):
+    def test_results_of_scipy(self):
+        x = np.arange(9.0)
+        sent = stats.linregress(x, x**2)
+        for inline in None, 100:
+            got = trip(sent, inline=inline)
+            self.assertEqual((type(got), got._asdict()), (type(sent), sent._asdict()))
+        sent = stats.ttest_1samp(x, 0)
+        self.assertEqual(trip(sent).confidence_interval(), sent.confidence_interval())
+
+    def test_state_cannot_hide_a_method(self):
+        made = encode(stats.linregress([1, 2, 3], [1, 2, 4]))
+        with self.assertRaisesRegex(DecodeError, "cannot have the attribute"):
+            decode({**made, "state": {"_asdict": 1}})
+
+    def test_advice_keeps_the_names(self):
+        with self.assertRaisesRegex(JSONError, "struct_time, a tuple with named fields: use a dict"):
+            encode(time.gmtime())
+
+
+if __name__ == "__main__":
+    unittest.main()
