@@ -4,7 +4,7 @@ import errno
 import os
 import sys
 
-from pytasks import Retry, _modules
+from pytasks import Retry, _modules, _runtime
 from pytasks._errors import failure_name
 from pytasks._values import message_of
 
@@ -43,6 +43,9 @@ def describe_error(pack, err, whose):
                 message += INCLUDE_HINT
         elif isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
             message += SANDBOX_HINT
+        elif isinstance(err, OSError) and pack.script:
+            watcher = getattr(getattr(_runtime.runtime, "process", None), "watcher", None)
+            message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
             message += SECRETS_HINT % variable

@@ -25,6 +25,10 @@ INDIFFERENT = (
     "walk", "_walk", "fwalk", "glob", "rglob", "select_from", "_select_from", "realpath", "_joinrealpath", "resolve",
 )
 WRITERS = ("check_parent_directory",)  # pandas looks for the folder before it writes
+FOLDER_HINT = (
+    ". Workers have other files than your machine, and no folder %s. Return the content or a pytasks.File, and save it"
+    " in your program"
+)
 
 
 class Lookups:
@@ -48,6 +52,11 @@ class Lookups:
                 note["even_empty"] = False
         notes: Dict[str, Any] = {kind: list(found.values()) for kind, found in self.found.items() if found}
         return dict(notes, script=self.pack.script) if notes else {}
+
+    def hint_for(self, message: str) -> str:
+        """Explains an error about a folder that the call could not write into. A failed @task has no notes."""
+        folders = [note.get("relative") for note in self.found.get("folders", {}).values()]
+        return next((FOLDER_HINT % folder for folder in folders if folder and folder in message), "")
 
     def add(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError], frame: FrameType) -> None:
         """Takes a call of a watched function. frame has made it."""

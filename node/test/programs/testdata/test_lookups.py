@@ -118,6 +118,10 @@ class NodeVariables(LookupTest):
         self.assertRegex(self.warnings_of(CALL, "", ASSIGNS), "^.*sets CUDA_VISIBLE_DEVICES.*\n.*sets PATH.*\n$")
         self.assertEqual(self.warnings_of(CALL, ASSIGNS, ""), "")
 
+    def test_tasks(self):
+        self.assertRegex(self.warnings_of(TASK, "", ASSIGNS), "^.*sets CUDA_VISIBLE_DEVICES.*\n.*sets PATH.*\n$")
+        self.assertEqual(self.warnings_of(TASK, ASSIGNS, ""), "")
+
 
 WRITES = "tried to write into out, .*pytasks.File"
 
@@ -136,6 +140,21 @@ class Folders(LookupTest):
             "Path('out').exists() or os.mkdir('out')": None,
             "os.makedirs('out/a', exist_ok=True)": None,
         }, main="os.mkdir('out')")
+
+    def test_failed_task(self):
+        self.write({"job.py": HEAD + """
+import checks
+
+@pytasks.task
+def save():
+    import pandas
+    pandas.DataFrame().to_csv("out/0.csv")
+
+if __name__ == "__main__":
+    os.mkdir("out")
+    print(checks.error_of(save.remote))
+"""})
+        self.assertRegex(self.quiet("job.py"), "no folder out. Return .*pytasks.File")
 
     def test_folder_of_an_earlier_run(self):
         self.write({"out/0.csv": ""})

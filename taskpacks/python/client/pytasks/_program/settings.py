@@ -23,6 +23,7 @@ from typing import Any, Callable
 from .._parts import fingerprint as tree_hash
 from .._runtime import original
 from .._values import encode
+from .assigned import check_assigned
 from .definitions import Definitions
 from .links import check_sharing, views_in
 from .markers import markers_in, nans_in
@@ -347,6 +348,7 @@ class Look:
                  " at the top level" % (self.fn.__name__, variable.name))
 
     def check_environment(self) -> None:
+        check_assigned()
         if self.cells is None and len(sys.argv) > 1 and self.reach.reads_command_line():
             if has_secret_option(sys.argv):
                 tell("%s reads sys.argv, which is not sent, because an option looks like a secret: use secrets= in"
