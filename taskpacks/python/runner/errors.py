@@ -87,7 +87,8 @@ def classes_of(err):
 
 
 SANDBOX_HINT = (
-    ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile."
+    ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile"
+    " inside the task."
     " For others, start the nodes with --task-read or --task-write"
 )
 READ_ONLY_HINT = (
