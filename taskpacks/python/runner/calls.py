@@ -169,7 +169,9 @@ class Batch:
         self.process, self.worker, self.request = process, process.worker, request
         self.values: List[Any] = []
         self.notes: Dict[str, Any] = {}
-        self.chunk: List[Any] = []  # the values in the parcel of the Parts
+        self.function: Any = None  # the copy that the latest call has used
+        self.parcel: Any = None  # of the latest Part
+        self.chunk: List[Any] = []  # the values in that parcel
         self.size = 0  # of the values, in bytes
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
@@ -190,12 +192,12 @@ class Batch:
 
     def run_calls(self) -> float:
         """Returns how long the calls have taken, without what only the first call of a process needs."""
-        request, values, function = self.request, self.values, None
+        request, values = self.request, self.values
         try:
             self.process.loggers.apply(request.loggers)
             self.process.prepare(request.setup, self.notes)
             if request.function is not None:
-                function = unpack(request.function, self.notes)[0]
+                self.function = unpack(request.function, self.notes)[0]
         except BaseException as err:
             if not self.process.is_initialized:
                 self.worker.process.retire("its initializer has failed")
@@ -204,52 +206,64 @@ class Batch:
         generators = Generators() if self.process.tasks == 1 else None
         began = time.monotonic()
         end = began + (request.seconds or float("inf"))
+        step, checks = request.chunksize or 1, request.checks
         for arguments in request.calls:
-            if values and (time.monotonic() > end or self.size > MAX_BYTES):
+            is_between = bool(values) and len(values) % step == 0
+            if is_between and time.monotonic() > end or self.size > MAX_BYTES:
                 break
-            values.append(self.run_call(function, arguments))
+            is_new_chunk = is_between and request.chunksize is not None
+            if is_new_chunk and checks:
+                checks = False
+                self.note_change(", or set chunksize")
+            values.append(self.run_call(arguments, renews=is_new_chunk or is_between and request.fresh))
         seconds = time.monotonic() - began
         if generators is not None:
             self.notes["streams"] = generators.used(self.worker.pack)
-        is_cut = request.seconds is None and len(values) < len(request.calls)  # the rest gets new copies
-        if (request.checks or is_cut) and self.has_changed(function):
-            self.notes["changed"] = "" if is_cut else ", or set chunksize"
+        # The rest of a chunk gets new copies.
+        is_cut = len(values) < len(request.calls) and (request.seconds is None or len(values) % step > 0)
+        if checks or is_cut:
+            self.note_change("" if is_cut else ", or set chunksize")
         return seconds
 
-    def has_changed(self, function: Any) -> bool:
+    def note_change(self, advice: str) -> None:
+        if self.has_changed():
+            self.notes["changed"] = advice
+
+    def has_changed(self) -> bool:
         """Reports whether the calls have changed the function, or objects that they share."""
         request = self.request
         try:
-            new = load(request.calls[0].chunk, is_worker=True)[:-1] if self.chunk else []
+            new = load(self.parcel, is_worker=True)[:-1] if self.chunk else []
             used = self.chunk[:-1]
             if request.function is not None and not request.fresh:
-                new, used = [*new, *load(request.function, is_worker=True)], [*used, function]
+                new, used = [*new, *load(request.function, is_worker=True)], [*used, self.function]
             first, second = by_value.dump(new), by_value.dump(used)
         except Exception:
             return True  # they could be pickled before
         return first.segments != second.segments or list(map(crc32, first.buffers)) != list(map(crc32, second.buffers))
 
-    def run_call(self, function: Any, arguments: Any) -> Any:
+    def run_call(self, arguments: Any, renews: bool) -> Any:
+        """renews gives this call and the next ones a new copy of the function."""
         request = self.request
         try:
             if type(arguments) is Part:
                 if arguments.position == 0 or not self.chunk:
-                    self.chunk = unpack(arguments.chunk, self.notes)
+                    self.parcel, self.chunk = arguments.chunk, unpack(arguments.chunk, self.notes)
                 arguments = self.chunk[-1][arguments.position]
             elif type(arguments) is not tuple:
                 arguments = unpack(arguments, self.notes)
             if request.function is None:
-                function, *arguments = arguments
-            elif request.fresh and self.values:
-                function = unpack(request.function, self.notes)[0]
+                self.function, *arguments = arguments
+            elif renews:
+                self.function = unpack(request.function, self.notes)[0]
         except BaseException as err:
             return self.failure(err, is_fatal=not isinstance(err, Incompatible))
         try:
             if request.keywords:
                 count = len(arguments) - len(request.keywords)
-                result = function(*arguments[:count], **dict(zip(request.keywords, arguments[count:])))
+                result = self.function(*arguments[:count], **dict(zip(request.keywords, arguments[count:])))
             else:
-                result = function(*arguments)
+                result = self.function(*arguments)
         except BaseException as err:
             return self.failure(err)
         try:

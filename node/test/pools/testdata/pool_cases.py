@@ -22,6 +22,15 @@ class Odd(Exception):
     pass
 
 
+class Counter:
+    count = 0
+
+    def __call__(self, item):
+        self.count += 1
+        item["log"].append(self.count)
+        return self.count, len(item["log"])
+
+
 def square(x):
     return x * x
 
@@ -125,6 +134,14 @@ class Calls(WithPool):
             self.assertEqual(pool.map(square, range(20_000)), want)
             self.assertEqual(list(pool.imap(square, iter(range(20_000)))), want)
         self.assertLess(len(status_of("short")), 4000)
+
+    def test_short_chunks_share_tasks_but_no_objects(self):
+        def run(pool):
+            return [pool.map(Counter(), [{"log": []}] * count) for count in range(70, 90)]
+
+        with multiprocessing.get_context("spawn").Pool(2) as local, pytasks.Pool(2, tags=["chunks"]) as pool:
+            self.assertEqual(run(pool), run(local))
+        self.assertLess(len(status_of("chunks")), 20 * 7)  # each map has 8 chunks
 
     def test_map_raises_the_first_error(self):
         with self.assertRaises(Odd) as caught:

@@ -193,10 +193,11 @@ class Dispatcher:
     def request_for(self, chunk: Chunk) -> str:
         """Returns the JSON for POST /task."""
         job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
-        arguments, seconds = [call.arguments for call in calls], None if job.chunksize else LONGEST
+        arguments, seconds = [call.arguments for call in calls], None if job.has_fixed_tasks() else LONGEST
         checks = job.guesses_chunks and first.number == 0
         request = Request(
-            first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks
+            first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks,
+            job.chunksize if job.joins_chunks else None,
         )
         data = seal(request, Upload, self.store.place_once)
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())

@@ -46,6 +46,7 @@ class Request(NamedTuple):
     seconds: Optional[float]  # after this time, the worker starts no more calls
     loggers: Dict[str, Any]  # see records.loggers
     checks: bool  # the caller wants to know whether the calls change the function, or objects that they share
+    chunksize: Optional[int]  # so many calls share a copy of the function, and start even if the time is up
 
 
 class Failure(NamedTuple):

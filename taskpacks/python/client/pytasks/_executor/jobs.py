@@ -63,6 +63,7 @@ class Calls:
     keywords: Tuple[str, ...] = ()
     fresh = False
     guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
+    joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
 
     def __init__(self, name: str, deliver: Deliver, chunksize: Optional[int]) -> None:
         """deliver(start, values, errors) gets the outcome of each call once. values[i] belongs to the call number
@@ -86,17 +87,21 @@ class Calls:
     def next_size(self, slots: int) -> int:
         """Returns how many calls the next task gets. slots is the number of tasks that can run at once."""
         seconds, measured = self.cost.seconds, self.cost.measured
-        if self.chunksize or not measured:
+        if self.has_fixed_tasks() or not measured:
             return self.chunksize or 1
         share = math.ceil(len(self.waiting) / slots / 2)  # gets smaller, so that the workers finish together
         least = SHORTEST / seconds
         if self.cost.jobs < TRUSTED:  # these calls may be slower than the last, so each worker gets some
             least = min(least, math.ceil(self.count / slots))
-        return max(1, int(min(max(share, least), TARGET / seconds, measured * GROWTH, MAX_CALLS)))
+        size, step = int(min(max(share, least), TARGET / seconds, measured * GROWTH, MAX_CALLS)), self.chunksize or 1
+        return max(step, size + -size % step)
+
+    def has_fixed_tasks(self) -> bool:
+        return bool(self.chunksize) and not self.joins_chunks
 
     def pause(self) -> float:
         """Returns how many seconds to wait for more calls, because those so far are not worth a task."""
-        if not self.is_growing or self.chunksize or not 0 < len(self.waiting) * self.cost.seconds < SHORTEST:
+        if not self.is_growing or self.has_fixed_tasks() or not 0 < len(self.waiting) * self.cost.seconds < SHORTEST:
             return 0.0
         self.paused_at = self.paused_at or time.monotonic()
         return max(0.0, self.paused_at + SHORTEST - time.monotonic())
@@ -109,7 +114,9 @@ class Calls:
         while waiting and len(calls) < count:
             call = waiting[0]
             if self.chunksize and call.number % self.chunksize == 0:
-                break
+                is_full = size + call.size > MAX_BYTES or files + call.files > MAX_FILES
+                if is_full or not self.joins_chunks or first.number % self.chunksize:
+                    break
             if (size >= MAX_BYTES or files >= MAX_FILES) and (not self.chunksize or type(call.arguments) is Parcel):
                 break
             if call.number != first.number + len(calls) or call.code is not first.code:

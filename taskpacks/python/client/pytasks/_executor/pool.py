@@ -244,6 +244,7 @@ class Pool:
             return session.job(func, result._deliver, chunksize)
         size = 1 if session.never_chunks else -(-len(iterable) // (4 * session.slots()))
         job = session.job(func, result._deliver, size)
+        job.joins_chunks = not session.never_chunks
         if session.never_chunks or session.dispatcher.max_workers is None:
             job.guesses_chunks, job.shared = True, shared
         return job

@@ -240,7 +240,8 @@ class Job(Calls):
         except Exception:
             return []  # prepare finds the calls that cannot be sent, and says why
         preview = display.preview_arguments(items[0])
-        return [Call(self.count + index, self.code, Part(parcel, index), preview) for index in range(len(items))]
+        first = Call(self.count, self.code, Part(parcel, 0), preview, *weigh(parcel))
+        return [first, *(Call(self.count + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
 
     def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:
         if self.error is not None:
