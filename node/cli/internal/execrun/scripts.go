@@ -3,6 +3,7 @@ package execrun
 import (
 	"bytes"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -175,21 +176,22 @@ func (f *finder) lookUp(s *script, text string, use cmdline.Use) (all []found) {
 
 // glob returns the paths that match a pattern, except hidden ones. ** stands for up to two folders.
 func (f *finder) glob(pattern string) (names []string) {
+	root := f.Dir
+	for pattern = path.Join(".", pattern); strings.HasPrefix(pattern, "../"); pattern = pattern[len("../"):] {
+		root = path.Join(root, "..")
+	}
 	for _, folders := range []string{"", "*/", "*/*/"} {
 		if folders == "" || strings.Contains(pattern, "**/") {
-			matches, _ := filepath.Glob(path.Join(globSign.ReplaceAllString(f.Dir, `\$0`), // none if it is no pattern
-				strings.Replace(pattern, "**/", folders, 1)))
+			matches, _ := fs.Glob(os.DirFS(root), strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
 			for _, match := range matches {
 				if !strings.HasPrefix(path.Base(match), ".") {
-					names = append(names, f.relative(match))
+					names = append(names, f.relative(path.Join(root, match)))
 				}
 			}
 		}
 	}
 	return names
 }
-
-var globSign = regexp.MustCompile(`[*?[\\]`)
 
 func (s *script) writes(name string) bool { return mentions(s.Files, cmdline.Writes, name) }
 
