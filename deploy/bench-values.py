@@ -285,7 +285,7 @@ def compare(case: str, clients: list[Client], rounds: int) -> None:
     sys.stdout.flush()
 
 
-def main(rounds: str = "7", only: str = "") -> None:
+def main(rounds: str = "15", only: str = "") -> None:
     for module in ("numpy", "pandas", "distributed"):
         if importlib.util.find_spec(module) is None:
             print("skipped: %s has no module %s" % (sys.executable, module))
