@@ -5312,13 +5312,12 @@ func (x *RerunStep) GetReuse() bool {
 }
 
 // WorkflowDelete deletes tasks of a finished workflow. A workflow can have too many for one log entry, so the
-// sender needs several commands. The last one also deletes the workflow.
+// sender needs several commands. The one that leaves no task also deletes the workflow.
 type WorkflowDelete struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Reruns        uint32                 `protobuf:"varint,2,opt,name=reruns,proto3" json:"reruns,omitempty"` // as in WorkflowRerun
 	Tasks         [][]byte               `protobuf:"bytes,3,rep,name=tasks,proto3" json:"tasks,omitempty"`    // keys; at most MaxDeleted
-	Last          bool                   `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5374,13 +5373,6 @@ func (x *WorkflowDelete) GetTasks() [][]byte {
 	return nil
 }
 
-func (x *WorkflowDelete) GetLast() bool {
-	if x != nil {
-		return x.Last
-	}
-	return false
-}
-
 // Outcome is the result of applying one command.
 type Outcome struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -5389,7 +5381,7 @@ type Outcome struct {
 	Status Status                 `protobuf:"varint,3,opt,name=status,proto3,enum=pytasks.fsm.Status" json:"status,omitempty"` // of the task that the command was about
 	Node   uint32                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`                             // after a NodeUp: the node's number; with DISK_FULL: the node that lacks space
 	// After a PackRemove: unfinished tasks that need the pack. After a Purge: the largest number of
-	// records that it deleted of one kind.
+	// records that it deleted of one kind. After a WorkflowDelete: the tasks that the workflow still has.
 	Count uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
 	// These two come with QUEUE_FULL. They are not codes of their own, because nodes of earlier releases pass the
 	// leader's outcomes on to their callers.
@@ -8921,12 +8913,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vonly_failed\x18\x04 \x01(\bR\n" +
 	"onlyFailed\x122\n" +
 	"\x05cache\x18\x05 \x01(\v2\x16.pytasks.fsm.StepCacheB\x04\xc0\x8b$\x03R\x05cache\x12\x1a\n" +
-	"\x05reuse\x18\x06 \x01(\bB\x04\xc0\x8b$\x03R\x05reuse\"d\n" +
+	"\x05reuse\x18\x06 \x01(\bB\x04\xc0\x8b$\x03R\x05reuse\"P\n" +
 	"\x0eWorkflowDelete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12\x14\n" +
-	"\x05tasks\x18\x03 \x03(\fR\x05tasks\x12\x12\n" +
-	"\x04last\x18\x04 \x01(\bR\x04last\"\xd0\x01\n" +
+	"\x05tasks\x18\x03 \x03(\fR\x05tasks\"\xd0\x01\n" +
 	"\aOutcome\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.pytasks.fsm.CodeR\x04code\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12+\n" +

@@ -109,7 +109,7 @@ func goldenCommands() []*Command {
 				Step: 2, Key: key[:], Release: "1.0+3fa9c1e2b4d5", OnlyFailed: true, Cache: stepCache, Reuse: true,
 			}},
 		}}},
-		{Actor: root, Kind: &Command_WorkflowDelete{&WorkflowDelete{Key: rangeKey[:], Reruns: 1, Tasks: [][]byte{key[:]}, Last: true}}},
+		{Actor: root, Kind: &Command_WorkflowDelete{&WorkflowDelete{Key: rangeKey[:], Reruns: 1, Tasks: [][]byte{key[:]}}}},
 		{Actor: root, Kind: &Command_WebhookPut{&WebhookPut{
 			Name: "pager", Url: "https://example.org/hook", Filter: []byte(`{"status":["FAILURE"]}`), Sealed: []byte{0x5e, 0xa3},
 			SealedBy: "s1", Version: 45, Enable: true,

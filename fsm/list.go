@@ -50,17 +50,18 @@ func (s *State) List(f Filter) (Page, error) {
 	if err != nil {
 		return Page{}, err
 	}
-	if next != nil {
-		page.Next = base64.RawURLEncoding.EncodeToString(next)
-	}
+	page.Next = cursorBelow(next)
 	return page, nil
 }
+
+// cursorBelow returns the Filter.Cursor that continues below a key, "" for nil.
+func cursorBelow(key []byte) string { return base64.RawURLEncoding.EncodeToString(key) }
 
 // CursorAt returns the Filter.Cursor that skips tasks created after a time.
 func CursorAt(t time.Time) string {
 	key := NewKey(t)
 	clear(key[8:]) // the random part
-	return base64.RawURLEncoding.EncodeToString(key[:])
+	return cursorBelow(key[:])
 }
 
 // StatusCounts are numbers of tasks.

@@ -291,17 +291,20 @@ func (m *model) workflowCancel(c *WorkflowCancel) *Outcome {
 
 func (m *model) workflowDelete(c *WorkflowDelete) *Outcome {
 	w := m.workflows[keyOf(c.Key)]
+	left := func() []*Task {
+		return m.inOrder(func(t *Task) bool { return t.Step != nil && bytes.Equal(t.Step.Workflow, c.Key) })
+	}
 	switch {
-	case w == nil:
+	case w == nil && len(left()) == 0:
 		return &Outcome{Code: Code_NOT_FOUND}
-	case w.Status == Status_STARTED:
+	case w.GetStatus() == Status_STARTED:
 		return &Outcome{Code: Code_UNFINISHED, Status: w.Status}
-	case w.Reruns != c.Reruns:
+	case w != nil && w.Reruns != c.Reruns:
 		return &Outcome{Code: Code_CONFLICT, Status: w.Status}
 	}
 	remove := func(key []byte) {
 		t := m.tasks[keyOf(key)]
-		if t == nil || !bytes.Equal(t.Step.GetWorkflow(), w.Key) {
+		if t == nil || !bytes.Equal(t.Step.GetWorkflow(), c.Key) {
 			return
 		}
 		if m.ended[Key(key)] == 0 {
@@ -310,15 +313,15 @@ func (m *model) workflowDelete(c *WorkflowDelete) *Outcome {
 		m.deleteFinished(m.tasks[Key(key)])
 	}
 	for _, key := range c.Tasks {
-		if !bytes.Equal(key, w.LastTask) {
+		if !bytes.Equal(key, w.GetLastTask()) {
 			remove(key)
 		}
 	}
-	if c.Last {
+	if w != nil && !slices.ContainsFunc(left(), func(t *Task) bool { return !bytes.Equal(t.Key, w.LastTask) }) {
 		remove(w.LastTask)
 		delete(m.workflows, Key(w.Key))
 	}
-	return &Outcome{Status: w.Status}
+	return &Outcome{Status: w.GetStatus(), Count: uint64(len(left()))}
 }
 
 func (m *model) workflowRerun(c *WorkflowRerun) *Outcome {
@@ -458,8 +461,10 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 	w := m.workflows[key]
 	if kind == 39 {
 		c := &WorkflowDelete{Key: key[:], Reruns: rapid.SampledFrom([]uint32{w.Reruns, w.Reruns, 0}).Draw(rt, "reruns")}
-		c.Last = rapid.Bool().Draw(rt, "last")
 		for _, t := range m.inOrder(func(t *Task) bool { return t.Step != nil }) {
+			if m.workflows[Key(t.Step.Workflow)] == nil { // it has outlived its workflow
+				c.Key = t.Step.Workflow
+			}
 			if rapid.IntRange(0, 3).Draw(rt, "delete") < 3 {
 				c.Tasks = append(c.Tasks, t.Key)
 			}

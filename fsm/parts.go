@@ -18,6 +18,7 @@ const MaxParts = 100_000
 
 // partGroup has the parts of one step. The index finds it by the key of the first part.
 type partGroup struct {
+	workflow    Key    // of the step
 	step        Key    // the step's task; zero if it has ended
 	unfinished  int    // parts that have not ended
 	failed      int    // parts that have ended without a result; only counted until the step ends
@@ -38,7 +39,7 @@ func (x *index) setStep(t *Task, isNew bool) {
 	}
 	g := x.parts[first]
 	if g == nil {
-		g = &partGroup{}
+		g = &partGroup{workflow: Key(t.Step.Workflow)}
 		x.parts[first] = g
 	}
 	switch isFinal := t.Status.Final(); {

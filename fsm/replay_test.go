@@ -142,7 +142,7 @@ func (c *coverage) check(t *testing.T) {
 		"WorkflowStart STARTED", "WorkflowStart INVALID", "WorkflowStart NO_PACK",
 		"StepRun PENDING", "StepRun STARTED", "StepRun SUCCESS", "StepRun STALE", "StepRun INVALID",
 		"StepEnd FAILURE", "StepEnd REVOKED", "StepEnd STALE",
-		"WorkflowDelete REVOKED", "WorkflowDelete UNFINISHED",
+		"WorkflowDelete REVOKED", "WorkflowDelete REVOKED, some left", "WorkflowDelete UNFINISHED",
 		"WorkflowCancel REVOKED", "WorkflowCancel FINISHED", "WorkflowRerun STARTED", "WorkflowRerun CONFLICT", "WorkflowRerun INVALID", "WorkflowRerun NO_PACK",
 	} {
 		if c.n[want] == 0 {

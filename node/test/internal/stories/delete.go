@@ -10,10 +10,13 @@ import (
 // of them.
 func (p *player) delete(ctx context.Context, filter string, workflows []string) error {
 	p.story.Deleted = true
-	if err := p.deleteWorkflows(ctx, workflows); err != nil {
+	missing, err := p.deleteWorkflows(ctx, workflows)
+	if err != nil {
 		return err
 	}
-	if len(workflows) == 0 {
+	// If a purge was faster, cached results and cancelled parts may have outlived the workflow. They are then
+	// deleted like other tasks. No purge takes from the quiet user.
+	if len(workflows) == 0 || missing && !p.story.Quiet {
 		// A node finds the tasks to delete in its own state, which may be behind.
 		for range 2 * len(p.cfg.Nodes) {
 			if err := p.changeAll(ctx, "delete", filter); err != nil {
@@ -27,20 +30,21 @@ func (p *player) delete(ctx context.Context, filter string, workflows []string) 
 	return p.findRemains(ctx, filter, workflows)
 }
 
-// deleteWorkflows deletes workflows. It waits for those whose tasks have not all ended yet.
-func (p *player) deleteWorkflows(ctx context.Context, ids []string) error {
+// deleteWorkflows deletes workflows. It waits for those whose tasks have not all ended yet. It reports
+// whether one was already gone.
+func (p *player) deleteWorkflows(ctx context.Context, ids []string) (missing bool, err error) {
 	for len(ids) > 0 {
 		a, err := p.ask(ctx, remove("/workflows/"+ids[0]))
 		switch {
 		case err != nil:
-			return err
+			return false, err
 		case a.ok() || a.status == http.StatusNotFound:
-			ids = ids[1:]
+			ids, missing = ids[1:], missing || !a.ok()
 		case a.status != http.StatusConflict || !pause(ctx, pollEvery):
-			return a.unexpected()
+			return false, a.unexpected()
 		}
 	}
-	return nil
+	return missing, nil
 }
 
 // findRemains records the workflows that can still be read, and the tasks that match a filter.
@@ -104,7 +108,7 @@ func (p *player) deleteAll(ctx context.Context) error {
 	if err := p.changeAll(ctx, "cancel", mine); err != nil {
 		return err
 	}
-	if err := p.deleteWorkflows(ctx, ids); err != nil {
+	if _, err := p.deleteWorkflows(ctx, ids); err != nil {
 		return err
 	}
 	if err := p.delete(ctx, mine, nil); err != nil || len(p.story.Remains) > 0 {
