@@ -54,10 +54,18 @@ func (t *taskAPI) LogAfter(
 }
 
 func (t *taskAPI) newLogReader(id string, follow bool, out func([]byte) error) *logReader {
-	return &logReader{
-		follow: follow, out: out, part: t.runningPart(methodLog), node: t.names.get,
-		task: func(ctx context.Context) (*fsm.Task, error) { return t.Task(ctx, id, httpapi.Default) },
+	read := func(ctx context.Context) (*fsm.Task, error) {
+		if follow {
+			return t.Task(ctx, id, httpapi.Default)
+		}
+		// There is no second look, and the caller may know from another node that the task has finished. With an
+		// old record, the log would lack its end.
+		if task, err := t.state.Task(id); err == nil && task.Status.Final() {
+			return task, nil
+		}
+		return t.fromLeader(ctx, methodTask, id)
 	}
+	return &logReader{follow: follow, out: out, part: t.runningPart(methodLog), node: t.names.get, task: read}
 }
 
 func (t *taskAPI) readLog(ctx context.Context, r *logReader) error {

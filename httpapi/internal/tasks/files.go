@@ -136,7 +136,11 @@ func (a *API) taskFile(c *rest.Call) (any, error) {
 // resultFiles returns the task in the path, and the files in its result. The result of a step with parts has those
 // of the parts.
 func (a *API) resultFiles(c *rest.Call) (t *fsm.Task, files []*fsm.File, err error) {
-	if t, err = Visible(c, a.Tasks, c.Param("id")); err != nil || t.Parts == nil {
+	id := c.Param("id")
+	if t, err = Visible(c, a.Tasks, id); err == nil && a.mayLackFiles(c, t) {
+		t, err = visibleWith(c, a.Tasks, id, rest.Linearizable)
+	}
+	if err != nil || t.Parts == nil {
 		return t, t.GetResultFiles(), err
 	}
 	for i := range t.Parts.Total {
@@ -147,6 +151,19 @@ func (a *API) resultFiles(c *rest.Call) (t *fsm.Task, files []*fsm.File, err err
 		files = append(files, part.GetResultFiles()...)
 	}
 	return t, files, nil
+}
+
+// mayLackFiles reports whether this node must catch up before it answers a request for the files of a task.
+// Another node may already have told the caller that the task is finished.
+func (a *API) mayLackFiles(c *rest.Call, t *fsm.Task) bool {
+	name := c.Param("name")
+	switch {
+	case slices.ContainsFunc(t.Files, func(f *fsm.File) bool { return hex.EncodeToString(f.Blob.Digest) == name }):
+		return false // unlike a name, a digest cannot mean another file later
+	case t.Parts != nil: // t may come from the leader, but its parts are read here
+		t, _ = a.Tasks.Task(c.Request.Context(), t.ID(), rest.Stale)
+	}
+	return !t.GetStatus().Final()
 }
 
 // findFile returns the first file with a name or a SHA-256, nil if there is none.

@@ -168,12 +168,8 @@ func (a *API) finishedTask(c *rest.Call, id, purpose string) (t *fsm.Task, err e
 		return t, err
 	}
 	// This node may be behind, so ask the leader before refusing.
-	t, err = a.Tasks.Task(c.Context(), id, rest.Linearizable)
-	if err != nil {
-		return nil, failTask(c, err, id)
-	}
-	if t.Status.Final() {
-		return t, nil
+	if t, err = visibleWith(c, a.Tasks, id, rest.Linearizable); err != nil || t.Status.Final() {
+		return t, err
 	}
 	return nil, problem.OfStatus(wire.CodeUnfinished, id, t.Status,
 		fmt.Sprintf("This task is %s. Only finished tasks can be %s; cancel it first with "+

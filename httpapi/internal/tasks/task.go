@@ -63,8 +63,12 @@ type TaskReader interface {
 }
 
 // Visible returns a task that the caller may see.
-func Visible(c *rest.Call, from TaskReader, id string) (t *fsm.Task, err error) {
-	t, err = from.Task(c.Context(), id, rest.Default)
+func Visible(c *rest.Call, from TaskReader, id string) (*fsm.Task, error) {
+	return visibleWith(c, from, id, rest.Default)
+}
+
+func visibleWith(c *rest.Call, from TaskReader, id string, consistency rest.Consistency) (*fsm.Task, error) {
+	t, err := from.Task(c.Context(), id, consistency)
 	if err == nil && !c.MaySee(t) {
 		err = fsm.ErrNotFound
 	}

@@ -1,7 +1,9 @@
 package sim
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -9,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/fsm"
 	"pytasks/taskpacks"
 )
 
@@ -31,6 +34,11 @@ var behindPack = taskpacks.Pack{Name: "behind", Version: "1.0", Funcs: []taskpac
 		case <-ctx.Done():
 			return "", context.Cause(ctx)
 		}
+	}),
+	taskpacks.Define("behind.main.report", func(ctx context.Context, _ struct{}) (taskpacks.File, error) {
+		time.Sleep(30 * time.Second) // long enough that the slow node sees it running
+		fmt.Fprint(taskpacks.Log(ctx), "printed")
+		return taskpacks.SaveFile(ctx, "report.txt", strings.NewReader("saved"))
 	}),
 }}
 
@@ -161,4 +169,43 @@ func TestWorkflowWithoutLeader(t *testing.T) {
 		check("cut off for good", "", "SUCCESS")
 		network.HealAll()
 	})
+}
+
+// TestFinishedElsewhere checks that a node has the files and the log of a task as soon as another node has
+// reported its end, or answers 503.
+func TestFinishedElsewhere(t *testing.T) {
+	const report = `"type":"behind.main.report","args":{},"where":{"fast":"yes"}`
+	for name, test := range map[string]struct {
+		hasParts, isCutOff bool
+		path, want         string
+	}{
+		"file":          {isCutOff: true, path: "/files/report.txt", want: "saved"},
+		"file by hash":  {isCutOff: true, path: fmt.Sprintf("/files/%x", sha256.Sum256([]byte("saved"))), want: "saved"},
+		"list of files": {isCutOff: true, path: "/files", want: `"report.txt"`},
+		"log":           {isCutOff: true, path: "/logs", want: "printed"},
+		"file of part":  {hasParts: true, path: "/files/report.txt", want: "saved"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLaggard(t, func(l laggard) {
+				l.do(l.leader, http.MethodPost, "/nodes/"+l.leader.name+"/labels", `{"fast":"yes"}`)
+				step := `{"steps":[{"name":"a",` + report + `}]}`
+				if test.hasParts {
+					step = `{"steps":[{"name":"a","each":[1],` + report + `}]}`
+				}
+				id := stringField(l.do(l.leader, http.MethodPost, "/workflows", step), "id")
+				key, _ := fsm.ParseKey(id)
+				task := "/task/" + key.At(1).String()
+				l.catchUp()
+				if test.isCutOff {
+					l.slow.w.net.Isolate(l.slow.ip)
+				}
+				l.do(l.leader, http.MethodGet, task+"?wait=60s", "")
+				time.AfterFunc(5*time.Second, l.slow.w.net.HealAll)
+				if got := l.do(l.slow, http.MethodGet, task+test.path, ""); !bytes.Contains(got, []byte(test.want)) {
+					l.t.Errorf("got %q, want %s", got, test.want)
+				}
+				l.catchUp()
+			})
+		})
+	}
 }
