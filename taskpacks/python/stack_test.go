@@ -16,7 +16,7 @@ func TestStack(t *testing.T) {
 		task string
 		want []string // in this order
 	}{
-		{"sleeps", []string{"Thread MainThread (most recent call last):\n", `  File "stack/main.py", line 13, in sleeps` + "\n    time.sleep(3600)\n"}},
+		{"sleeps", []string{"Thread MainThread (most recent call last):\n", `  File "stack/main.py", line 14, in sleeps` + "\n    time.sleep(3600)\n"}},
 		{"computes", []string{"in computes\n"}},
 		{"waits_for_lock", []string{"    lock.acquire()  # again\n"}},
 		{"has_threads", []string{"in has_threads\n", "in wait\n", "Thread helper (", "in helps\n"}},
@@ -37,7 +37,7 @@ func TestStack(t *testing.T) {
 			for !containsInOrder(got, tt.want) {
 				select {
 				case c := <-ended:
-					t.Fatalf("the task ended with %v, its last stack was\n%s", c.err, got)
+					t.Fatalf("the task ended with %v, its last stack was\n%s\nIts log is\n%s", c.err, got, c.log.String())
 				default:
 				}
 				text, err := stack.Read(t.Context())
@@ -54,6 +54,26 @@ func TestStack(t *testing.T) {
 				t.Errorf("the task ended with %v, its log is %q", c.err, c.log.String())
 			}
 		})
+	}
+}
+
+// TestStackKeepsTaskAlive reads the stack of a task that returns from its functions meanwhile.
+func TestStackKeepsTaskAlive(t *testing.T) {
+	p := mustOpen(t, "testdata/stack")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stack, ended := &taskpacks.Stack{}, make(chan *call, 1)
+	go func() {
+		ended <- run(taskpacks.WithCall(ctx, taskpacks.Call{Stack: stack}), t, p, "recurses", `{}`, nil)
+	}()
+	for seen := 0; seen < 150 && len(ended) == 0; {
+		if text, _ := stack.Read(t.Context()); strings.Contains(text, "in descend\n") { // a crash shows below
+			seen++
+		}
+	}
+	cancel()
+	if c := <-ended; !errors.Is(c.err, context.Canceled) {
+		t.Errorf("the task ended with %v, want it to run until it is cancelled", c.err)
 	}
 }
 

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 
+from pytasks._frames import ThreadFrames
 from pytasks._written import WrittenFiles
 
 # If the pack imports resource, it is in sys.modules again. Only then must limits be restored.
@@ -219,13 +220,14 @@ class ProcessState:
         thread ends the process."""
         executors = getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", {})
         for _ in range(10):
-            frames = sys._current_frames()
-            left = [thread for thread in threading.enumerate() if thread not in self.threads]
-            at_work = [thread for thread in left if not is_waiting(frames.get(thread.ident), executors.get(thread))]
-            self.worker.muted_threads = set(at_work)
-            # In Python 3.8, the threads of executors are daemons.
-            self.busy = [thread for thread in at_work if not thread.daemon or thread in executors]
-            self.busy += [thread for thread in left if has_new_work(frames.get(thread.ident), at_work)]
+            with ThreadFrames():
+                frames = sys._current_frames()
+                left = [thread for thread in threading.enumerate() if thread not in self.threads]
+                at_work = [one for one in left if not is_waiting(frames.get(one.ident), executors.get(one))]
+                self.worker.muted_threads = set(at_work)
+                # In Python 3.8, the threads of executors are daemons.
+                self.busy = [thread for thread in at_work if not thread.daemon or thread in executors]
+                self.busy += [thread for thread in left if has_new_work(frames.get(thread.ident), at_work)]
             if not self.busy:
                 return self.wait_for_prints(at_work)
             time.sleep(0.001)  # maybe the thread is about to end

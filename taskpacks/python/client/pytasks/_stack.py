@@ -6,6 +6,8 @@ import sys
 import threading
 import traceback
 
+from ._frames import ThreadFrames
+
 MAX_FRAMES = 100  # of each stack: the innermost ones
 OWN = os.path.dirname(os.path.dirname(os.path.abspath(__file__))) + os.sep  # the files of pytasks
 THREADING = os.path.abspath(threading.__file__)
@@ -15,6 +17,15 @@ def describe(main_thread, main_task, pack):
     """Returns the stacks of all threads and of all waiting asyncio tasks, as text like a traceback. The task
     runs in the thread with the id main_thread. If it is async, main_task is its asyncio task. pack is the folder
     of its code."""
+    with ThreadFrames():
+        parts = collect(main_thread, main_task, pack)
+    return "\n".join(
+        "%s (most recent call last):\n%s" % (name, "".join(format_frames(frames))) for name, frames in parts
+    )
+
+
+def collect(main_thread, main_task, pack):
+    """Returns the title and the frames of each stack."""
     stacks = sys._current_frames()
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     parts = []
@@ -28,9 +39,7 @@ def describe(main_thread, main_task, pack):
         if runs_pack or not waiting:  # otherwise, the thread only waits for the asyncio tasks
             parts.append(("Thread %s" % names.get(ident, ident), frames))
         parts += [("asyncio task %s" % task.get_name(), suspended_frames(task.get_coro())) for task in waiting]
-    return "\n".join(
-        "%s (most recent call last):\n%s" % (name, "".join(format_frames(frames))) for name, frames in parts
-    )
+    return parts
 
 
 def format_frames(frames):

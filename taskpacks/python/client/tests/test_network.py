@@ -16,6 +16,7 @@ from with_node import TestWithNode, wait
 
 import pytasks
 from pytasks import ClusterError, _login, cluster, workflow
+from pytasks._frames import ThreadFrames
 from pytasks._future import TaskFuture
 from pytasks._http import Nodes
 from pytasks._script import Script
@@ -197,9 +198,10 @@ class CtrlC(TestWithNode):
         def press():
             seen = 0
             while not ended.wait(0.02):
-                frame = sys._current_frames()[threading.main_thread().ident]
-                while frame is not None and frame.f_code.co_name != inside:
-                    frame = frame.f_back
+                with ThreadFrames():
+                    frame = sys._current_frames()[threading.main_thread().ident]
+                    while frame is not None and frame.f_code.co_name != inside:
+                        frame = frame.f_back
                 seen = seen + 1 if frame else 0
                 if seen == 3:
                     _thread.interrupt_main()

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import gc
 import threading
 import time
 
@@ -52,3 +53,17 @@ def is_native():
     """Waits for a signal in C, without letting other threads run."""
     progress(0.5)
     ctypes.PyDLL(None).pause()
+
+
+@task
+def recurses():
+    """Leaves its frames during each garbage collection of another thread, as a finalizer can make it do."""
+    gc.callbacks.append(lambda phase, info: time.sleep(0.0001))
+    gc.set_threshold(100)
+    while True:
+        descend(500)
+        time.sleep(0)
+
+
+def descend(depth):
+    return descend(depth - 1) if depth else time.sleep(0)

@@ -14,6 +14,7 @@ import types
 from typing import Any, Iterable
 
 from .. import _runtime, _script
+from .._frames import ThreadFrames
 from . import NOTEBOOK, NoSource, project
 from .cells import header_in, main_block
 from .contents import parts_of
@@ -252,12 +253,13 @@ def module_name(item: object) -> str:
 
 def current_line(main: Scope) -> int | None:
     """Returns the line that the top level of the main module is at, or None if it has ended."""
-    frame: types.FrameType | None = sys._current_frames().get(threading.main_thread().ident or 0)
     line = None
-    while frame is not None:
-        if frame.f_globals is main and frame.f_code.co_name == "<module>":
-            line = frame.f_lineno
-        frame = frame.f_back
+    with ThreadFrames():
+        frame: types.FrameType | None = sys._current_frames().get(threading.main_thread().ident or 0)
+        while frame is not None:
+            if frame.f_globals is main and frame.f_code.co_name == "<module>":
+                line = frame.f_lineno
+            frame = frame.f_back
     return line
 
 
