@@ -3,6 +3,7 @@ package fsm
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 )
 
@@ -25,20 +26,14 @@ func (m *machine) deleteWorkflow(before func()) (commands int) {
 	return commands
 }
 
-// hasOnly checks that the workflow is gone, and that these are the only tasks, newest first.
-func (m *machine) hasOnly(keys ...Key) {
+// hasNothing checks that the workflow and all tasks are gone.
+func (m *machine) hasNothing() {
 	m.t.Helper()
 	if _, err := m.Workflow(wf.String()); !errors.Is(err, ErrNotFound) {
 		m.t.Errorf("the workflow still exists: %v", err)
 	}
-	page, err := m.List(Filter{})
-	if err != nil || len(page.Tasks) != len(keys) {
-		m.t.Fatalf("%d tasks are left, want %d: %v", len(page.Tasks), len(keys), err)
-	}
-	for i, t := range page.Tasks {
-		if Key(t.Key) != keys[i] {
-			m.t.Errorf("task %s is left, want %s", t.ID(), keys[i])
-		}
+	if page, err := m.List(Filter{}); err != nil || len(page.Tasks) > 0 {
+		m.t.Errorf("%d tasks are left, want none: %v", len(page.Tasks), err)
 	}
 }
 
@@ -75,8 +70,21 @@ func TestDeleteWorkflowAfterPurge(t *testing.T) {
 	m.isPurged(stepTask(0))
 	m.is(success, 1, first.At(2))
 
-	m.deleteWorkflow(func() {})
-	m.hasOnly(k(2))
+	// These have higher keys, so the search finds the parts on its second page.
+	others := make([]*NewTask, maxScan)
+	for i := range others {
+		others[i] = &NewTask{Key: Key{0: 11}.At(uint32(i)).Bytes(), Type: "test.f"}
+	}
+	for batch := range slices.Chunk(others, 5000) {
+		m.ok(submit(batch...))
+	}
+	if commands := m.deleteWorkflow(func() {}); commands != 2 {
+		t.Errorf("the deletion took %d commands, want one for the references and one for the search", commands)
+	}
+	if _, err := m.Workflow(wf.String()); !errors.Is(err, ErrNotFound) || m.Counts().Finished != 1 {
+		t.Errorf("got %v and %d finished tasks, want no workflow and one task", err, m.Counts().Finished)
+	}
+	m.is(success, 1, k(2))
 }
 
 // TestDeleteWorkflowDuringPurge checks that a deletion goes on when a purge takes the workflow first. Cancelled
@@ -90,7 +98,7 @@ func TestDeleteWorkflowDuringPurge(t *testing.T) {
 		m.is(revoked, 0, first)
 		m.is(pending, 0, first.At(1))
 	})
-	m.hasOnly()
+	m.hasNothing()
 }
 
 // TestDeleteLargeWorkflow checks that a workflow stays until the last command of its deletion.
@@ -101,5 +109,5 @@ func TestDeleteLargeWorkflow(t *testing.T) {
 	if commands := m.deleteWorkflow(func() { m.ends(revoked, revoked) }); commands != 3 {
 		t.Errorf("the deletion took %d commands, want 3", commands)
 	}
-	m.hasOnly()
+	m.hasNothing()
 }

@@ -36,7 +36,7 @@ var behindPack = taskpacks.Pack{Name: "behind", Version: "1.0", Funcs: []taskpac
 		}
 	}),
 	taskpacks.Define("behind.main.report", func(ctx context.Context, _ struct{}) (taskpacks.File, error) {
-		time.Sleep(30 * time.Second) // long enough that the slow node sees it running
+		time.Sleep(30 * time.Second) // virtual time, long enough that the slow node sees it running
 		fmt.Fprint(taskpacks.Log(ctx), "printed")
 		return taskpacks.SaveFile(ctx, "report.txt", strings.NewReader("saved"))
 	}),
