@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from ._failures import ClusterError as ClusterError, TaskFailed as TaskFailed
     from ._files import File as File
     from ._future import TaskFuture as TaskFuture
+    from ._hooks import around_task as around_task, on_worker_start as on_worker_start
     from ._items import TaskItems as TaskItems
     from ._local import LocalCluster as LocalCluster, local as local
     from ._map import TaskMap as TaskMap
@@ -43,8 +44,8 @@ else:
 
 __all__ = [
     "Call", "Cluster", "ClusterError", "File", "Permanent", "Retry", "Step", "TaskCancelled", "TaskFailed", "TaskFuture",
-    "TaskItems", "TaskMap", "TaskStopped", "TaskTimeout", "Workflow", "cluster", "connect", "current", "item", "progress",
-    "task", "workflow",
+    "TaskItems", "TaskMap", "TaskStopped", "TaskTimeout", "Workflow", "around_task", "cluster", "connect", "current",
+    "item", "on_worker_start", "progress", "task", "workflow",
 ]
 
 _LATER = {  # what __getattr__ loads, and from which module
@@ -57,6 +58,8 @@ _LATER = {  # what __getattr__ loads, and from which module
     "ClusterError": "_failures",
     "TaskFailed": "_failures",
     "File": "_files",
+    "around_task": "_hooks",
+    "on_worker_start": "_hooks",
     "TaskFuture": "_future",
     "TaskItems": "_items",
     "local": "_local",  # not in __all__, where it would hide threading.local

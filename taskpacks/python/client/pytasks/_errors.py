@@ -31,6 +31,12 @@ class TaskStopped(BaseException):
     for this class; it does not say which of the two happened."""
 
 
+def is_failure(err):
+    """Reports whether the exception of a task is worth a report to an error tracker. A stop and a Retry are not.
+    Those with a frame come from Celery, which has its own reports, or go back to an Executor."""
+    return isinstance(err, (Exception, SystemExit)) and not isinstance(err, Retry) and not hasattr(err, "_pytasks_frame")
+
+
 REASONS = ("error", "timeout", "memory", "crash", "worker_lost")  # why an attempt can fail
 
 
