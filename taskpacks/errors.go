@@ -93,6 +93,9 @@ type Error struct {
 	// Exception is a JSON object from which a client in the same language can rebuild the exception. It may
 	// be nil.
 	Exception json.RawMessage
+
+	// Again, if set, means that the task has not failed, but is to run again.
+	Again *Again
 }
 
 // Error returns the message.

@@ -71,6 +71,16 @@ type Call struct {
 	PassedOn  bool   // other tasks may get the result, through a workflow or the cache
 	MaxResult int64  // the largest result, in bytes; 0 outside a node
 
+	Parent      string // the id of the task that submitted this one; "" if none did
+	Traceparent string // the W3C trace context of the submission; may be ""
+
+	// Concurrency is how many calls may share CPU, Memory and GPUs with this one, including itself. 0
+	// means that they are its own.
+	Concurrency int
+	// Reservation is the same for the calls that share them, and differs for all others on the node.
+	// It is 0 if Concurrency is.
+	Reservation uint64
+
 	CPU    float64  // how many CPUs the attempt may use; 0 outside a node
 	Memory int64    // how much memory it asked for, in bytes; 0 means no limit of its own
 	GPUs   []string // names of its GPUs, as CUDA_VISIBLE_DEVICES needs them
@@ -81,6 +91,9 @@ type Call struct {
 	Stack    *Stack                              // reads the stack trace of the func; may be nil
 	Waiting  func() (resume func(), err error)   // implements Waiting; may be nil
 	Files    Files                               // has the files of the call; may be nil
+
+	// ProgressData is Progress with a JSON value, which may be nil. It may be nil itself.
+	ProgressData func(fraction float64, text string, data json.RawMessage)
 }
 
 type callKey struct{}
@@ -112,6 +125,26 @@ func Progress(ctx context.Context, fraction float64, text string) {
 	if c, ok := CallFrom(ctx); ok && c.Progress != nil {
 		c.Progress(min(1, max(0, fraction)), text)
 	}
+}
+
+// MaxProgressData limits the data of a progress report, in bytes.
+const MaxProgressData = 64 << 10
+
+// ProgressData is Progress with a JSON value for programs that watch the task. It reports nothing and
+// returns an error if data is larger than MaxProgressData or not JSON. data may be nil.
+func ProgressData(ctx context.Context, fraction float64, text string, data json.RawMessage) error {
+	if len(data) > MaxProgressData {
+		return fmt.Errorf("the progress data has %d bytes, but the limit is %d", len(data), MaxProgressData)
+	}
+	if len(data) > 0 && !json.Valid(data) {
+		return fmt.Errorf("the progress data %.40q is not JSON", data)
+	}
+	if c, ok := CallFrom(ctx); ok && c.ProgressData != nil {
+		c.ProgressData(min(1, max(0, fraction)), text, data)
+	} else {
+		Progress(ctx, fraction, text)
+	}
+	return nil
 }
 
 // Waiting tells the node that the func now waits for other tasks. Meanwhile they can use its CPUs, but

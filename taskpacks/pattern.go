@@ -49,7 +49,7 @@ func (s *Spec) For(taskType string) *Spec {
 
 // NeedsLevel3 reports whether nodes below cluster level 3 would misread the spec. They would not even
 // check the permission for RunsCode.
-func (s *Spec) NeedsLevel3() bool { return s.RunsCode || s.IsPattern() }
+func (s *Spec) NeedsLevel3() bool { return s.RunsCode || s.IsPattern() || s.hasServiceOptions() }
 
 // CallSpec returns the spec with which every release of a Python pack serves calls of its own functions,
 // without listing it. A task uses it to spread work over the cluster, because its token cannot send a script.

@@ -58,6 +58,21 @@ type Spec struct {
 
 	Schedule *Schedule `json:"schedule,omitempty"` // nil if it runs only when called
 
+	Schedules []NamedSchedule `json:"schedules,omitempty"` // more schedules, each with its own arguments
+
+	// Concurrency is how many calls may share one process and one reservation of Resources. Calls of one
+	// release share if they have the same Concurrency, Resources and Secrets. 0 and 1 mean that each
+	// call has its own.
+	Concurrency int `json:"concurrency,omitempty"`
+
+	Release  string `json:"release,omitempty"`  // LatestRelease, or "" for the one that was current at submission
+	OnAbort  string `json:"on_abort,omitempty"` // a type of the same pack that runs if a task ends without an answer
+	Limit    *Limit `json:"limit,omitempty"`    // nil means none
+	Priority *int   `json:"priority,omitempty"` // 0 to 9; nil means the default
+
+	// Meta is any JSON of at most MaxMeta bytes. The cluster only passes it on to the callers of the type.
+	Meta json.RawMessage `json:"meta,omitempty"`
+
 	// Code changes whenever code or data changes that may matter to the task. For Python, it is a
 	// digest. If the task may see every byte of its pack, and for other kinds of packs, it is the
 	// release. For compiled packs, the default is the version of the pack, to which a node adds a

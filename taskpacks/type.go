@@ -130,8 +130,8 @@ func literalText(value json.RawMessage) string {
 // before Check or Schema for each spec that comes from a pack's process, because its code may send
 // anything.
 func (s *Spec) Validate() error {
-	err := cmp.Or(validateParams("param", s.Params, 0), checkSecrets(s.Secrets), s.Resources.Validate())
-	if err == nil && s.IsPattern() && s.Schedule != nil {
+	err := cmp.Or(validateParams("param", s.Params, 0), checkSecrets(s.Secrets), s.Resources.Validate(), s.validateService())
+	if err == nil && s.IsPattern() && (s.Schedule != nil || len(s.Schedules) > 0) {
 		err = errors.New("a name that ends in .* cannot have a schedule")
 	}
 	if err == nil && s.Returns != nil {
