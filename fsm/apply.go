@@ -37,6 +37,7 @@ const (
 	ReasonSkipped     = "skipped"      // the step of a workflow did not need to run
 	ReasonInput       = "input"        // the arguments of a step could not be built, or are invalid
 	ReasonParts       = "parts"        // some parts of a step failed
+	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.
@@ -104,7 +105,7 @@ func (s *State) advance(index uint64) {
 func (s *State) publish(c Changes) {
 	for _, t := range c.Tasks {
 		if t.New.Status.Final() {
-			s.waiters.notify(Key(t.New.Key))
+			s.waiters.notify(t.New)
 		}
 	}
 	s.cfg.Observe(c)

@@ -25,6 +25,7 @@ type Filter struct {
 	Retried  *bool  // if true, only tasks that a user has sent again (see RetryID); if false, only the others
 	Workflow string // id; only the tasks of its steps and their parts, without those that a rerun has replaced
 	Step     string // with Workflow: only the tasks of the step with this name
+	Parent   string // id; only the tasks that this task has queued, and its handler
 	Limit    int    // maximum number of tasks in a page; 0 means 50
 	Cursor   string // Page.Next of the previous page
 	// If Bytes is 0, the tasks come without their arguments and results. Otherwise, the page ends once
@@ -33,8 +34,9 @@ type Filter struct {
 	// Preview is how many bytes of the arguments to return if Bytes is 0, from their beginning.
 	Preview int
 
-	nodes  []uint32   // numbers of all nodes that have or had the name Node
-	ranges []keyRange // keys of the tasks of Workflow
+	nodes    []uint32   // numbers of all nodes that have or had the name Node
+	ranges   []keyRange // keys of the tasks of Workflow
+	parentMs int64      // when Parent was created, 0 if that is not known; its children are not older
 }
 
 // prepare sets the fields that matches and walks need.
@@ -45,6 +47,15 @@ func (s *State) prepare(f *Filter) (err error) {
 	for number, n := range s.nodes {
 		if n.Name == f.Node {
 			f.nodes = append(f.nodes, number)
+		}
+	}
+	if f.Parent != "" {
+		parent, err := s.taskByID(f.Parent)
+		if err != nil {
+			return err
+		}
+		if !f.Owned || parent.GetOwner() == f.Owner {
+			f.parentMs = parent.GetCreatedMs()
 		}
 	}
 	if f.Workflow != "" {
@@ -63,6 +74,7 @@ func (f *Filter) matches(t *Task) bool {
 		(f.Tag == "" || slices.Contains(t.Tags, f.Tag)) &&
 		(f.Node == "" || t.Attempt > 0 && slices.Contains(f.nodes, t.NodeBoot.GetNode())) &&
 		(f.Prefix == "" || strings.HasPrefix(t.ID(), f.Prefix)) &&
+		(f.Parent == "" || t.Parent == f.Parent) &&
 		(f.Cause == "" || t.hasCause(f.Cause)) &&
 		(f.Error == "" || t.Error != nil && t.Error.contains(f.Error))
 }
@@ -78,7 +90,7 @@ func MatchesType(taskType, pattern string) bool { return forms.MatchesType(taskT
 // onlyStatuses reports whether the filter depends only on the status.
 func (f *Filter) onlyStatuses() bool {
 	return !f.Owned && f.Type == "" && f.Tag == "" && f.Node == "" && f.Error == "" && f.Cause == "" &&
-		f.Prefix == "" && f.SinceMs == 0 && f.UntilMs == 0 && f.Retried == nil && f.Workflow == ""
+		f.Prefix == "" && f.SinceMs == 0 && f.UntilMs == 0 && f.Retried == nil && f.Workflow == "" && f.Parent == ""
 }
 
 // buckets returns the buckets with the tasks that may match.
@@ -109,8 +121,8 @@ const keyTolerance = 10_000
 // keys returns the range of keys of the tasks that may match: from first to below end. end is nil
 // if there is no upper limit.
 func (f *Filter) keys() (first Key, end []byte) {
-	if f.SinceMs > keyTolerance {
-		first = firstKey(f.SinceMs - keyTolerance)
+	if since := max(f.SinceMs, f.parentMs); since > keyTolerance {
+		first = firstKey(since - keyTolerance)
 	}
 	if f.UntilMs > 0 {
 		last := firstKey(f.UntilMs + keyTolerance)

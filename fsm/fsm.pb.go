@@ -1052,28 +1052,35 @@ func (x *Submit) GetKeepKeyMs() int64 {
 // NewTask is one task of a Submit. The node that receives the request chooses the key before it first
 // sends the command, so that Apply recognises a repeated command.
 type NewTask struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`                           // 16 bytes, a UUIDv7
-	CustomId      string                 `protobuf:"bytes,2,opt,name=custom_id,json=customId,proto3" json:"custom_id,omitempty"` // the id that the caller chose, or ""
-	Type          string                 `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`                         // the function's name: pack.module.func
-	Args          []byte                 `protobuf:"bytes,4,opt,name=args,proto3" json:"args,omitempty"`                         // a JSON object, as the caller sent it
-	Priority      uint32                 `protobuf:"varint,5,opt,name=priority,proto3" json:"priority,omitempty"`                // 0 to 9; higher runs first
-	DelayMs       int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`   // counted from the entry's time
-	EtaMs         int64                  `protobuf:"varint,7,opt,name=eta_ms,json=etaMs,proto3" json:"eta_ms,omitempty"`         // a point in time; overrides delay_ms
-	TimeoutMs     int64                  `protobuf:"varint,8,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	Retry         *Retry                 `protobuf:"bytes,9,opt,name=retry,proto3" json:"retry,omitempty"`
-	Tags          []string               `protobuf:"bytes,10,rep,name=tags,proto3" json:"tags,omitempty"`
-	NodeBoot      *NodeBoot              `protobuf:"bytes,11,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // set by the leader if a slot is free: the task starts at once
-	Release       string                 `protobuf:"bytes,12,opt,name=release,proto3" json:"release,omitempty"`                   // release of the pack; "" for a pack that is compiled into the nodes
-	ArgsBlob      *Blob                  `protobuf:"bytes,13,opt,name=args_blob,json=argsBlob,proto3" json:"args_blob,omitempty"` // replaces args if they are too large for the log
-	Where         string                 `protobuf:"bytes,14,opt,name=where,proto3" json:"where,omitempty"`                       // labels that the node must have, see FormatWhere; "" for any node
-	Resources     *Resources             `protobuf:"bytes,15,opt,name=resources,proto3" json:"resources,omitempty"`
-	Files         []*File                `protobuf:"bytes,16,rep,name=files,proto3" json:"files,omitempty"` // that args refer to
-	Limit         *Limit                 `protobuf:"bytes,17,opt,name=limit,proto3" json:"limit,omitempty"`
-	Expires       *Moment                `protobuf:"bytes,18,opt,name=expires,proto3" json:"expires,omitempty"`   // when to revoke the task if its first attempt has not started
-	Deadline      *Moment                `protobuf:"bytes,19,opt,name=deadline,proto3" json:"deadline,omitempty"` // when the task fails if it is not finished, whatever attempts it has left
-	Cache         *Cache                 `protobuf:"bytes,20,opt,name=cache,proto3" json:"cache,omitempty"`       // absent for a task that always runs
-	Tagged        bool                   `protobuf:"varint,30,opt,name=tagged,proto3" json:"tagged,omitempty"`    // its args and its result may contain tags, see package rawjson
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Key       []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`                           // 16 bytes, a UUIDv7
+	CustomId  string                 `protobuf:"bytes,2,opt,name=custom_id,json=customId,proto3" json:"custom_id,omitempty"` // the id that the caller chose, or ""
+	Type      string                 `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`                         // the function's name: pack.module.func
+	Args      []byte                 `protobuf:"bytes,4,opt,name=args,proto3" json:"args,omitempty"`                         // a JSON object, as the caller sent it
+	Priority  uint32                 `protobuf:"varint,5,opt,name=priority,proto3" json:"priority,omitempty"`                // 0 to 9; higher runs first
+	DelayMs   int64                  `protobuf:"varint,6,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`   // counted from the entry's time
+	EtaMs     int64                  `protobuf:"varint,7,opt,name=eta_ms,json=etaMs,proto3" json:"eta_ms,omitempty"`         // a point in time; overrides delay_ms
+	TimeoutMs int64                  `protobuf:"varint,8,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	Retry     *Retry                 `protobuf:"bytes,9,opt,name=retry,proto3" json:"retry,omitempty"`
+	Tags      []string               `protobuf:"bytes,10,rep,name=tags,proto3" json:"tags,omitempty"`
+	NodeBoot  *NodeBoot              `protobuf:"bytes,11,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // set by the leader if a slot is free: the task starts at once
+	Release   string                 `protobuf:"bytes,12,opt,name=release,proto3" json:"release,omitempty"`                   // release of the pack; "" for a pack that is compiled into the nodes
+	ArgsBlob  *Blob                  `protobuf:"bytes,13,opt,name=args_blob,json=argsBlob,proto3" json:"args_blob,omitempty"` // replaces args if they are too large for the log
+	Where     string                 `protobuf:"bytes,14,opt,name=where,proto3" json:"where,omitempty"`                       // labels that the node must have, see FormatWhere; "" for any node
+	Resources *Resources             `protobuf:"bytes,15,opt,name=resources,proto3" json:"resources,omitempty"`
+	Files     []*File                `protobuf:"bytes,16,rep,name=files,proto3" json:"files,omitempty"` // that args refer to
+	Limit     *Limit                 `protobuf:"bytes,17,opt,name=limit,proto3" json:"limit,omitempty"`
+	Expires   *Moment                `protobuf:"bytes,18,opt,name=expires,proto3" json:"expires,omitempty"`   // when to revoke the task if its first attempt has not started
+	Deadline  *Moment                `protobuf:"bytes,19,opt,name=deadline,proto3" json:"deadline,omitempty"` // when the task fails if it is not finished, whatever attempts it has left
+	Cache     *Cache                 `protobuf:"bytes,20,opt,name=cache,proto3" json:"cache,omitempty"`       // absent for a task that always runs
+	Tagged    bool                   `protobuf:"varint,30,opt,name=tagged,proto3" json:"tagged,omitempty"`    // its args and its result may contain tags, see package rawjson
+	Parent    string                 `protobuf:"bytes,31,opt,name=parent,proto3" json:"parent,omitempty"`     // id of the task that queued it; "" if none did
+	Trace     *Trace                 `protobuf:"bytes,32,opt,name=trace,proto3" json:"trace,omitempty"`
+	// Each attempt runs the release that is current when it starts. release is the one that the sender saw.
+	Latest bool `protobuf:"varint,33,opt,name=latest,proto3" json:"latest,omitempty"`
+	// Ids of tasks of the same owner. The task waits until all of them exist and have finished.
+	After         []string `protobuf:"bytes,34,rep,name=after,proto3" json:"after,omitempty"`
+	OnAbort       *OnAbort `protobuf:"bytes,35,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1255,6 +1262,180 @@ func (x *NewTask) GetTagged() bool {
 	return false
 }
 
+func (x *NewTask) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
+}
+
+func (x *NewTask) GetTrace() *Trace {
+	if x != nil {
+		return x.Trace
+	}
+	return nil
+}
+
+func (x *NewTask) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *NewTask) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *NewTask) GetOnAbort() *OnAbort {
+	if x != nil {
+		return x.OnAbort
+	}
+	return nil
+}
+
+// Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
+type Trace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Traceparent   string                 `protobuf:"bytes,1,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Tracestate    string                 `protobuf:"bytes,2,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	Baggage       string                 `protobuf:"bytes,3,opt,name=baggage,proto3" json:"baggage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Trace) Reset() {
+	*x = Trace{}
+	mi := &file_fsm_fsm_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Trace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Trace) ProtoMessage() {}
+
+func (x *Trace) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Trace.ProtoReflect.Descriptor instead.
+func (*Trace) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Trace) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
+}
+
+func (x *Trace) GetTracestate() string {
+	if x != nil {
+		return x.Tracestate
+	}
+	return ""
+}
+
+func (x *Trace) GetBaggage() string {
+	if x != nil {
+		return x.Baggage
+	}
+	return ""
+}
+
+// OnAbort is the handler of a task: another task, which is queued with the same arguments if the first one
+// fails or is revoked without its code having reported that. The fields are those of NewTask.
+type OnAbort struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Type          string                 `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"` // of the same pack
+	TimeoutMs     int64                  `protobuf:"varint,2,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	Retry         *Retry                 `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
+	Where         string                 `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
+	Resources     *Resources             `protobuf:"bytes,5,opt,name=resources,proto3" json:"resources,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OnAbort) Reset() {
+	*x = OnAbort{}
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OnAbort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OnAbort) ProtoMessage() {}
+
+func (x *OnAbort) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OnAbort.ProtoReflect.Descriptor instead.
+func (*OnAbort) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *OnAbort) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *OnAbort) GetTimeoutMs() int64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+func (x *OnAbort) GetRetry() *Retry {
+	if x != nil {
+		return x.Retry
+	}
+	return nil
+}
+
+func (x *OnAbort) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
+}
+
+func (x *OnAbort) GetResources() *Resources {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
 // Cache lets a task end with the result of an equal one instead of running.
 type Cache struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1269,7 +1450,7 @@ type Cache struct {
 
 func (x *Cache) Reset() {
 	*x = Cache{}
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1462,7 @@ func (x *Cache) String() string {
 func (*Cache) ProtoMessage() {}
 
 func (x *Cache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1475,7 @@ func (x *Cache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cache.ProtoReflect.Descriptor instead.
 func (*Cache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Cache) GetKey() []byte {
@@ -1338,7 +1519,7 @@ type StepCache struct {
 
 func (x *StepCache) Reset() {
 	*x = StepCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1531,7 @@ func (x *StepCache) String() string {
 func (*StepCache) ProtoMessage() {}
 
 func (x *StepCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1544,7 @@ func (x *StepCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCache.ProtoReflect.Descriptor instead.
 func (*StepCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StepCache) GetOptions() *Cache {
@@ -1401,7 +1582,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1594,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1607,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Moment) GetAfterMs() int64 {
@@ -1463,7 +1644,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1656,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1669,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Limit) GetKey() string {
@@ -1523,7 +1704,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1716,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1729,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Rate) GetTasks() uint32 {
@@ -1568,17 +1749,21 @@ func (x *Rate) GetPerMs() int64 {
 // Resources are what an attempt needs, or what a node has for tasks. For a task, an absent message
 // means one CPU.
 type Resources struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	CpuMilli      uint32                 `protobuf:"varint,1,opt,name=cpu_milli,json=cpuMilli,proto3" json:"cpu_milli,omitempty"` // thousandths of a CPU
-	Memory        int64                  `protobuf:"varint,2,opt,name=memory,proto3" json:"memory,omitempty"`                     // in bytes; for a task, 0 means no limit of its own
-	Gpus          uint32                 `protobuf:"varint,3,opt,name=gpus,proto3" json:"gpus,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	CpuMilli uint32                 `protobuf:"varint,1,opt,name=cpu_milli,json=cpuMilli,proto3" json:"cpu_milli,omitempty"` // thousandths of a CPU
+	Memory   int64                  `protobuf:"varint,2,opt,name=memory,proto3" json:"memory,omitempty"`                     // in bytes; for a task, 0 means no limit of its own
+	Gpus     uint32                 `protobuf:"varint,3,opt,name=gpus,proto3" json:"gpus,omitempty"`
+	// Only for tasks: up to this many attempts of a group share the amounts above. 0 and 1 mean no sharing.
+	Concurrency uint32 `protobuf:"varint,4,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	// Attempts form a group if they have the same release and the same Resources, including this text.
+	Group         string `protobuf:"bytes,5,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1775,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1788,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Resources) GetCpuMilli() uint32 {
@@ -1627,6 +1812,20 @@ func (x *Resources) GetGpus() uint32 {
 	return 0
 }
 
+func (x *Resources) GetConcurrency() uint32 {
+	if x != nil {
+		return x.Concurrency
+	}
+	return 0
+}
+
+func (x *Resources) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
 // Blob refers to data that is too large for the log and is stored as a file next to it. A majority of
 // the nodes has the file on disk before a command refers to it.
 type Blob struct {
@@ -1639,7 +1838,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1850,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1863,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -1693,7 +1892,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1705,7 +1904,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1718,7 +1917,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *File) GetBlob() *Blob {
@@ -1758,7 +1957,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1770,7 +1969,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1783,7 +1982,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Retry) GetMaxAttempts() uint32 {
@@ -1839,7 +2038,7 @@ type RetryOn struct {
 
 func (x *RetryOn) Reset() {
 	*x = RetryOn{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2050,7 @@ func (x *RetryOn) String() string {
 func (*RetryOn) ProtoMessage() {}
 
 func (x *RetryOn) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2063,7 @@ func (x *RetryOn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryOn.ProtoReflect.Descriptor instead.
 func (*RetryOn) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RetryOn) GetFailures() []string {
@@ -1885,7 +2084,7 @@ type NodeBoot struct {
 
 func (x *NodeBoot) Reset() {
 	*x = NodeBoot{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1897,7 +2096,7 @@ func (x *NodeBoot) String() string {
 func (*NodeBoot) ProtoMessage() {}
 
 func (x *NodeBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1910,7 +2109,7 @@ func (x *NodeBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeBoot.ProtoReflect.Descriptor instead.
 func (*NodeBoot) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NodeBoot) GetNode() uint32 {
@@ -1929,17 +2128,20 @@ func (x *NodeBoot) GetBoot() uint64 {
 
 // Assign gives a pending task to a node.
 type Assign struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // number of the new attempt: one more than the last
-	NodeBoot      *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Attempt  uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // number of the new attempt: one more than the last
+	NodeBoot *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`
+	// For a task with latest: the PackKey for which the leader chose the node. Refused if the task has moved to
+	// another release since.
+	Pack          string `protobuf:"bytes,4,opt,name=pack,proto3" json:"pack,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1951,7 +2153,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1964,7 +2166,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Assign) GetKey() []byte {
@@ -1988,6 +2190,13 @@ func (x *Assign) GetNodeBoot() *NodeBoot {
 	return nil
 }
 
+func (x *Assign) GetPack() string {
+	if x != nil {
+		return x.Pack
+	}
+	return ""
+}
+
 // Finish records the outcome of an attempt.
 type Finish struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2004,13 +2213,15 @@ type Finish struct {
 	WantsRetry    bool                   `protobuf:"varint,11,opt,name=wants_retry,json=wantsRetry,proto3" json:"wants_retry,omitempty"`         // the code asked for another attempt
 	RetryAfterMs  int64                  `protobuf:"varint,12,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"` // how long the code asked to wait before that attempt; 0 if it did not say
 	Files         []*File                `protobuf:"bytes,13,rep,name=files,proto3" json:"files,omitempty"`                                      // that result refers to
+	Again         *Again                 `protobuf:"bytes,14,opt,name=again,proto3" json:"again,omitempty"`                                      // only with error: run the task again, without counting a failure
+	Aborted       bool                   `protobuf:"varint,15,opt,name=aborted,proto3" json:"aborted,omitempty"`                                 // the error is not from the task's code, whatever the reason says
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2233,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2246,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2129,6 +2340,129 @@ func (x *Finish) GetFiles() []*File {
 	return nil
 }
 
+func (x *Finish) GetAgain() *Again {
+	if x != nil {
+		return x.Again
+	}
+	return nil
+}
+
+func (x *Finish) GetAborted() bool {
+	if x != nil {
+		return x.Aborted
+	}
+	return false
+}
+
+// Again changes a task for its next attempt. What is absent stays as it is.
+type Again struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	DelayMs       int64                  `protobuf:"varint,1,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	Args          []byte                 `protobuf:"bytes,2,opt,name=args,proto3" json:"args,omitempty"`                         // a JSON object; the task keeps its files
+	ArgsBlob      *Blob                  `protobuf:"bytes,3,opt,name=args_blob,json=argsBlob,proto3" json:"args_blob,omitempty"` // replaces args if they are too large for the log
+	After         []string               `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`                       // see NewTask
+	SetPriority   bool                   `protobuf:"varint,5,opt,name=set_priority,json=setPriority,proto3" json:"set_priority,omitempty"`
+	Priority      uint32                 `protobuf:"varint,6,opt,name=priority,proto3" json:"priority,omitempty"` // only with set_priority
+	SetWhere      bool                   `protobuf:"varint,7,opt,name=set_where,json=setWhere,proto3" json:"set_where,omitempty"`
+	Where         string                 `protobuf:"bytes,8,opt,name=where,proto3" json:"where,omitempty"` // only with set_where
+	TimeoutMs     int64                  `protobuf:"varint,9,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Again) Reset() {
+	*x = Again{}
+	mi := &file_fsm_fsm_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Again) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Again) ProtoMessage() {}
+
+func (x *Again) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Again.ProtoReflect.Descriptor instead.
+func (*Again) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *Again) GetDelayMs() int64 {
+	if x != nil {
+		return x.DelayMs
+	}
+	return 0
+}
+
+func (x *Again) GetArgs() []byte {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
+func (x *Again) GetArgsBlob() *Blob {
+	if x != nil {
+		return x.ArgsBlob
+	}
+	return nil
+}
+
+func (x *Again) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *Again) GetSetPriority() bool {
+	if x != nil {
+		return x.SetPriority
+	}
+	return false
+}
+
+func (x *Again) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
+func (x *Again) GetSetWhere() bool {
+	if x != nil {
+		return x.SetWhere
+	}
+	return false
+}
+
+func (x *Again) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
+}
+
+func (x *Again) GetTimeoutMs() int64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
 // Failure is the error of a failed attempt.
 type Failure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2142,7 +2476,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2154,7 +2488,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2167,7 +2501,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Failure) GetType() string {
@@ -2210,7 +2544,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2556,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2569,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -2269,7 +2603,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2615,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2628,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Cancel) GetId() string {
@@ -2315,7 +2649,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2661,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2674,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -2360,7 +2694,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2706,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2719,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -2421,7 +2755,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2767,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2780,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -2545,7 +2879,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2891,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2904,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeUp) GetId() string {
@@ -2654,7 +2988,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +3000,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +3013,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -2708,7 +3042,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2720,7 +3054,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2733,7 +3067,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Label) GetKey() string {
@@ -2769,7 +3103,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2781,7 +3115,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2794,7 +3128,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -2833,7 +3167,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +3179,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +3192,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -2909,7 +3243,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3255,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3268,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -2977,7 +3311,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +3323,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +3336,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PackPut) GetName() string {
@@ -3081,7 +3415,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3427,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3440,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PackUse) GetName() string {
@@ -3139,7 +3473,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3485,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3498,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PackRemove) GetName() string {
@@ -3213,7 +3547,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3559,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3572,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -3272,7 +3606,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3618,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3631,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UserPut) GetName() string {
@@ -3359,7 +3693,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +3705,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +3718,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UserRemove) GetName() string {
@@ -3405,7 +3739,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3417,7 +3751,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3430,7 +3764,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -3458,7 +3792,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3804,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3817,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -3511,7 +3845,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3857,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3870,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -3563,7 +3897,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3909,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3922,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EnvPut) GetName() string {
@@ -3637,7 +3971,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3983,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3996,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -3696,7 +4030,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +4042,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +4055,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -3783,7 +4117,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +4129,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +4142,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -3830,7 +4164,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +4176,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +4189,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -3900,7 +4234,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3912,7 +4246,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3925,7 +4259,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -4017,7 +4351,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4029,7 +4363,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4042,7 +4376,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -4115,7 +4449,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4461,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4474,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -4189,7 +4523,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4535,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4548,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -4296,7 +4630,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4308,7 +4642,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4321,7 +4655,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -4377,7 +4711,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4723,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4736,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -4438,7 +4772,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4784,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4797,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -4546,7 +4880,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4558,7 +4892,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4571,7 +4905,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LimitPut) GetType() string {
@@ -4633,7 +4967,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4979,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4992,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -4679,7 +5013,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +5025,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +5038,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -4730,7 +5064,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +5076,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +5089,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -4811,7 +5145,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4823,7 +5157,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4836,7 +5170,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -4875,7 +5209,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4887,7 +5221,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4900,7 +5234,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -4982,7 +5316,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5328,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5341,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -5071,7 +5405,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5083,7 +5417,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5096,7 +5430,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -5130,7 +5464,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5142,7 +5476,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5155,7 +5489,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -5177,7 +5511,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5523,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5536,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -5241,7 +5575,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5587,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5600,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -5324,7 +5658,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5336,7 +5670,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5349,7 +5683,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -5393,7 +5727,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5405,7 +5739,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5418,7 +5752,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -5480,7 +5814,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +5826,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +5839,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -5525,7 +5859,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5537,7 +5871,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5550,7 +5884,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -5607,13 +5941,19 @@ type Task struct {
 	Step          *StepRef               `protobuf:"bytes,40,opt,name=step,proto3" json:"step,omitempty"`               // the step of a workflow that the task belongs to; absent for other tasks
 	Parts         *StepParts             `protobuf:"bytes,41,opt,name=parts,proto3" json:"parts,omitempty"`             // of a step with each, once it has started; absent for other tasks
 	Tagged        bool                   `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"`          // see NewTask
+	Parent        string                 `protobuf:"bytes,61,opt,name=parent,proto3" json:"parent,omitempty"`           // this and the next four are as in NewTask
+	Trace         *Trace                 `protobuf:"bytes,62,opt,name=trace,proto3" json:"trace,omitempty"`
+	Latest        bool                   `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
+	After         []string               `protobuf:"bytes,64,rep,name=after,proto3" json:"after,omitempty"`
+	OnAbort       *OnAbort               `protobuf:"bytes,65,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
+	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"` // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5965,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5978,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Task) GetKey() []byte {
@@ -5949,6 +6289,48 @@ func (x *Task) GetTagged() bool {
 	return false
 }
 
+func (x *Task) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
+}
+
+func (x *Task) GetTrace() *Trace {
+	if x != nil {
+		return x.Trace
+	}
+	return nil
+}
+
+func (x *Task) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *Task) GetAfter() []string {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *Task) GetOnAbort() *OnAbort {
+	if x != nil {
+		return x.OnAbort
+	}
+	return nil
+}
+
+func (x *Task) GetFirstArgs() []byte {
+	if x != nil {
+		return x.FirstArgs
+	}
+	return nil
+}
+
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5962,7 +6344,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5974,7 +6356,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5987,7 +6369,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -6029,7 +6411,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6041,7 +6423,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6054,7 +6436,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -6090,7 +6472,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6102,7 +6484,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6115,7 +6497,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -6207,7 +6589,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6219,7 +6601,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6232,7 +6614,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Step) GetName() string {
@@ -6304,7 +6686,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6316,7 +6698,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6329,7 +6711,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -6374,7 +6756,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6768,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6781,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -6442,13 +6824,14 @@ type Progress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Fraction      float64                `protobuf:"fixed64,1,opt,name=fraction,proto3" json:"fraction,omitempty"` // 0 to 1
 	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"` // JSON
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6460,7 +6843,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6473,7 +6856,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -6490,6 +6873,13 @@ func (x *Progress) GetText() string {
 	return ""
 }
 
+func (x *Progress) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 // Explanation says why a task has not started yet.
 type Explanation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6502,7 +6892,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6904,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6917,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Explanation) GetReason() string {
@@ -6562,7 +6952,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6574,7 +6964,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6587,7 +6977,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -6620,7 +7010,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6632,7 +7022,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6645,7 +7035,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -6724,7 +7114,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6736,7 +7126,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6749,7 +7139,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -6882,7 +7272,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6894,7 +7284,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6907,7 +7297,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -6940,7 +7330,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +7342,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +7355,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Pack) GetName() string {
@@ -7021,7 +7411,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7033,7 +7423,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7046,7 +7436,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -7087,7 +7477,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7099,7 +7489,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7112,7 +7502,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -7225,7 +7615,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7237,7 +7627,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7250,7 +7640,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Schedule) GetName() string {
@@ -7338,7 +7728,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7350,7 +7740,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7363,7 +7753,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -7427,7 +7817,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7439,7 +7829,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7452,7 +7842,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *User) GetName() string {
@@ -7522,7 +7912,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7534,7 +7924,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7547,7 +7937,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -7580,7 +7970,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7592,7 +7982,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7605,7 +7995,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SigningKey) GetId() string {
@@ -7672,7 +8062,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7684,7 +8074,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7697,7 +8087,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -7758,7 +8148,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7770,7 +8160,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7783,7 +8173,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -7853,7 +8243,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7865,7 +8255,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7878,7 +8268,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Webhook) GetName() string {
@@ -7959,7 +8349,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7971,7 +8361,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7984,7 +8374,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -8040,7 +8430,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8052,7 +8442,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8065,7 +8455,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -8099,7 +8489,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8111,7 +8501,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8124,7 +8514,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Audit) GetUser() string {
@@ -8195,7 +8585,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8207,7 +8597,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8220,7 +8610,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -8257,7 +8647,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8269,7 +8659,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8282,7 +8672,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -8324,7 +8714,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8336,7 +8726,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8349,7 +8739,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -8422,13 +8812,14 @@ type TaskProgress struct {
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Fraction      float64                `protobuf:"fixed64,3,opt,name=fraction,proto3" json:"fraction,omitempty"` // 0 to 1
 	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`           // the first 256 bytes are kept
+	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`           // JSON
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8440,7 +8831,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8453,7 +8844,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -8482,6 +8873,13 @@ func (x *TaskProgress) GetText() string {
 		return x.Text
 	}
 	return ""
+}
+
+func (x *TaskProgress) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
 }
 
 var file_fsm_fsm_proto_extTypes = []protoimpl.ExtensionInfo{
@@ -8573,7 +8971,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xf4\x05\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xb3\a\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -8597,7 +8995,25 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aexpires\x18\x12 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\aexpires\x125\n" +
 	"\bdeadline\x18\x13 \x01(\v2\x13.pytasks.fsm.MomentB\x04\xc0\x8b$\x02R\bdeadline\x12.\n" +
 	"\x05cache\x18\x14 \x01(\v2\x12.pytasks.fsm.CacheB\x04\xc0\x8b$\x02R\x05cache\x12\x1c\n" +
-	"\x06tagged\x18\x1e \x01(\bB\x04\xc0\x8b$\x03R\x06tagged\"\x88\x01\n" +
+	"\x06tagged\x18\x1e \x01(\bB\x04\xc0\x8b$\x03R\x06tagged\x12\x1c\n" +
+	"\x06parent\x18\x1f \x01(\tB\x04\xc0\x8b$\x03R\x06parent\x12.\n" +
+	"\x05trace\x18  \x01(\v2\x12.pytasks.fsm.TraceB\x04\xc0\x8b$\x03R\x05trace\x12\x1c\n" +
+	"\x06latest\x18! \x01(\bB\x04\xc0\x8b$\x03R\x06latest\x12\x1a\n" +
+	"\x05after\x18\" \x03(\tB\x04\xc0\x8b$\x03R\x05after\x125\n" +
+	"\bon_abort\x18# \x01(\v2\x14.pytasks.fsm.OnAbortB\x04\xc0\x8b$\x03R\aonAbort\"u\n" +
+	"\x05Trace\x12&\n" +
+	"\vtraceparent\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\vtraceparent\x12$\n" +
+	"\n" +
+	"tracestate\x18\x02 \x01(\tB\x04\xc0\x8b$\x03R\n" +
+	"tracestate\x12\x1e\n" +
+	"\abaggage\x18\x03 \x01(\tB\x04\xc0\x8b$\x03R\abaggage\"\xd0\x01\n" +
+	"\aOnAbort\x12\x18\n" +
+	"\x04type\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\x04type\x12#\n" +
+	"\n" +
+	"timeout_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x03R\ttimeoutMs\x12.\n" +
+	"\x05retry\x18\x03 \x01(\v2\x12.pytasks.fsm.RetryB\x04\xc0\x8b$\x03R\x05retry\x12\x1a\n" +
+	"\x05where\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x05where\x12:\n" +
+	"\tresources\x18\x05 \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x03R\tresources\"\x88\x01\n" +
 	"\x05Cache\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x02R\x03key\x12\"\n" +
 	"\n" +
@@ -8618,11 +9034,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04rate\x18\x03 \x01(\v2\x11.pytasks.fsm.RateB\x04\xc0\x8b$\x02R\x04rate\"?\n" +
 	"\x04Rate\x12\x1a\n" +
 	"\x05tasks\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\x05tasks\x12\x1b\n" +
-	"\x06per_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x05perMs\"f\n" +
+	"\x06per_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x05perMs\"\xaa\x01\n" +
 	"\tResources\x12!\n" +
 	"\tcpu_milli\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\bcpuMilli\x12\x1c\n" +
 	"\x06memory\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x06memory\x12\x18\n" +
-	"\x04gpus\x18\x03 \x01(\rB\x04\xc0\x8b$\x02R\x04gpus\"2\n" +
+	"\x04gpus\x18\x03 \x01(\rB\x04\xc0\x8b$\x02R\x04gpus\x12&\n" +
+	"\vconcurrency\x18\x04 \x01(\rB\x04\xc0\x8b$\x03R\vconcurrency\x12\x1a\n" +
+	"\x05group\x18\x05 \x01(\tB\x04\xc0\x8b$\x03R\x05group\"2\n" +
 	"\x04Blob\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\"g\n" +
@@ -8642,11 +9060,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bfailures\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\bfailures\"2\n" +
 	"\bNodeBoot\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +
-	"\x04boot\x18\x02 \x01(\x04R\x04boot\"h\n" +
+	"\x04boot\x18\x02 \x01(\x04R\x04boot\"\x82\x01\n" +
 	"\x06Assign\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x122\n" +
-	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\"\xad\x03\n" +
+	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x18\n" +
+	"\x04pack\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x04pack\"\xfd\x03\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -8663,7 +9082,20 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vwants_retry\x18\v \x01(\bB\x04\xc0\x8b$\x02R\n" +
 	"wantsRetry\x12*\n" +
 	"\x0eretry_after_ms\x18\f \x01(\x03B\x04\xc0\x8b$\x02R\fretryAfterMs\x12-\n" +
-	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\"y\n" +
+	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\x12.\n" +
+	"\x05again\x18\x0e \x01(\v2\x12.pytasks.fsm.AgainB\x04\xc0\x8b$\x03R\x05again\x12\x1e\n" +
+	"\aaborted\x18\x0f \x01(\bB\x04\xc0\x8b$\x03R\aaborted\"\xc3\x02\n" +
+	"\x05Again\x12\x1f\n" +
+	"\bdelay_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x03R\adelayMs\x12\x18\n" +
+	"\x04args\x18\x02 \x01(\fB\x04\xc0\x8b$\x03R\x04args\x124\n" +
+	"\targs_blob\x18\x03 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x03R\bargsBlob\x12\x1a\n" +
+	"\x05after\x18\x04 \x03(\tB\x04\xc0\x8b$\x03R\x05after\x12'\n" +
+	"\fset_priority\x18\x05 \x01(\bB\x04\xc0\x8b$\x03R\vsetPriority\x12 \n" +
+	"\bpriority\x18\x06 \x01(\rB\x04\xc0\x8b$\x03R\bpriority\x12!\n" +
+	"\tset_where\x18\a \x01(\bB\x04\xc0\x8b$\x03R\bsetWhere\x12\x1a\n" +
+	"\x05where\x18\b \x01(\tB\x04\xc0\x8b$\x03R\x05where\x12#\n" +
+	"\n" +
+	"timeout_ms\x18\t \x01(\x03B\x04\xc0\x8b$\x03R\ttimeoutMs\"y\n" +
 	"\aFailure\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
@@ -8929,7 +9361,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb1\f\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xf1\r\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -8982,7 +9414,14 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bschedule\x18. \x01(\v2\x19.pytasks.fsm.ScheduleTickR\bschedule\x12(\n" +
 	"\x04step\x18( \x01(\v2\x14.pytasks.fsm.StepRefR\x04step\x12,\n" +
 	"\x05parts\x18) \x01(\v2\x16.pytasks.fsm.StepPartsR\x05parts\x12\x16\n" +
-	"\x06tagged\x18< \x01(\bR\x06tagged\"\x8c\x01\n" +
+	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
+	"\x06parent\x18= \x01(\tR\x06parent\x12(\n" +
+	"\x05trace\x18> \x01(\v2\x12.pytasks.fsm.TraceR\x05trace\x12\x16\n" +
+	"\x06latest\x18? \x01(\bR\x06latest\x12\x14\n" +
+	"\x05after\x18@ \x03(\tR\x05after\x12/\n" +
+	"\bon_abort\x18A \x01(\v2\x14.pytasks.fsm.OnAbortR\aonAbort\x12\x1d\n" +
+	"\n" +
+	"first_args\x18B \x01(\fR\tfirstArgs\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -9025,10 +9464,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05total\x18\x02 \x01(\rR\x05total\x12\x18\n" +
 	"\acreated\x18\x03 \x01(\rR\acreated\x12\x18\n" +
 	"\aearlier\x18\x04 \x01(\fR\aearlier\x12\x16\n" +
-	"\x06failed\x18\x05 \x01(\rR\x06failed\":\n" +
+	"\x06failed\x18\x05 \x01(\rR\x06failed\"N\n" +
 	"\bProgress\x12\x1a\n" +
 	"\bfraction\x18\x01 \x01(\x01R\bfraction\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"l\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"l\n" +
 	"\vExplanation\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06advice\x18\x02 \x01(\tR\x06advice\x12-\n" +
@@ -9209,12 +9649,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bprogress\x18\x06 \x03(\v2\x19.pytasks.fsm.TaskProgressR\bprogress\x12\x17\n" +
 	"\atime_ms\x18\a \x01(\x03R\x06timeMs\x120\n" +
 	"\alending\x18\b \x01(\v2\x16.pytasks.fsm.ResourcesR\alending\x12#\n" +
-	"\rlending_types\x18\t \x03(\tR\flendingTypes\"j\n" +
+	"\rlending_types\x18\t \x03(\tR\flendingTypes\"~\n" +
 	"\fTaskProgress\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
 	"\bfraction\x18\x03 \x01(\x01R\bfraction\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text*p\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\x12\x12\n" +
+	"\x04data\x18\x05 \x01(\fR\x04data*p\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\r\n" +
 	"\tSCHEDULED\x10\x01\x12\v\n" +
@@ -9264,7 +9705,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -9273,242 +9714,253 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Actor)(nil),                     // 4: pytasks.fsm.Actor
 	(*Submit)(nil),                    // 5: pytasks.fsm.Submit
 	(*NewTask)(nil),                   // 6: pytasks.fsm.NewTask
-	(*Cache)(nil),                     // 7: pytasks.fsm.Cache
-	(*StepCache)(nil),                 // 8: pytasks.fsm.StepCache
-	(*Moment)(nil),                    // 9: pytasks.fsm.Moment
-	(*Limit)(nil),                     // 10: pytasks.fsm.Limit
-	(*Rate)(nil),                      // 11: pytasks.fsm.Rate
-	(*Resources)(nil),                 // 12: pytasks.fsm.Resources
-	(*Blob)(nil),                      // 13: pytasks.fsm.Blob
-	(*File)(nil),                      // 14: pytasks.fsm.File
-	(*Retry)(nil),                     // 15: pytasks.fsm.Retry
-	(*RetryOn)(nil),                   // 16: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),                  // 17: pytasks.fsm.NodeBoot
-	(*Assign)(nil),                    // 18: pytasks.fsm.Assign
-	(*Finish)(nil),                    // 19: pytasks.fsm.Finish
-	(*Failure)(nil),                   // 20: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 21: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 22: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 23: pytasks.fsm.TaskDelete
-	(*Tick)(nil),                      // 24: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 25: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 26: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 27: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 28: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 29: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 30: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 31: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 32: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 33: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 34: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 35: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 36: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 37: pytasks.fsm.UserRemove
-	(*SigningKeysPut)(nil),            // 38: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 39: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 40: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 41: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 42: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 43: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 44: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 45: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 46: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 47: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 48: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 49: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 50: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 51: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 52: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 53: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 54: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 55: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 56: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 57: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 58: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 59: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 60: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 61: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 62: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 63: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 64: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 65: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 66: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 67: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 68: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 69: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 70: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 71: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 72: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 73: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 74: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 75: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 76: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 77: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 78: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 79: pytasks.fsm.Node
-	(*Drain)(nil),                     // 80: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 81: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 82: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 83: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 84: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 85: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 86: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 87: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 88: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 89: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 90: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 91: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 92: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 93: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 94: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 95: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 96: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 97: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),              // 98: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 99: google.protobuf.FieldOptions
+	(*Trace)(nil),                     // 7: pytasks.fsm.Trace
+	(*OnAbort)(nil),                   // 8: pytasks.fsm.OnAbort
+	(*Cache)(nil),                     // 9: pytasks.fsm.Cache
+	(*StepCache)(nil),                 // 10: pytasks.fsm.StepCache
+	(*Moment)(nil),                    // 11: pytasks.fsm.Moment
+	(*Limit)(nil),                     // 12: pytasks.fsm.Limit
+	(*Rate)(nil),                      // 13: pytasks.fsm.Rate
+	(*Resources)(nil),                 // 14: pytasks.fsm.Resources
+	(*Blob)(nil),                      // 15: pytasks.fsm.Blob
+	(*File)(nil),                      // 16: pytasks.fsm.File
+	(*Retry)(nil),                     // 17: pytasks.fsm.Retry
+	(*RetryOn)(nil),                   // 18: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),                  // 19: pytasks.fsm.NodeBoot
+	(*Assign)(nil),                    // 20: pytasks.fsm.Assign
+	(*Finish)(nil),                    // 21: pytasks.fsm.Finish
+	(*Again)(nil),                     // 22: pytasks.fsm.Again
+	(*Failure)(nil),                   // 23: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 24: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 25: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 26: pytasks.fsm.TaskDelete
+	(*Tick)(nil),                      // 27: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 28: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 29: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 30: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 31: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 32: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 33: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 34: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 35: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 36: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 37: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 38: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 39: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 40: pytasks.fsm.UserRemove
+	(*SigningKeysPut)(nil),            // 41: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 42: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 43: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 44: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 45: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 46: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 47: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 48: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 49: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 50: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 51: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 52: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 53: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 54: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 55: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 56: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 57: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 58: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 59: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 60: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 61: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 62: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 63: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 64: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 65: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 66: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 67: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 68: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 69: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 70: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 71: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 72: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 73: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 74: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 75: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 76: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 77: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 78: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 79: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 80: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 81: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 82: pytasks.fsm.Node
+	(*Drain)(nil),                     // 83: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 84: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 85: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 86: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 87: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 88: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 89: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 90: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 91: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 92: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 93: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 94: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 95: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 96: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 97: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 98: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 99: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 100: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),              // 101: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 102: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	5,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
-	18,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	19,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	21,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	22,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	24,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	25,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	26,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	29,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	30,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	32,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	33,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	34,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	35,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	36,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	37,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	38,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	39,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	31,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	55,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	40,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	41,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	42,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	48,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	56,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	58,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	60,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	61,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	62,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	50,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	51,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	52,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	53,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	54,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	23,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	43,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	44,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	45,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	64,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	20,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
+	21,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	24,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	25,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	27,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	28,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	29,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	32,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	33,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	35,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	36,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	37,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	38,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	39,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	40,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	41,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	42,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	34,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	58,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	43,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	44,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	45,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	51,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	59,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	61,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	63,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	64,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	65,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	53,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	54,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	55,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	56,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	57,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	26,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	46,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	47,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	48,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	67,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
 	4,   // 40: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
 	6,   // 41: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	15,  // 42: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	17,  // 43: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	13,  // 44: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	12,  // 45: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	14,  // 46: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	10,  // 47: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	9,   // 48: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	9,   // 49: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	7,   // 50: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	7,   // 51: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	11,  // 52: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	13,  // 53: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	16,  // 54: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	17,  // 55: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 56: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	13,  // 57: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	14,  // 58: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	28,  // 59: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	27,  // 60: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	12,  // 61: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	17,  // 62: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	17,  // 63: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	17,  // 64: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	28,  // 65: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	17,  // 66: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	88,  // 67: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	89,  // 68: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	46,  // 69: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	47,  // 70: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	13,  // 71: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	49,  // 72: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 73: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	56,  // 74: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	11,  // 75: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	57,  // 76: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	72,  // 77: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 78: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	59,  // 79: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	17,  // 80: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	7,   // 81: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	17,  // 82: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	13,  // 83: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	14,  // 84: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	7,   // 85: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	20,  // 86: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	63,  // 87: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	8,   // 88: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 89: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 90: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 91: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	65,  // 92: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 93: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	15,  // 94: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	17,  // 95: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 96: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	78,  // 97: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	75,  // 98: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	13,  // 99: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	13,  // 100: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	12,  // 101: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	14,  // 102: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	14,  // 103: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	10,  // 104: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	9,   // 105: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	9,   // 106: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	69,  // 107: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	76,  // 108: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	70,  // 109: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	73,  // 110: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	74,  // 111: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 112: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	72,  // 113: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 114: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	8,   // 115: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	77,  // 116: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	80,  // 117: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	28,  // 118: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	28,  // 119: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	27,  // 120: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	12,  // 121: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	83,  // 122: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	82,  // 123: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	49,  // 124: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	85,  // 125: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	88,  // 126: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	46,  // 127: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	11,  // 128: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	94,  // 129: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 130: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	68,  // 131: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	17,  // 132: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	98,  // 133: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	12,  // 134: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	99,  // 135: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	136, // [136:136] is the sub-list for method output_type
-	136, // [136:136] is the sub-list for method input_type
-	136, // [136:136] is the sub-list for extension type_name
-	135, // [135:136] is the sub-list for extension extendee
-	0,   // [0:135] is the sub-list for field type_name
+	17,  // 42: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	19,  // 43: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 44: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	14,  // 45: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	16,  // 46: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	12,  // 47: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	11,  // 48: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	11,  // 49: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	9,   // 50: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	7,   // 51: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	8,   // 52: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	17,  // 53: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	14,  // 54: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	9,   // 55: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	13,  // 56: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	15,  // 57: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	18,  // 58: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	19,  // 59: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	23,  // 60: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	15,  // 61: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	16,  // 62: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	22,  // 63: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	15,  // 64: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	31,  // 65: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	30,  // 66: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 67: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	19,  // 68: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 69: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 70: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	31,  // 71: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	19,  // 72: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	91,  // 73: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	92,  // 74: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	49,  // 75: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	50,  // 76: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	15,  // 77: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	52,  // 78: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	6,   // 79: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	59,  // 80: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	13,  // 81: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	60,  // 82: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	75,  // 83: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	6,   // 84: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	62,  // 85: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	19,  // 86: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	9,   // 87: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	19,  // 88: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 89: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 90: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	9,   // 91: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	23,  // 92: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	66,  // 93: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	10,  // 94: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 95: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 96: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 97: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	68,  // 98: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 99: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	17,  // 100: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	19,  // 101: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	23,  // 102: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	81,  // 103: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	78,  // 104: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	15,  // 105: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 106: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	14,  // 107: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	16,  // 108: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	16,  // 109: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	12,  // 110: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	11,  // 111: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	11,  // 112: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	72,  // 113: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	79,  // 114: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	73,  // 115: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	76,  // 116: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	77,  // 117: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	7,   // 118: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	8,   // 119: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	9,   // 120: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	75,  // 121: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 122: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	10,  // 123: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	80,  // 124: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	83,  // 125: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	31,  // 126: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	31,  // 127: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	30,  // 128: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 129: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	86,  // 130: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	85,  // 131: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	52,  // 132: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	88,  // 133: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	91,  // 134: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	49,  // 135: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	13,  // 136: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	97,  // 137: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 138: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	71,  // 139: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	19,  // 140: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	101, // 141: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	14,  // 142: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	102, // 143: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	144, // [144:144] is the sub-list for method output_type
+	144, // [144:144] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	143, // [143:144] is the sub-list for extension extendee
+	0,   // [0:143] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -9563,7 +10015,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   97,
+			NumMessages:   100,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -33,6 +33,10 @@ type unfinishedTask struct {
 	prev, next *unfinishedTask // in the list of its node's tasks
 }
 
+func (l *unfinishedTask) work() Work {
+	return Work{l.Line.Type, l.Line.Queue.Needs, l.Line.Queue.Group}
+}
+
 // nodeTasks are the unfinished tasks that are assigned to one node.
 type nodeTasks struct {
 	first *unfinishedTask
@@ -46,7 +50,7 @@ func (g *nodeTasks) add(l *unfinishedTask) {
 	}
 	g.first = l
 	g.count++
-	g.load[Work{l.Line.Type, l.Line.Queue.Needs}]++
+	g.load[l.work()]++
 }
 
 func (g *nodeTasks) remove(l *unfinishedTask) {
@@ -60,7 +64,7 @@ func (g *nodeTasks) remove(l *unfinishedTask) {
 	}
 	l.prev, l.next = nil, nil
 	g.count--
-	work := Work{l.Line.Type, l.Line.Queue.Needs}
+	work := l.work()
 	if g.load[work]--; g.load[work] == 0 {
 		delete(g.load, work)
 	}
@@ -123,8 +127,7 @@ func dueBefore(a, b *unfinishedTask) bool {
 }
 
 // set updates the index after a change of task t. It reports whether the store has a record of t as
-// an unfinished task. It reads the type, the priority and what the task needs only for a new task,
-// because no command changes them.
+// an unfinished task. The line of a task changes only with an Again, or if it follows the latest release.
 func (x *index) set(t *Task) (inStore bool) {
 	key := Key(t.Key)
 	l := x.tasks[key]
@@ -151,12 +154,14 @@ func (x *index) set(t *Task) (inStore bool) {
 	}
 	if l == nil {
 		l = &unfinishedTask{Task: ready.Task{Key: key}}
-		x.ready.Add(&l.Task, &ready.Kind{
-			Type: t.Type, Release: t.Release, Where: t.Where, Needs: t.Resources.Needs(),
-			Priority: uint8(min(t.Priority, MaxPriority)), Owner: t.Owner, LimitKey: t.Limit.GetKey(),
-			Limit: ready.Limit{Running: t.Limit.GetRunning(), Rate: t.Limit.GetRate().plain()},
-		})
+		kind := t.kind()
+		x.ready.Add(&l.Task, &kind)
 		x.tasks[key] = l
+	} else if t.Latest || t.Status == Status_RETRY {
+		if kind := t.kind(); !l.InLineOf(&kind) {
+			x.ready.Remove(&l.Task)
+			x.ready.Add(&l.Task, &kind)
+		}
 	}
 	l.status, l.dueMs, l.attempt, l.bytes = t.Status, t.dueAt(), t.Attempt, len(t.Args)+len(t.Log)
 	l.nodeBoot, l.endsMs, l.isStep = t.NodeBoot, t.EndsAt(), t.Step != nil && t.Step.Part == 0
@@ -170,6 +175,15 @@ func (x *index) set(t *Task) (inStore bool) {
 	}
 	x.cacheRecord(l, t)
 	return inStore
+}
+
+func (t *Task) kind() ready.Kind {
+	return ready.Kind{
+		Type: t.Type, Release: t.Release, Where: t.Where,
+		Needs: t.Resources.Needs(), Group: t.Resources.GroupFor(t.Type, t.Release),
+		Priority: uint8(min(t.Priority, MaxPriority)), Owner: t.Owner, LimitKey: t.Limit.GetKey(),
+		Limit: ready.Limit{Running: t.Limit.GetRunning(), Rate: t.Limit.GetRate().plain()},
+	}
 }
 
 const (

@@ -37,7 +37,9 @@ func (r *Resources) clone() *Resources {
 	if r == nil {
 		return nil
 	}
-	return &Resources{CpuMilli: r.CpuMilli, Memory: r.Memory, Gpus: r.Gpus}
+	return &Resources{
+		CpuMilli: r.CpuMilli, Memory: r.Memory, Gpus: r.Gpus, Concurrency: r.Concurrency, Group: strings.Clone(r.Group),
+	}
 }
 
 // Is reports whether b and other are the same run of the same node's process. It is false if either

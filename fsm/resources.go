@@ -15,6 +15,8 @@ const (
 	MaxCPU    = 1_000_000 * 1000 // in thousandths of a CPU
 	MaxMemory = 1 << 50          // in bytes
 	MaxGPUs   = 1000
+	// MaxConcurrency limits Resources.Concurrency.
+	MaxConcurrency = 10_000
 )
 
 // UnknownMemory stands for the memory of a node that does not report it. It is more than any task
@@ -36,7 +38,20 @@ func (r *Resources) Needs() Amounts {
 
 // valid reports whether a task may ask for these resources.
 func (r *Resources) valid() bool {
-	return r.GetCpuMilli() <= MaxCPU && r.GetMemory() >= 0 && r.GetMemory() <= MaxMemory && r.GetGpus() <= MaxGPUs
+	return r.GetCpuMilli() <= MaxCPU && r.GetMemory() >= 0 && r.GetMemory() <= MaxMemory && r.GetGpus() <= MaxGPUs &&
+		r.GetConcurrency() <= MaxConcurrency && len(r.GetGroup()) <= maxNameLen
+}
+
+// Group identifies attempts that share their resources: up to Size of them, if they run on the same node and
+// need the same Amounts. It is zero for a task that shares nothing.
+type Group = ready.Group
+
+// GroupFor returns the Group of a task with these resources.
+func (r *Resources) GroupFor(taskType, release string) Group {
+	if r.GetConcurrency() < 2 {
+		return Group{}
+	}
+	return Group{Pack: PackKey(taskType, release), Key: r.Group, Size: int(r.Concurrency)}
 }
 
 // Capacity returns what a node has for tasks. A node of an older release reports only its slots,
@@ -57,15 +72,27 @@ func (n *Node) Capacity() Amounts {
 type Work struct {
 	Type  string
 	Needs Amounts // of each task
+	Group Group   // with whom they share that
 }
 
 // Load is how many unfinished tasks of each kind a node has.
 type Load map[Work]int
 
-// Used returns what all the tasks together need.
+// Used returns what all the tasks together need. The tasks of a Group count once for each Size of them.
 func (l Load) Used() (used Amounts) {
+	var groups Load
 	for w, n := range l {
-		used = used.Plus(w.Needs.Times(n))
+		if w.Group.Size == 0 {
+			used = used.Plus(w.Needs.Times(n))
+			continue
+		}
+		if groups == nil {
+			groups = Load{}
+		}
+		groups[Work{Needs: w.Needs, Group: w.Group}] += n
+	}
+	for w, n := range groups {
+		used = used.Plus(w.Needs.Times((n + w.Group.Size - 1) / w.Group.Size))
 	}
 	return used
 }

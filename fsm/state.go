@@ -138,6 +138,7 @@ func Open(cfg Config) (*State, error) {
 	}
 	s.audit.record = new(Audit)
 	s.waiters.byKey, s.waiters.all = map[Key][]*FinishWatch{}, map[*FinishWatch]struct{}{}
+	s.waiters.byID = map[string][]*FinishWatch{}
 	reason, err := s.mark.check()
 	if err != nil {
 		return nil, err

@@ -86,12 +86,11 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Owner: owner, Where: strings.Clone(n.Where), Resources: n.Resources.clone(), Files: cloneFiles(n.Files),
 		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
 		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
+		Parent: strings.Clone(n.Parent), Trace: n.Trace.clone(), Latest: n.Latest, After: cloneStrings(n.After),
+		OnAbort: n.OnAbort.clone(), Tags: cloneStrings(n.Tags),
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()
-	}
-	for _, tag := range n.Tags {
-		t.Tags = append(t.Tags, strings.Clone(tag))
 	}
 	if n.EtaMs == 0 && n.DelayMs > 0 {
 		t.DueMs = a.clock() + n.DelayMs
@@ -103,6 +102,23 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		a.assignAtOnce(t, ty, n.NodeBoot)
 	}
 	return t
+}
+
+// MaxTrace limits the texts of a Trace together, in bytes.
+const MaxTrace = 10 << 10
+
+func (t *Trace) size() int {
+	return len(t.GetTraceparent()) + len(t.GetTracestate()) + len(t.GetBaggage())
+}
+
+func (t *Trace) clone() *Trace {
+	if t == nil {
+		return nil
+	}
+	return &Trace{
+		Traceparent: strings.Clone(t.Traceparent), Tracestate: strings.Clone(t.Tracestate),
+		Baggage: strings.Clone(t.Baggage),
+	}
 }
 
 // clone returns a copy of t to change. Both share their slices, so a change must replace a slice,
@@ -119,6 +135,7 @@ func (t *Task) clone() *Task {
 		OwnerEpoch: t.OwnerEpoch, Resources: t.Resources, Files: t.Files, ResultFiles: t.ResultFiles,
 		Expires: t.Expires, Deadline: t.Deadline, Tagged: t.Tagged,
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
+		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
 	}
 }
 

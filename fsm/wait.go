@@ -10,16 +10,26 @@ import (
 type finishWaiters struct {
 	mu    sync.Mutex
 	byKey map[Key][]*FinishWatch    // guarded by mu
+	byID  map[string][]*FinishWatch // guarded by mu
 	all   map[*FinishWatch]struct{} // guarded by mu; those that watch at least one task
 }
 
 // notify tells the watches of a task that it is finished.
-func (h *finishWaiters) notify(k Key) {
+func (h *finishWaiters) notify(t *Task) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if len(h.byID) > 0 {
+		id := t.ID()
+		for _, w := range h.byID[id] {
+			w.changedIDs = append(w.changedIDs, id)
+			w.wake()
+		}
+		delete(h.byID, id)
+	}
 	if len(h.byKey) == 0 {
 		return
 	}
+	k := Key(t.Key)
 	for _, w := range h.byKey[k] {
 		w.changed = append(w.changed, k)
 		w.wake()
@@ -32,7 +42,7 @@ func (h *finishWaiters) notifyAll() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for w := range h.all {
-		w.changed = slices.Clone(w.keys)
+		w.changed, w.changedIDs = slices.Clone(w.keys), slices.Clone(w.ids)
 		w.wake()
 	}
 }
@@ -44,6 +54,8 @@ type FinishWatch struct {
 	ready   chan struct{} // capacity 1
 	keys    []Key         // guarded by waiters.mu
 	changed []Key         // guarded by waiters.mu
+
+	ids, changedIDs []string // the same for AddID
 }
 
 // WatchFinished returns a watch without tasks. The caller must close it.
@@ -65,7 +77,30 @@ func (w *FinishWatch) Add(k Key) {
 	h.all[w] = struct{}{}
 }
 
-// Ready returns a channel that receives a value when Changed has something new.
+// AddID is Add for a task whose key is not known, because it may not exist yet. ChangedIDs reports the
+// next task with this id that finishes, whoever owns it. To wait for another one, add the id again.
+func (w *FinishWatch) AddID(id string) {
+	h := w.waiters
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if slices.Contains(h.byID[id], w) {
+		return
+	}
+	w.ids = append(w.ids, id)
+	h.byID[id] = append(h.byID[id], w)
+	h.all[w] = struct{}{}
+}
+
+// ChangedIDs is Changed for the tasks of AddID.
+func (w *FinishWatch) ChangedIDs() []string {
+	w.waiters.mu.Lock()
+	defer w.waiters.mu.Unlock()
+	ids := w.changedIDs
+	w.changedIDs = nil
+	return ids
+}
+
+// Ready returns a channel that receives a value when Changed or ChangedIDs has something new.
 func (w *FinishWatch) Ready() <-chan struct{} { return w.ready }
 
 // Changed returns the tasks that have finished since the last call. After the node has loaded a
@@ -84,14 +119,19 @@ func (w *FinishWatch) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.all, w)
-	for _, k := range w.keys {
-		watches, ok := h.byKey[k]
+	removeWatch(h.byKey, w.keys, w)
+	removeWatch(h.byID, w.ids, w)
+}
+
+func removeWatch[K comparable](byTask map[K][]*FinishWatch, tasks []K, w *FinishWatch) {
+	for _, k := range tasks {
+		watches, ok := byTask[k]
 		if !ok {
 			continue
 		}
 		watches = slices.DeleteFunc(watches, func(other *FinishWatch) bool { return other == w })
-		if h.byKey[k] = watches; len(watches) == 0 {
-			delete(h.byKey, k)
+		if byTask[k] = watches; len(watches) == 0 {
+			delete(byTask, k)
 		}
 	}
 }

@@ -37,6 +37,7 @@ type lineKey struct {
 	taskType *Type
 	where    string
 	needs    Amounts
+	group    Group
 	priority uint8
 	owner    string
 }
@@ -47,12 +48,12 @@ func (x *Queue) lineFor(t *Kind) *Line {
 		return x.newestLine
 	}
 	ty := x.Intern(t.Type, t.Release)
-	key := lineKey{ty, t.Where, t.Needs, t.Priority, t.Owner}
+	key := lineKey{ty, t.Where, t.Needs, t.Group, t.Priority, t.Owner}
 	if line := x.lines[key]; line != nil {
 		x.newestLine = line
 		return line
 	}
-	needs := QueueKey{ty.pack.key, key.where, key.needs}
+	needs := QueueKey{ty.pack.key, key.where, key.needs, key.group}
 	q := x.queues[needs]
 	if q == nil {
 		q = &taskQueue{pack: ty.pack}
@@ -75,7 +76,8 @@ func (x *Queue) lineFor(t *Kind) *Line {
 func (line *Line) has(t *Kind) bool {
 	return line != nil && line.count > 0 &&
 		line.Type == t.Type && line.key.taskType.Release == t.Release && line.Owner == t.Owner &&
-		line.Priority == t.Priority && line.Queue.Where == t.Where && line.Queue.Needs == t.Needs
+		line.Priority == t.Priority && line.Queue.Where == t.Where && line.Queue.Needs == t.Needs &&
+		line.Queue.Group == t.Group
 }
 
 // countTask adds an unfinished task if by is 1, and removes it if by is -1.

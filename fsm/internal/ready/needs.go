@@ -32,15 +32,24 @@ func (a Amounts) FitsIn(room Amounts) bool {
 		(a.GPUs == 0 || a.GPUs <= room.GPUs)
 }
 
+// Group identifies attempts that share their resources if they run on the same node and need the same
+// amounts. It is zero for a task that shares nothing.
+type Group struct {
+	Pack string // PackKey
+	Key  string // whatever else must be equal
+	Size int    // how many attempts share the amounts, at least 2
+}
+
 // QueueKey is what a task needs of its node. Tasks with the same needs wait in the same queue.
 type QueueKey struct {
 	Pack  string  // PackKey
 	Where string  // labels, see fsm.FormatWhere
 	Needs Amounts // resources
+	Group Group   // with whom it shares them
 }
 
 // isPlain reports whether tasks in the queue need no more than their pack and one CPU.
-func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == OneCPU }
+func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == OneCPU && k.Group.Size == 0 }
 
 // taskQueue is the queue of tasks with the same needs. It consists of lines.
 type taskQueue struct {

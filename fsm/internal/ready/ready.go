@@ -73,11 +73,12 @@ const (
 	Running
 )
 
-// Kind is what never changes about a task.
+// Kind decides in which line a task waits. To change it, remove the task and add it again.
 type Kind struct {
 	Type, Release string
 	Where         string // see QueueKey
 	Needs         Amounts
+	Group         Group
 	Priority      uint8
 	Owner         string
 	LimitKey      string // "" if it has none
@@ -94,6 +95,9 @@ func (x *Queue) Add(l *Task, k *Kind) {
 		l.keyed.key.limit = k.Limit
 	}
 }
+
+// InLineOf reports whether a task is in the line for tasks of a kind.
+func (l *Task) InLineOf(k *Kind) bool { return l.Line.has(k) }
 
 // Set changes the state of a task, its order and its size in bytes.
 func (x *Queue) Set(l *Task, state State, order uint64, bytes int64) {
