@@ -44,6 +44,16 @@ type Request struct {
 	Step      bool  // other tasks may get the result
 	RunsCode  bool  // the caller may send code in Args; see taskpacks.Spec.RunsCode
 	MaxResult int64 // the largest result, in bytes; 0 if it is not known
+
+	Parent      string // the id of the task that submitted this one, or ""
+	Traceparent string // the W3C trace context of the task, or ""
+
+	// Concurrency is how many calls with the same value may share a process. 0 and 1 mean that the
+	// call has its process to itself.
+	Concurrency int
+	// StartEnv are environment variables, "KEY=value", that the worker has from its start. Only
+	// calls with the same ones get that worker.
+	StartEnv []string
 }
 
 // frame encodes the request. dir is the call's working directory, and tmp its folder for temporary
@@ -62,6 +72,12 @@ func (r *Request) frame(dir, tmp string, files []string) []byte {
 	b = appendString(append(b, `,"task":`...), r.Task)
 	b = appendString(append(b, `,"dir":`...), dir)
 	b = appendString(append(b, `,"tmp":`...), tmp)
+	if r.Parent != "" {
+		b = appendString(append(b, `,"parent":`...), r.Parent)
+	}
+	if r.Traceparent != "" {
+		b = appendString(append(b, `,"traceparent":`...), r.Traceparent)
+	}
 	if r.Tags {
 		b = append(b, `,"tags":true`...)
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -71,9 +72,9 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	p.addBusy(1)
 	defer p.addBusy(-1)
 
-	resources := resourcesOf(ctx)
+	kind := kindOf(ctx, owner, &req)
 	for {
-		w, err := p.get(ctx, log, resources, owner)
+		w, err := p.get(ctx, log, kind)
 		if err != nil {
 			return nil, err
 		}
@@ -89,13 +90,42 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	}
 }
 
+// kind is what a worker was started for. It runs only calls of the same kind.
+type kind struct {
+	resources
+	owner       string // see Pool.CallFor
+	startEnv    string // Request.StartEnv, each followed by a zero byte
+	concurrency int    // 0 if it runs one call at a time
+}
+
+func kindOf(ctx context.Context, owner string, req *Request) kind {
+	k := kind{resources: resourcesOf(ctx), owner: owner}
+	if len(req.StartEnv) > 0 {
+		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"
+	}
+	return k
+}
+
+// env returns the variables that a worker of this kind has from its start.
+func (k kind) env() []string {
+	return strings.FieldsFunc(k.startEnv, func(r rune) bool { return r == 0 })
+}
+
+// replaces reports whether k has the same variables as old, but with other values.
+func (k kind) replaces(old kind) bool {
+	return k.startEnv != old.startEnv && k.owner == old.owner && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
+		name, _, _ := strings.Cut(a, "=")
+		return strings.HasPrefix(b, name+"=")
+	})
+}
+
 // get returns an idle worker, or else a new one.
-func (p *Pool) get(ctx context.Context, log io.Writer, r resources, owner string) (*worker, error) {
-	w, err := p.take(r, owner)
+func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) {
+	w, err := p.take(k)
 	if err != nil {
 		return nil, err
 	}
-	p.host.freeGPUs(r)
+	p.host.freeGPUs(k.resources)
 	if w != nil {
 		return w, nil
 	}
@@ -104,13 +134,10 @@ func (p *Pool) get(ctx context.Context, log io.Writer, r resources, owner string
 		return nil, err
 	}
 	defer turn.end()
-	if w, err := p.take(r, owner); w != nil || err != nil { // another call may have finished in the meantime
+	if w, err := p.take(k); w != nil || err != nil { // another call may have finished in the meantime
 		return w, err
 	}
-	if w, err = p.newWorker(ctx, log, turn); err == nil {
-		w.owner = owner
-	}
-	return w, err
+	return p.newWorker(ctx, log, turn, k)
 }
 
 // Close ends each worker as soon as its call has finished, and does not wait for that. Later calls
@@ -130,8 +157,8 @@ func (p *Pool) Close() error {
 	return nil
 }
 
-// take returns the idle worker with these resources and this owner that was used last, or nil if there is none.
-func (p *Pool) take(r resources, owner string) (*worker, error) {
+// take returns the idle worker of this kind that was used last, or nil if there is none.
+func (p *Pool) take(k kind) (*worker, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -140,7 +167,10 @@ func (p *Pool) take(r resources, owner string) (*worker, error) {
 	version := p.host.cfg.Sandbox.Version()
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.resources != r || w.owner != owner {
+		if w.kind != k {
+			if k.replaces(w.kind) {
+				p.removeIdle(n)
+			}
 			continue
 		}
 		p.idle = slices.Delete(p.idle, n, n+1)

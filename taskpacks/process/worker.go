@@ -46,11 +46,10 @@ type worker struct {
 	stack    *stackPipes
 	log      *logPipe
 
-	base      string       // contains all of its folders
-	user      sandbox.User // owns them
-	version   uint64       // of the sandbox in which it was started
-	resources              // what its calls may use
-	owner     string       // see Pool.CallFor
+	base    string       // contains all of its folders
+	user    sandbox.User // owns them
+	version uint64       // of the sandbox in which it was started
+	kind                 // of its calls
 
 	reusable bool       // it can run another call
 	spent    bool       // it has reported that a call changed it for good
@@ -70,13 +69,15 @@ type worker struct {
 
 // newWorker starts a worker and waits until it is ready. Its output goes to log. It ends the turn
 // early if the worker is slow.
-func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn) (*worker, error) {
+func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
 	program := p.program
-	program.resources = resourcesOf(ctx)
+	program.resources = k.resources
+	program.Env = slices.Concat(k.env(), program.Env) // the runner's own variables, such as PATH, count more
 	w, err := p.host.startWorker(program, log)
 	if err != nil {
 		return nil, err
 	}
+	w.kind = k
 	startCtx, cancel := context.WithTimeoutCause(ctx, p.host.cfg.Start, errNotReady)
 	defer cancel()
 	p.host.wg.Go(func() { turn.holdWhileBusy(startCtx, w.pid) })
@@ -124,7 +125,7 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 	}
 	inputs := h.newInputs(base, &program)
 	w := &worker{
-		base: base, user: program.User, version: h.cfg.Sandbox.Version(), resources: program.resources, forks: h.lastPID(),
+		base: base, user: program.User, version: h.cfg.Sandbox.Version(), forks: h.lastPID(),
 		inputs: inputs, retired: make(chan struct{}), cleanedUp: make(chan struct{}),
 	}
 	var pipes pipeSet

@@ -38,7 +38,8 @@ class Channel:
         return data[4:]
 
     def write(self, text):
-        write_all(self.fds[-1], len(text).to_bytes(4, "big") + text.encode("ascii"))
+        data = text.encode()
+        write_all(self.fds[-1], len(data).to_bytes(4, "big") + data)
 
 
 def move_away(fd):

@@ -7,7 +7,7 @@ import sys
 import threading
 import types
 
-from pytasks import Call, TaskStopped, _logs, _runtime
+from pytasks import Call, TaskStopped, _hooks, _logs, _runtime
 from pytasks._json import JSONError
 from pytasks._project import is_exact_folder
 from pytasks._values import SIMPLIFIERS, decode_request, to_json
@@ -18,6 +18,8 @@ from .pack import Task
 from .params import call_task, is_exact
 from .process import ProcessState
 from .results import Results
+
+MAX_PROGRESS_DATA = 64 << 10  # in bytes of JSON
 
 call_of_context = contextvars.ContextVar("pytasks_call")  # the call that started the running coroutine or asyncio task
 
@@ -95,9 +97,12 @@ class Worker(_runtime.Runtime):
             return True
         return bool(self.muted_threads) and threading.current_thread() in self.muted_threads
 
-    def progress(self, fraction, text):
+    def progress(self, fraction, text, data=None):
+        size = 0 if data is None else len(to_json(data))
+        if size > MAX_PROGRESS_DATA:
+            raise ValueError("the data of the progress has %d bytes as JSON; the limit is %d" % (size, MAX_PROGRESS_DATA))
         if not self.forked:
-            self.send(to_json({"progress": [fraction, text]}))
+            self.send(to_json({"progress": [fraction, text, data] if size else [fraction, text]}))
 
     def send_item(self, item):
         """Sends a value that the running generator has yielded. The node keeps the items, so that
@@ -159,10 +164,11 @@ class Worker(_runtime.Runtime):
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
+            self.importing = False
+            _hooks.worker_started()
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
             return 1
-        self.importing = False
         _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
         self.channel.write('{"ready":true}')
@@ -170,6 +176,7 @@ class Worker(_runtime.Runtime):
             frame = self.next_request()
             if frame is None:
                 process.wait_for_threads()
+                _hooks.worker_stopping()
                 self.close_loop()
                 return 0
             try:
@@ -206,7 +213,7 @@ class Worker(_runtime.Runtime):
         return self.channel.read()
 
     def find_task(self, request):
-        if request.get("runs_code"):
+        if request.get("runs_code") and not is_adapter(self.pack.tasks.get(request["task"])):
             from .calls import CallTask
 
             return CallTask(self)
@@ -221,7 +228,10 @@ class Worker(_runtime.Runtime):
             return self.error_frame(PackError("the pack on this node has no task %s" % request["task"]))
         self.stop_pending, self.waits = False, 0
         self.folder = request["dir"]
-        self.call = Call(request["id"], request["attempt"], request["node"])
+        self.call = Call(
+            request["id"], request["attempt"], request["node"], request.get("parent", ""),
+            request.get("traceparent", ""), request["task"],
+        )
         call_of_context.set(self.call)
         self.results = Results(request, is_exact(task), self.process.written.returned)
         try:
@@ -230,23 +240,29 @@ class Worker(_runtime.Runtime):
                 try:
                     values = request["args"] or {}
                     self.pack.prepare(values.pop("$settings", None), task)
-                    result = call_task(task, values, has_tags and request.get("tags"), self.results)
-                    if isinstance(result, types.GeneratorType):
-                        self.send_items(result)
-                        return '{"yielded":true}'
-                    if isinstance(result, types.AsyncGeneratorType):
-                        self.run_coroutine(self.send_async_items(result))
-                        return '{"yielded":true}'
-                    if isinstance(result, types.CoroutineType):
-                        result = self.run_coroutine(result)
+                    with _hooks.around(self.call):
+                        if is_adapter(task):
+                            result = task.run_raw(values)
+                        else:
+                            result = call_task(task, values, has_tags and request.get("tags"), self.results)
+                        if isinstance(result, types.GeneratorType):
+                            self.send_items(result)
+                            return '{"yielded":true}'
+                        if isinstance(result, types.AsyncGeneratorType):
+                            self.run_coroutine(self.send_async_items(result))
+                            return '{"yielded":true}'
+                        if isinstance(result, types.CoroutineType):
+                            result = self.run_coroutine(result)
                 finally:
                     _runtime.end_call()
             finally:
                 self.running = False
                 _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
+            if is_adapter(task):
+                return '{"result":%s}' % result
             return '{"result":%s}' % ("null" if task.ignore_result else self.encode_result(result))
         except BaseException as err:
-            return self.error_frame(err, task.is_permanent(err))
+            return self.error_frame(err, not is_adapter(task) and task.is_permanent(err))
         finally:
             self.results.arguments = None  # the next call can reuse a mapping only if nothing refers to it
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
@@ -311,6 +327,10 @@ class Worker(_runtime.Runtime):
             await loop.shutdown_asyncgens()
 
         loop.run_until_complete(end())
+
+
+def is_adapter(task):
+    return getattr(task, "is_adapter", False)
 
 
 class Waiting:

@@ -9,10 +9,11 @@ import time
 class Call:
     """The running call of a task."""
 
-    __slots__ = ("id", "attempt", "node")
+    __slots__ = ("id", "attempt", "node", "parent", "traceparent", "type")
 
-    def __init__(self, id: str, attempt: int, node: str):
+    def __init__(self, id: str, attempt: int, node: str, parent: str = "", traceparent: str = "", type: str = ""):
         self.id, self.attempt, self.node = id, attempt, node
+        self.parent, self.traceparent, self.type = parent, traceparent, type
 
     def __repr__(self):
         return "Call(id=%r, attempt=%r, node=%r)" % (self.id, self.attempt, self.node)
@@ -35,8 +36,8 @@ class Runtime:
         except (OSError, TypeError, ValueError):
             pass  # there is no file, as in a notebook
 
-    def progress(self, fraction, text):
-        """Reports the progress of the running task."""
+    def progress(self, fraction, text, data=None):
+        """Reports the progress of the running task. data is any JSON value of up to 64 KiB."""
 
     def current(self):
         """Returns the running Call, or None."""
@@ -91,8 +92,9 @@ def progress(fraction: float, text: str = "") -> None:
 
 
 def current() -> Call:
-    """Returns the running call: the task's id, the attempt (1 is the first) and the node. Outside a
-    task, id and node are ""."""
+    """Returns the running call: the task's id and type, the attempt (1 is the first), the node, the id of the
+    parent that has submitted the task, and its W3C traceparent. Texts that do not apply are "", as all are
+    outside a task."""
     return runtime.current() or Call("", 1, "")
 
 
