@@ -129,16 +129,36 @@ func appendString(b []byte, s string) []byte {
 
 // answer is a frame from a worker.
 type answer struct {
-	Ready    bool            `json:"ready"`
-	Fatal    *failure        `json:"fatal"`
-	Progress []any           `json:"progress"` // a fraction and a text
-	Spent    string          `json:"spent"`
-	Files    []string        `json:"files"`   // paths of the files in the next frame, an item or the result
-	Item     json.RawMessage `json:"item"`    // one of the values that become the result
-	Yielded  bool            `json:"yielded"` // the result is the list of all items
-	Waiting  *bool           `json:"waiting"`
-	Result   json.RawMessage `json:"result"`
-	Error    *failure        `json:"error"`
+	Ready    bool              `json:"ready"`
+	Fatal    *failure          `json:"fatal"`
+	Progress []json.RawMessage `json:"progress"` // a fraction, a text, and perhaps data
+	Spent    string            `json:"spent"`
+	Files    []string          `json:"files"`   // paths of the files in the next frame, an item or the result
+	Item     json.RawMessage   `json:"item"`    // one of the values that become the result
+	Yielded  bool              `json:"yielded"` // the result is the list of all items
+	Waiting  *bool             `json:"waiting"`
+	Result   json.RawMessage   `json:"result"`
+	Error    *failure          `json:"error"`
+}
+
+// reportProgress passes the progress in a frame to the call of ctx.
+func (a *answer) reportProgress(ctx context.Context) error {
+	var (
+		fraction float64
+		text     string
+		data     json.RawMessage
+	)
+	if len(a.Progress) < 2 {
+		return nil
+	}
+	_, _ = json.Unmarshal(a.Progress[0], &fraction), json.Unmarshal(a.Progress[1], &text) // other types count as empty
+	if len(a.Progress) > 2 {
+		data = a.Progress[2]
+	}
+	if err := taskpacks.ProgressData(ctx, fraction, head(text), data); err != nil {
+		return badFrame("%w", err)
+	}
+	return nil
 }
 
 // failure describes an exception in a worker.
@@ -153,17 +173,19 @@ type failure struct {
 
 	Retry      bool  `json:"retry"`       // the code asked for another attempt
 	RetryAfter int64 `json:"retry_after"` // how long to wait before it, in ms; 0 if the code did not say
+
+	Again *taskpacks.Again `json:"again"`
 }
 
 // taskError converts a failure to the error of a call.
 func (g *group) taskError(f *failure) error {
-	if f.Type == "MemoryError" && g.limit.bytes > 0 { // Python raises this if an allocation exceeds the limit
+	if f.Type == "MemoryError" && f.Again == nil && g.limit.bytes > 0 { // Python raises this if an allocation exceeds the limit
 		return g.memoryError(f.Traceback)
 	}
 	err := error(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: head(f.Type), Traceback: end(f.Traceback),
 		Message: head(f.Message) + threadLimitHint(g.cgroup.threadLimitHit()),
-		Classes: f.Classes, Exception: f.exception(),
+		Classes: f.Classes, Exception: f.exception(), Again: f.Again,
 	})
 	if f.Permanent {
 		return taskpacks.Permanent(err)

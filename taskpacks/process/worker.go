@@ -263,11 +263,11 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			if _, err := w.requests.Write(resumedFrame()); err != nil {
 				return answer{}, io.EOF
 			}
-		case len(a.Progress) == 2:
-			fraction, _ := a.Progress[0].(float64)
-			text, _ := a.Progress[1].(string)
-			taskpacks.Progress(ctx, fraction, head(text))
-		case a.Progress == nil:
+		case a.Progress != nil:
+			if err := a.reportProgress(ctx); err != nil {
+				return answer{}, err
+			}
+		default:
 			if a.Yielded {
 				a.Result = items.List()
 			}

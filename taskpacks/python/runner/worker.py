@@ -164,11 +164,11 @@ class Worker(_runtime.Runtime):
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
-            self.importing = False
             _hooks.worker_started()
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
             return 1
+        self.importing = False
         _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
         self.channel.write('{"ready":true}')
@@ -240,7 +240,7 @@ class Worker(_runtime.Runtime):
                 try:
                     values = request["args"] or {}
                     self.pack.prepare(values.pop("$settings", None), task)
-                    with _hooks.around(self.call):
+                    with _hooks.around(self.call, is_adapter(task) or bool(request.get("runs_code"))):
                         if is_adapter(task):
                             result = task.run_raw(values)
                         else:
