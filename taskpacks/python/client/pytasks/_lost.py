@@ -19,6 +19,7 @@ class Loss:
     def __init__(self, what: str, why: object, count: int = 1) -> None:
         self.what, self.why, self.count = what, str(why), count
         self.in_task = bool(_runtime.current().id)
+        self.scope = _runtime.scope()
         unknown[self] = None
 
     def acknowledge(self) -> None:
@@ -50,7 +51,8 @@ unknown: dict[Loss, None] = {}
 
 def take() -> str:
     """Returns a message about all losses that the program does not know of, or "", and forgets them."""
-    losses = list(unknown.copy())
+    scope = _runtime.scope()
+    losses = [loss for loss in unknown.copy() if loss.scope is scope]
     for loss in losses:
         loss.acknowledge()
     if not losses:

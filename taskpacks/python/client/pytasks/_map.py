@@ -93,7 +93,7 @@ class TaskMap:
         self._finished = Finished(self.settings["ordered"])
         self._iterated = self._looped = self._closed = False
         self._settled = False  # whether the program needs no message about calls that do not run
-        self._process = os.getpid()
+        self._process, self._scope = os.getpid(), _runtime.scope()
         self._bar = Bar(self.task.type.rpartition(".")[2], total, self.settings["progress"])
         try:
             self._start_calls()
@@ -357,7 +357,7 @@ def settle_all(failed):
     """Runs at the end of the program, and of each task."""
     for reference in maps.valuerefs():
         run = reference()
-        if run is not None and run._process == os.getpid():
+        if run is not None and run._process == os.getpid() and run._scope is _runtime.scope():
             run._settle(failed)
 
 

@@ -34,6 +34,7 @@ class Submitter:
 
     def __init__(self, queue):
         self.queue = queue
+        self.is_closed = False  # then the thread does not wait for work
         self.reset()
 
     def reset(self):
@@ -69,6 +70,11 @@ class Submitter:
         self.thread = thread
         flush_at_end_of_child()
 
+    def close(self):
+        with self.changed:
+            self.is_closed = True
+            self.changed.notify_all()
+
     def remove(self, future):
         """Takes a future back. Returns False if its task may already be in the cluster."""
         with self.changed:
@@ -99,7 +105,7 @@ class Submitter:
                 self.sending = []
                 self.changed.notify_all()  # for flush and wait_for
                 while not self.gathered:
-                    if not self.changed.wait(IDLE) and not self.gathered:
+                    if self.is_closed or not self.changed.wait(IDLE) and not self.gathered:
                         self.thread = None
                         return
                 batch = self.sending = self.take()
@@ -251,10 +257,38 @@ def too_large(request, err):
 class Queue:
     """The queue of a cluster."""
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, is_listed=True):
         self.nodes = nodes
         self.submitter, self.watcher = Submitter(self), Watcher(nodes)
-        queues.add(self)
+        if is_listed:
+            queues.add(self)
+
+    def for_call(self, token):
+        """Returns the Queue that the running code must use, with this token. None leaves the token to the login. In a
+        process that calls share, each has a Queue of its own."""
+        queue, scope = self, _runtime.scope()
+        if scope is not None and token is not None:
+            queue = scope.queues.get(self)
+            if queue is None:
+                from ._scoped import CallNodes
+
+                queue = scope.queues.setdefault(self, Queue(CallNodes(self.nodes), is_listed=False))
+        elif scope is not None:
+            scope.queues[self] = self
+        if token is not None:
+            queue.nodes.token = token
+        return queue
+
+    def close(self):
+        """Lets the threads end, because the token has ended with its call."""
+        self.submitter.close()
+        self.watcher.close()
+
+
+def current_queues():
+    """Returns the Queues that the running code may have used."""
+    scope = _runtime.scope()
+    return list(queues if scope is None else scope.queues.values())
 
 
 queues: "weakref.WeakSet[Queue]" = weakref.WeakSet()
@@ -263,7 +297,7 @@ queues: "weakref.WeakSet[Queue]" = weakref.WeakSet()
 def start_again():
     """Runs in a child process after a fork, where the threads of the parent do not exist."""
     _future.cancelling = threading.RLock()  # a thread of the parent may have held the old lock
-    for queue in queues:
+    for queue in {*queues, *current_queues()}:
         queue.submitter.reset()
         queue.watcher.reset()
 
@@ -277,7 +311,7 @@ def flush(failed, ending=False):
     for function in before_flush:
         function(failed)
     Submitter.ending = Submitter.ending or ending
-    futures = [queue.submitter.flush() for queue in list(queues)]
+    futures = [queue.submitter.flush() for queue in current_queues()]
     message = _lost.take()
     del futures  # only now, so that there is one message instead of one for each
     return message

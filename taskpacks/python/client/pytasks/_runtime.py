@@ -19,6 +19,13 @@ class Call:
         return "Call(id=%r, attempt=%r, node=%r)" % (self.id, self.attempt, self.node)
 
 
+class Scope:
+    """What this package keeps for one of several calls that share a process."""
+
+    def __init__(self) -> None:
+        self.queues: dict = {}  # the call's own Queue for each one of the process
+
+
 class Runtime:
     """What this package needs from the process that it runs in. The node's runner sets runtime to
     an object with the same methods."""
@@ -41,6 +48,9 @@ class Runtime:
 
     def current(self):
         """Returns the running Call, or None."""
+
+    def scope(self):
+        """Returns the Scope of the running call, or None if it has the process to itself."""
 
     def settings(self):
         """Returns the argument $settings of the running call, or None."""
@@ -74,6 +84,12 @@ def end_call():
     has all tasks that the function has submitted: the token of the next call may belong to another user."""
     for function in call_ended:
         function()
+
+
+def scope() -> "Scope | None":
+    """Returns the Scope of the running call. What the code leaves unfinished belongs to the Scope that it had then,
+    and the end of a call affects only that."""
+    return runtime.scope()
 
 
 def waiting():

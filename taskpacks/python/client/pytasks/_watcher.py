@@ -42,6 +42,7 @@ class Watcher:
     def __init__(self, nodes: Any) -> None:
         self.nodes = nodes
         self.max_ids = MAX_IDS  # less if the node has a small --max-body
+        self.is_closed = False
         self.reset()
 
     def reset(self) -> None:
@@ -62,6 +63,19 @@ class Watcher:
         with self.lock:
             self.forget_dropped()
             self.choose(len(watches)).add(watches)
+
+    def close(self) -> None:
+        """Stops waiting, because the call whose token it uses has ended."""
+        with self.lock:
+            self.is_closed, left = True, []
+            for stream in self.streams:
+                left += [watch() for watches in stream.give_up().values() for watch in watches]
+                stream.changed.notify()
+        for future in [future for future in left if future is not None]:
+            future.fail(ClusterError(
+                "The call that has submitted this task has ended, and so has its token. Keep the id instead of the"
+                " future, and use cluster.task(id)."
+            ))
 
     def choose(self, count: int) -> Stream:
         """Returns the stream for so many new tasks. The caller holds the lock."""
@@ -159,7 +173,7 @@ class Stream:
             while not self.watches:
                 if self.retired:
                     return []
-                if not self.changed.wait(IDLE) and not self.watches:
+                if self.watcher.is_closed or not self.changed.wait(IDLE) and not self.watches:
                     self.watcher.streams.remove(self)
                     return []
                 backoff.reset()

@@ -22,7 +22,7 @@ from .._future import FINAL, TaskFuture
 from .._lost import Loss, log
 from . import answers, capacity, display, records
 from .envelope import Answer, Request, seal, unseal
-from .jobs import LONGEST, Call, Calls, unsent
+from .jobs import LONGEST, Call, Calls, take_unsent, unsent
 from .store import Store, Upload
 
 FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cluster
@@ -64,9 +64,13 @@ class Dispatcher:
         self.finished: Deque[Chunk] = collections.deque()
         self.thread: Optional[threading.Thread] = None
         self.broken: Optional[BaseException] = None
+        self.scope: Optional[_runtime.Scope] = None  # of the thread
 
     def add(self, job: Calls, calls: List[Call]) -> None:
         with self.changed:
+            if self.thread is not None and self.scope is not _runtime.scope():  # it has the token of another call
+                raise RuntimeError("another call of a task with concurrency uses this pool: create one in each call")
+            self.scope = _runtime.scope()
             job.waiting.extend(calls)
             if not job.is_listed:
                 job.is_listed = True
@@ -277,7 +281,7 @@ class Dispatcher:
         if crash is not None and self.breaks:
             self.abort(crash)
         if not was_queued and len(unsent) < MAX_UNSENT:
-            unsent[id(error)] = error.with_traceback(None), chunk.job.name
+            unsent[id(error)] = error.with_traceback(None), chunk.job.name, self.scope
         guard(chunk.job.fail, chunk.calls, crash or error)
         if isinstance(error, ClusterError) and not was_queued:
             self.drop(error, None if error.status in REFUSES_ALL else chunk.job)
@@ -299,16 +303,20 @@ active: Set[Dispatcher] = set()  # those that have work
 is_exiting = False
 
 
+def own_dispatchers() -> List[Dispatcher]:
+    return [dispatcher for dispatcher in active.copy() if dispatcher.scope is _runtime.scope()]
+
+
 def finish_all(is_interrupted: bool) -> None:
     """Waits for all calls, as Python does for local pools."""
     try:
-        while active:
-            for dispatcher in active.copy():
+        while own_dispatchers():
+            for dispatcher in own_dispatchers():
                 if is_interrupted or not dispatcher.wait_at_exit:
                     dispatcher.interrupt()
                 dispatcher.join()
     except BaseException:
-        for dispatcher in active.copy():
+        for dispatcher in own_dispatchers():
             dispatcher.interrupt()
         raise
 
@@ -325,10 +333,9 @@ def before_flush(has_failed: bool) -> None:
     if _runtime.current().id:  # the token of the next task in this process may belong to another user
         finish_all(has_failed)
         _cancel.wait_for_cancelling()
-    errors = list(unsent.values())
-    if errors and all(error.__traceback__ is None for error, _ in errors):
+    errors = take_unsent()
+    if errors and all(error.__traceback__ is None for error, _, _ in errors):
         Loss("a call of " + errors[0][1], errors[0][0])
-    unsent.clear()
 
 
 def wait_at_exit() -> None:

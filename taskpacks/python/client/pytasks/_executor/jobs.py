@@ -8,6 +8,7 @@ import math
 import time
 from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
 
+from .._runtime import Scope, scope
 from .envelope import MAX_FILES, Setup
 from .pickling import Parcel
 
@@ -21,8 +22,15 @@ MAX_BYTES = 4 << 20  # no more calls join a task after so many
 
 Deliver = Callable[[int, List[Any], Dict[int, BaseException]], None]
 
-# Why tasks were not submitted, with the function's name, by the id of the error. One that was raised has a traceback.
-unsent: Dict[int, Tuple[BaseException, str]] = {}
+# Why tasks were not submitted, with the function's name and the Scope, by the id of the error. One that was raised has
+# a traceback.
+Unsent = Tuple[BaseException, str, Optional[Scope]]
+unsent: Dict[int, Unsent] = {}
+
+
+def take_unsent() -> List[Unsent]:
+    """Removes the entries of the running code from unsent, and returns them."""
+    return [unsent.pop(key, entry) for key, entry in unsent.copy().items() if entry[2] is scope()]
 
 
 class Code(NamedTuple):
@@ -152,7 +160,7 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
 
     def _acknowledge(self) -> None:
         if unsent and self.done() and not self.cancelled() and id(super().exception()) in unsent:
-            unsent.clear()
+            take_unsent()
 
 
 class Single(Calls):

@@ -79,7 +79,9 @@ class Session:
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             dispatch.wait_at_exit()
         elif _runtime.current().id:
-            cluster._queue  # takes the token of the current task
+            queue = cluster._queue  # takes the token of the current task
+            if _runtime.scope() is not None and self.dispatcher.thread is None:
+                self.store.nodes, self.dispatcher.queue = queue.nodes, queue
 
     @property
     def broken(self) -> Optional[BaseException]:
