@@ -71,6 +71,9 @@ type Manifest struct {
 	// "<pack>.main.sum". Python packs define their tasks in code.
 	Tasks map[string]TaskManifest `json:"tasks,omitempty"`
 
+	// Application is nil unless the pack is an application. Then package.json belongs to the project, and is not read.
+	Application *Application `json:"-"`
+
 	// See CheckInstall.
 	rewritten bool
 	garbled   error
@@ -82,6 +85,9 @@ type Manifest struct {
 func (m *Manifest) CheckInstall(hasLevel3 bool) error {
 	if m.garbled != nil {
 		return fmt.Errorf("%s: %w", ManifestFile, m.garbled)
+	}
+	if m.Application != nil && !hasLevel3 {
+		return errors.New("older nodes cannot run applications; finish the upgrade of the cluster")
 	}
 	if m.rewritten && !hasLevel3 {
 		return fmt.Errorf("%s: older nodes cannot read this file; finish the upgrade of the cluster, or save it as "+
@@ -127,13 +133,12 @@ type ParamManifest struct {
 // the manifest. If neither is set, the pack is named fallback. Without a manifest, or with an empty
 // one, the pack is a Python pack.
 func ReadManifest(dir, name, fallback string) (*Manifest, error) {
-	m := &Manifest{}
-	text, err := readFile(filepath.Join(dir, ManifestFile))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read %s: %w", ManifestFile, err)
+	m, err := readApplication(dir)
+	if m == nil && err == nil {
+		m, err = readPackageJSON(dir)
 	}
-	if err := m.read(text); err != nil {
-		return nil, fmt.Errorf("%s: %w", ManifestFile, err)
+	if err != nil {
+		return nil, err
 	}
 	switch {
 	case name != "":
@@ -147,6 +152,18 @@ func ReadManifest(dir, name, fallback string) (*Manifest, error) {
 	m.Version = cmp.Or(m.Version, "0")
 	m.Kind = cmp.Or(m.Kind, PackPython)
 	return m, m.validate()
+}
+
+func readPackageJSON(dir string) (*Manifest, error) {
+	m := &Manifest{}
+	text, err := readFile(filepath.Join(dir, ManifestFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read %s: %w", ManifestFile, err)
+	}
+	if err := m.read(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", ManifestFile, err)
+	}
+	return m, nil
 }
 
 // read parses a manifest. It ignores unknown fields, because other programs may use them, but not

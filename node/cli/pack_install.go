@@ -42,6 +42,9 @@ folder, a Python script, an archive, a URL, or a name from an index (see --index
 script imports modules from its own folder, they are installed with it. To leave files out of a folder, such as
 .env, list them in a file .pytasksignore in it.
 
+A project with a pyproject.toml or a manage.py, and without a main.py, is an application: it is installed as it is,
+without what git ignores. The flags for applications win over the options under [tool.pytasks].
+
 If the pack is already installed, new tasks use the new release. Unfinished tasks stay on the
 release that they were queued for.
 
@@ -49,16 +52,21 @@ Once a node has the pack, it finishes the installation even if this command ends
 release becomes current first.`,
 		Example: `  pytasks pack install ./hello
   pytasks pack install nightly.py
+  pytasks pack install . --celery shop.celery:app
   pytasks pack install https://example.com/hello.zip --sha256 5891b5b5...`,
 		Args: exactly("DIR, FILE.py, ZIP, TAR.GZ, URL or NAME"),
 	})
 	cmd.Flags().StringVar(&sum, "sha256", "", "install only if the archive has this SHA-256")
 	cmd.Flags().StringVar(&name, "name", "", "install the pack under this name")
+	app := applicationFlags(cmd)
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		api.RetryFor = max(api.RetryFor, 30*time.Second)
 		b := c.progressBar("installing " + client.Redact(args[0]))
 		defer b.Close()
-		p, err := c.install(ctx, api, args[0], name, sum, b)
+		p, err := c.installApplication(ctx, api, args[0], name, sum, app, b)
+		if p == nil && err == nil {
+			p, err = c.install(ctx, api, args[0], name, sum, b)
+		}
 		b.Close()
 		if err != nil && ctx.Err() != nil {
 			c.warn("if the pack has reached the node, its installation continues; `pytasks pack ls` shows it once it is done")

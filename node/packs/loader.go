@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/cluster/blob"
@@ -49,7 +50,7 @@ type Blobs interface {
 	Pin(blobs map[[32]byte]int64) (unpin func())
 }
 
-// LoaderConfig configures a Loader. All fields are required.
+// LoaderConfig configures a Loader. All fields are required, except Known.
 type LoaderConfig struct {
 	Compiled *taskpacks.Registry // packs that are compiled into this program
 	State    State
@@ -60,6 +61,8 @@ type LoaderConfig struct {
 
 	// Open makes the pack in dir callable; see packdir.Runtime.Open.
 	Open func(ctx context.Context, dir, name string, packages []string) (*packdir.Opened, error)
+	// Known returns the values of the variables of a task type's pack, which errors must not show.
+	Known func(taskType string) []string
 }
 
 // Loader keeps the installed packs of the cluster ready to run on this node. It is safe for
@@ -72,6 +75,7 @@ type Loader struct {
 	nodePacksChanged chan struct{} // capacity 1
 	preparing        chan struct{} // holds a value for each release that is being prepared
 	wg               sync.WaitGroup
+	envIndex         atomic.Uint64 // see ObserveEnv
 
 	mu       sync.RWMutex
 	releases map[string]*release // by key; guarded by mu
@@ -151,7 +155,7 @@ func (l *Loader) reconcile(ctx context.Context) time.Duration {
 			r := l.add(pack.Name, p.Release, blob.Digest(p.Digest), p.Size)
 			listed[r.key] = true
 			l.mu.Lock()
-			wait := r.nextTry.Sub(now)
+			wait := l.pauseLeft(r, now)
 			start := r.opened == nil && !r.scheduled && wait <= 0
 			r.scheduled = r.scheduled || start
 			if r.opened == nil && wait > 0 {

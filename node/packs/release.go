@@ -38,6 +38,9 @@ type release struct {
 	nextTry   time.Time // not earlier than this
 	scheduled bool      // a goroutine prepares it, or waits to do so
 	installs  int       // running installs that use it; the state may not list it yet
+
+	isApplication bool   // known once it has been unpacked
+	envIndex      uint64 // Loader.envIndex at the start of the last try
 }
 
 // prepare makes a release ready to run, unless it already is. If from is nil, prepare fetches and
@@ -48,6 +51,9 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	if l.isReady(r) {
 		return nil
 	}
+	l.mu.Lock()
+	r.envIndex = l.envIndex.Load()
+	l.mu.Unlock()
 	ctx, cancel := context.WithTimeoutCause(ctx, l.cfg.Timeout,
 		fmt.Errorf("the pack was not ready within %v", l.cfg.Timeout))
 	defer cancel()
@@ -72,7 +78,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	}
 	start := time.Now()
 	warnings := dotenvWarnings(os.DirFS(dir)) // before the pack's code can write there
-	opened, err := l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
+	opened, err := l.open(ctx, r, dir)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}
@@ -96,6 +102,32 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	l.log.Info("pack ready", "pack", r.key, "kind", opened.Manifest.Kind, "funcs", len(funcs),
 		"took", time.Since(start).Round(time.Millisecond))
 	return nil
+}
+
+// open opens the folder of a release. Its error and its warnings do not show the variables of an application.
+func (l *Loader) open(ctx context.Context, r *release, dir string) (*packdir.Opened, error) {
+	if !isPackedApplication(dir) {
+		return l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
+	}
+	l.mu.Lock()
+	r.isApplication = true
+	l.mu.Unlock()
+	l.masker(r.pack) // makes Known remember the values, which may change during the import
+	opened, err := l.cfg.Open(ctx, dir, r.pack, l.packagesOf(r))
+	hide := l.masker(r.pack)
+	if err != nil {
+		return nil, maskError(err, hide)
+	}
+	for i, text := range opened.Warnings {
+		opened.Warnings[i] = hide(text)
+	}
+	return opened, nil
+}
+
+// isPackedApplication reports whether a folder has what packdir.PackApplication wrote.
+func isPackedApplication(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, taskpacks.ApplicationFile))
+	return err == nil
 }
 
 // reopen closes a release that was opened with the wrong packages. Run then prepares it again.

@@ -15,8 +15,8 @@ import (
 // Pack writes the folder dir to w as a tar.gz file for Unpack. The same files always give the same
 // bytes: entries are sorted, times are left out, and modes are reduced to 0644 and 0755.
 //
-// Pack leaves out files that belong to the author's machine: .git, .venv, __pycache__, *.pyc and
-// .DS_Store. It returns an error for links and anything else that is not a file or folder, and for
+// Pack leaves out files that belong to the author's machine: .git, .venv, __pycache__, *.pyc, .DS_Store and virtual
+// environments with links. It returns an error for links and anything else that is not a file or folder, and for
 // everything that Unpack would refuse or unpack to another place.
 func Pack(w io.Writer, dir string) error { return pack(w, dir, nil) }
 
@@ -43,7 +43,7 @@ func pack(w io.Writer, dir string, rules ignoreRules) error {
 	z := gzip.NewWriter(w)
 	t := tar.NewWriter(z)
 	for _, e := range plan.entries {
-		if err := packEntry(t, root, e); err != nil {
+		if err := packEntry(t, e, func() (io.ReadCloser, error) { return root.Open(e.path) }); err != nil {
 			return fmt.Errorf("pack %s: %w", filepath.Join(dir, e.path), err)
 		}
 	}
@@ -63,7 +63,7 @@ func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
 			return err
 		case name == ".":
 			return nil
-		case isLeftOut(d.Name()) || rules.ignore(name, d.IsDir()):
+		case isLeftOut(d.Name()) || rules.ignore(name, d.IsDir()) || d.IsDir() && isLinkedVenv(files, name):
 			if d.IsDir() {
 				return fs.SkipDir
 			}
@@ -87,6 +87,22 @@ func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
 	return plan, nil
 }
 
+// isLinkedVenv reports whether a folder is a virtual environment with a link, which no archive may have. Packs may
+// depend on the files of other environments.
+func isLinkedVenv(files fs.FS, dir string) (linked bool) {
+	if _, err := fs.Stat(files, path.Join(dir, "pyvenv.cfg")); err != nil {
+		return false
+	}
+	_ = fs.WalkDir(files, dir, func(_ string, d fs.DirEntry, err error) error { // planOf reports errors
+		if err == nil && d.Type()&fs.ModeSymlink != 0 {
+			linked = true
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return linked
+}
+
 func isLeftOut(name string) bool {
 	switch name {
 	case ".git", ".venv", "__pycache__", ".DS_Store":
@@ -95,11 +111,11 @@ func isLeftOut(name string) bool {
 	return path.Ext(name) == ".pyc"
 }
 
-func packEntry(t *tar.Writer, root *os.Root, e entry) error {
+func packEntry(t *tar.Writer, e entry, open opener) error {
 	if e.dir {
 		return t.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: e.path + "/", Mode: int64(dirMode)})
 	}
-	f, err := root.Open(e.path)
+	f, err := open()
 	if err != nil {
 		return err
 	}

@@ -116,6 +116,7 @@ func (r *Runtime) openPython(ctx context.Context, dir string, packages []string,
 	p, err := python.Open(ctx, python.Options{
 		Dir: dir, Manifest: opened.Manifest, Host: r.processes, Envs: r.cfg.EnvDir, Python: r.cfg.Python,
 		Packages: packages, Interpreters: &r.interpreters,
+		Variables: func() ([]string, error) { return r.variables(opened.Manifest.Name) },
 	})
 	if err != nil {
 		return err
@@ -196,6 +197,7 @@ type Runtime struct {
 	modules   *wasm.Host
 
 	interpreters python.Interpreters
+	variables    func(pack string) ([]string, error) // see SetVariables
 }
 
 // New returns a Runtime. The caller must close it.
@@ -227,8 +229,13 @@ func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 		return nil, errors.Join(err, processes.Close())
 	}
 	modules.SetEnv(env)
-	return &Runtime{cfg: cfg, processes: processes, modules: modules}, nil
+	none := func(string) ([]string, error) { return nil, nil }
+	return &Runtime{cfg: cfg, processes: processes, modules: modules, variables: none}, nil
 }
+
+// SetVariables says where applications get their variables, as "KEY=value" in a fixed order. The function is
+// called for each import and each attempt. Call SetVariables before Open.
+func (r *Runtime) SetVariables(of func(pack string) ([]string, error)) { r.variables = of }
 
 // MemoryLimiter returns how the memory of tasks is limited: see process.Host.MemoryLimiter.
 func (r *Runtime) MemoryLimiter() (by string, err error) { return r.processes.MemoryLimiter() }

@@ -80,6 +80,9 @@ func openEnvironment(ctx context.Context, base interpreter, o *Options) (environ
 	if o.Manifest.Script != "" {
 		r.required = "the dependencies of " + o.Manifest.Script
 	}
+	if o.Manifest.Application != nil {
+		return environment{}, nil
+	}
 	key, err := r.key()
 	if err != nil || key == "" {
 		return environment{}, err

@@ -27,6 +27,9 @@ type Options struct {
 	Python   string              // the interpreter: a path, or a name on the PATH; "" means python3
 	Packages []string            // Pack.Packages of the node that installed the pack; nil installs the newest versions
 
+	// Variables returns the current variables of an application as "KEY=value". nil means none.
+	Variables func() ([]string, error)
+
 	Interpreters *Interpreters // shared by all packs, to open them faster; nil means a new one
 }
 
@@ -58,6 +61,8 @@ type ImportError struct {
 
 	script string // the file of a script, or ""
 	where  string // the node and the interpreter
+
+	isApplication bool
 }
 
 // Error describes the exception in one line.
@@ -73,6 +78,8 @@ func (e *ImportError) Error() string {
 		return text + "; " + hint
 	}
 	switch {
+	case e.isApplication:
+		return text + applicationHint(e)
 	case e.script != "" && e.Type == "ModuleNotFoundError":
 		return text + `; if it is a package, add it to the script's dependencies: see "Use other packages" in ` +
 			"docs/guide/scripts.md"
@@ -105,6 +112,7 @@ type Pack struct {
 	script string       // Manifest.Script
 	calls  bool         // Manifest.Calls
 	flags  *callerFlags // nil if the pack is installed
+	app    *application // nil for other packs
 	host   *process.Host
 	base   interpreter
 	env    environment
@@ -150,6 +158,10 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	if err != nil {
 		return nil, err
 	}
+	app, err := newApplication(o, base)
+	if err != nil {
+		return nil, err
+	}
 	env, err := openEnvironment(ctx, base, o)
 	if err != nil && ignored != "" {
 		return nil, fmt.Errorf("%w\nNote: %s", err, ignored)
@@ -160,7 +172,7 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	p := &Pack{
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
 		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
-		flags: flags, host: o.Host, base: base, env: env,
+		flags: flags, app: app, host: o.Host, base: base, env: env,
 	}
 	specs, err := p.describe(ctx)
 	if err != nil {
@@ -242,6 +254,9 @@ func (p *Pack) program(mode string) process.Program {
 	if p.calls {
 		vars = append(vars, "_PYTASKS_CALLS=1")
 	}
+	if p.app != nil {
+		vars = append(vars, p.app.options)
+	}
 	options, startVars := p.flags.launch(p.base.Runner, p.host.Env())
 	return process.Program{
 		Argv: slices.Concat([]string{python}, options, []string{p.base.Runner, mode, p.dir, p.Name, p.script}),
@@ -256,6 +271,11 @@ func (p *Pack) program(mode string) process.Program {
 func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 	program := p.program("describe")
 	program.Threads = 1 // libraries such as OpenBLAS would start a thread for each CPU of the machine
+	variables, err := p.app.startEnv()
+	if err != nil {
+		return nil, err
+	}
+	program.Env = append(program.Env, variables...)
 	output, err := p.host.RunOnce(ctx, program, nil)
 	if err != nil {
 		return nil, fmt.Errorf("import the pack: %w", err)
@@ -278,6 +298,7 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 	if answer.Fatal != nil {
 		call, _ := taskpacks.CallFrom(ctx)
 		answer.Fatal.script, answer.Fatal.where = p.script, p.where(call.Node)
+		answer.Fatal.isApplication = p.app != nil
 		return nil, answer.Fatal
 	}
 	for i := range answer.Specs { // the pack's code may have changed them

@@ -3,7 +3,7 @@
     python -I -u -B runner.VERSION.pyc describe|serve|test FOLDER NAME SCRIPT [ARGUMENT...]
 
 FOLDER is the pack's folder, and NAME is the pack's name. SCRIPT is the file of a script that a client
-has sent, or "" for other packs.
+has sent, or "" for other packs. An application has its options in the variable _PYTASKS_APPLICATION.
 
 - "describe" imports the pack and sends its tasks: {"specs": [...], "warnings": [...]}. If the import
   fails, it sends {"fatal": ...}.
@@ -76,7 +76,15 @@ def main(pack, worker):
     return run_tests(pack, sys.argv[5:])
 
 
-pack = Script(*sys.argv[2:5]) if sys.argv[4] else Pack(*sys.argv[2:4])
+def open_pack():
+    if "_PYTASKS_APPLICATION" in os.environ:
+        from _pytasks_runner.application import Application
+
+        return Application(*sys.argv[2:4], os.environ["_PYTASKS_APPLICATION"], describing=sys.argv[1] == "describe")
+    return Script(*sys.argv[2:5]) if sys.argv[4] else Pack(*sys.argv[2:4])
+
+
+pack = open_pack()
 worker = Worker(pack)
 if __name__ == "__main__":
     try:

@@ -40,6 +40,9 @@ def read_specs(pack):
     """Describes the tasks and their parameters for the node."""
     specs = []
     for name, task in list(pack.tasks.items()):  # reading a type may import a file with more tasks
+        if getattr(task, "is_adapter", False):
+            specs.append(task.spec())
+            continue
         try:
             spec = {"name": name, "params": [param for param, _ in read_params(task, pack.warnings)]}
         except (TypeError, ValueError) as err:
@@ -47,7 +50,7 @@ def read_specs(pack):
                 raise PackError("task %s: %s" % (name, err)) from None
             pack.warnings.append("task %s is left out: %s" % (name, err))
             continue
-        spec.update(task.options())
+        spec.update(pack.defaults(), **task.options())
         spec.pop("exact", None)
         if is_exact(task):
             spec["exact"] = True
@@ -60,19 +63,8 @@ def read_specs(pack):
         if task.strict:
             warn_about_types(pack, name, task.fn)
         specs.append(spec)
-    codes = read_codes(pack)
+    codes = pack.read_codes()
     return [{**spec, "code": codes[spec["name"]]} if spec["name"] in codes else spec for spec in specs]
-
-
-def read_codes(pack):
-    """Returns the digest of each task's code, by name. For tasks without a digest, the node uses the
-    release of the pack."""
-    from pytasks._code import digests
-
-    try:
-        return digests({name: task.fn for name, task in pack.tasks.items()}, pack.folder, pack.module, pack.script)
-    except Exception:  # the pack must load even if its code cannot be analysed
-        return {}
 
 
 def warn_about_types(pack, name, fn):

@@ -14,7 +14,7 @@ class Task:
     """A function with the @task decorator."""
 
     strict = True  # mistakes in a signature stop the pack from loading, so that its author notices
-    bound = ignore_result = is_celery = False
+    bound = ignore_result = is_celery = is_adapter = False
     call_wrapper = None  # calls the function through its decorators, unless a call by name does that
     wrapper_is_known = False
     secrets = ()
@@ -28,15 +28,7 @@ class Task:
         self.secrets = definition.spec().get("secrets", ())
         self.converters = None  # set by the first call: see convert_arguments
         self.path = pack.modules.path_of(fn.__module__)  # "" if it is from a library
-        name = definition.name
-        if name is None or "." not in name:
-            self.name = "%s%s.%s" % (pack.name, pack.modules.public_name(fn.__module__), name or fn.__name__)
-        elif name.startswith(pack.name + "."):
-            self.name = name
-        else:
-            raise ValueError("task %s: name=%r: use a name without dots, or one that begins with %s." % (
-                fn.__name__, name, pack.name
-            ))
+        self.name = pack.name_task(fn, definition.name)
         self.strict = not pack.is_loaded  # a file that is imported later must not stop the pack from loading
         self.release = pack.release
         self.rename(self.name)
@@ -91,6 +83,30 @@ class Pack:
         self.has_calls = False  # whether an Executor has sent it
         self.settings = None  # the argument $settings of the running call
         self._variables = None
+
+    def name_task(self, fn, name):
+        """Returns the task type of a function. name is its option with that name, or None."""
+        if name is None or "." not in name:
+            return "%s%s.%s" % (self.name, self.modules.public_name(fn.__module__), name or fn.__name__)
+        if name.startswith(self.name + "."):
+            return name
+        raise ValueError("task %s: name=%r: use a name without dots, or one that begins with %s." % (
+            fn.__name__, name, self.name
+        ))
+
+    def defaults(self):
+        """Returns the options of the functions with @task that do not set them."""
+        return {}
+
+    def read_codes(self):
+        """Returns the digest of each task's code, by name. For tasks without a digest, the node uses the
+        release of the pack."""
+        from pytasks._code import digests
+
+        try:
+            return digests({name: task.fn for name, task in self.tasks.items()}, self.folder, self.module, self.script)
+        except Exception:  # the pack must load even if its code cannot be analysed
+            return {}
 
     def variables(self):
         """Returns the pytasks._program.state.Variables of this worker."""

@@ -1,0 +1,259 @@
+package project
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
+)
+
+const (
+	gitignoreFile = ".gitignore"
+	maxRead       = 16 << 20 // bytes of a file that is read to find out about the project
+	maxNamed      = 5        // files in a message
+)
+
+// tree is the files of a project that go into its archive.
+type tree struct {
+	root    string // without links
+	files   []archive.File
+	index   map[string]int // of files, by archive.Fold of the path
+	options *Options
+	tracked map[string]bool
+	own     rules // of archive.IgnoreFile; they win over git's
+
+	warnings []string
+	leftOut  [len(reasons)][]string // paths, by reason
+}
+
+// The reasons to leave out a file that its author may expect in the pack.
+const (
+	hasVariables = iota
+	ignoredCode
+	outsideLink
+	oddFile
+)
+
+var reasons = [...]string{
+	hasVariables: "left out %s; to give the pack these variables, use `pytasks env import FILE --pack PACK`",
+	ignoredCode: "left out %s, which git ignores; if the tasks need such a file, add a line with ! and its path to " +
+		archive.IgnoreFile,
+	outsideLink: "left out links that do not lead to a file of the project: %s",
+	oddFile:     "left out files that not all systems can store or read: %s",
+}
+
+// folder is a folder that is being read.
+type folder struct {
+	path, real string   // in the archive and on the disk
+	above      []string // the real paths of the folders on the way here, to notice loops of links
+	git        rules
+	ignored    bool // by git, so only what it tracks counts
+}
+
+func readTree(dir string, o *Options) (*tree, error) {
+	root, err := filepath.Abs(dir)
+	if err == nil {
+		root, err = filepath.EvalSymlinks(root)
+	}
+	if err != nil {
+		return nil, err
+	}
+	t := &tree{root: root, index: map[string]int{}, options: o}
+	top := folder{path: ".", real: root}
+	if o.Local {
+		top.git, t.tracked = outerRules(root), trackedPaths(root)
+	}
+	if t.own, err = t.addRules(nil, root, archive.IgnoreFile, root); err != nil {
+		return nil, err
+	}
+	return t, t.addFolder(top)
+}
+
+// addRules returns more rules, from a file in the folder real. Like git, it does not follow a link.
+func (t *tree) addRules(all rules, real, name, base string) (rules, error) {
+	text, err := readRegular(filepath.Join(real, name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return all.with(text, base), nil
+}
+
+func (t *tree) addFolder(f folder) error {
+	entries, err := os.ReadDir(f.real)
+	if err == nil && !t.options.Tracked {
+		f.git, err = t.addRules(f.git, f.real, gitignoreFile, path.Join(t.root, f.path))
+	}
+	if err != nil {
+		return fmt.Errorf("%w; to leave it out, list it in %s", err, archive.IgnoreFile)
+	}
+	f.above = append(slices.Clip(f.above), f.real)
+	for _, e := range entries {
+		if err := t.addEntry(&f, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
+	name, real := path.Join(f.path, e.Name()), filepath.Join(f.real, e.Name())
+	if isForeign(real) || name == taskpacks.ApplicationDir {
+		return nil
+	}
+	ignored, _ := f.git.match(path.Join(t.root, name), e.IsDir())
+	ignored = ignored || f.ignored
+	unwanted, isListed := t.own.match(path.Join(t.root, name), e.IsDir())
+	switch {
+	case unwanted:
+		return nil
+	case isListed:
+		ignored = false
+	case isDotenv(e.Name()) && !e.IsDir():
+		if !isExample(e.Name()) {
+			t.leaveOut(hasVariables, name)
+		}
+		return nil
+	case e.Name() == "node_modules":
+		return nil
+	case ignored && !t.tracked[name]:
+		if strings.HasSuffix(name, ".py") || e.IsDir() && exists(filepath.Join(real, "__init__.py")) {
+			t.leaveOut(ignoredCode, name)
+		}
+		return nil
+	}
+	if e.Type()&fs.ModeSymlink != 0 {
+		if real = t.follow(f, real); real == "" {
+			t.leaveOut(outsideLink, name)
+			return nil
+		}
+	}
+	info, err := os.Stat(real)
+	if err != nil {
+		return err
+	}
+	if _, taken := t.index[archive.Fold(name)]; taken || archive.PathProblem(name) != "" ||
+		!info.IsDir() && !info.Mode().IsRegular() {
+		t.leaveOut(oddFile, fmt.Sprintf("%q", name))
+		return nil
+	}
+	if len(t.files) >= archive.MaxApplicationFiles {
+		return fmt.Errorf("the project has more than %d files and folders; list those that tasks do not need in %s",
+			archive.MaxApplicationFiles, archive.IgnoreFile)
+	}
+	t.add(archive.File{Path: name, Mode: info.Mode(), Size: info.Size(), Source: real})
+	if info.IsDir() {
+		return t.addFolder(folder{path: name, real: real, above: f.above, git: f.git, ignored: ignored})
+	}
+	return nil
+}
+
+// follow returns where a link leads. It returns "" if that is outside the project, is never packed, or has the link
+// in it.
+func (t *tree) follow(f *folder, link string) string {
+	real, err := filepath.EvalSymlinks(link)
+	if err != nil || !strings.HasPrefix(real, t.root+"/") || slices.Contains(f.above, real) ||
+		isDotenv(filepath.Base(real)) {
+		return ""
+	}
+	for above := real; above != t.root; above = filepath.Dir(above) {
+		if isForeign(above) {
+			return ""
+		}
+	}
+	return real
+}
+
+// isForeign reports whether a file or folder belongs to the author's machine, like a virtual environment.
+func isForeign(real string) bool {
+	name := filepath.Base(real)
+	return archive.IsLeftOut(name) ||
+		slices.Contains([]string{".hg", ".svn", ".tox", ".nox", ".mypy_cache", ".pytest_cache", ".ruff_cache"}, name) ||
+		exists(filepath.Join(real, "pyvenv.cfg")) || exists(filepath.Join(real, "conda-meta"))
+}
+
+// isDotenv reports whether a file has a name that people give files with environment variables.
+func isDotenv(name string) bool {
+	name = strings.ToLower(name)
+	return strings.HasPrefix(name, ".env") || strings.HasSuffix(name, ".env")
+}
+
+func isExample(name string) bool {
+	return slices.Contains([]string{".example", ".sample", ".template", ".dist"}, path.Ext(name))
+}
+
+func (t *tree) add(f archive.File) {
+	t.index[archive.Fold(f.Path)] = len(t.files)
+	t.files = append(t.files, f)
+}
+
+// addGenerated adds a text file that is not on the disk.
+func (t *tree) addGenerated(name, text string) {
+	t.add(archive.File{Path: name, Mode: 0o644, Size: int64(len(text) + 1), Content: []byte(text + "\n")})
+}
+
+// find returns the file or folder with this path, or nil.
+func (t *tree) find(name string) *archive.File {
+	if i, ok := t.index[archive.Fold(name)]; ok && t.files[i].Path == name {
+		return &t.files[i]
+	}
+	return nil
+}
+
+func (t *tree) has(file string) bool { return t.find(file) != nil && !t.isDir(file) }
+
+func (t *tree) isDir(name string) bool {
+	f := t.find(name)
+	return name == "." || f != nil && f.Mode.IsDir()
+}
+
+// readOptional returns the content of a file of the tree, or nil if there is none.
+func (t *tree) readOptional(file string) ([]byte, error) {
+	if !t.has(file) {
+		return nil, nil
+	}
+	return readRegular(t.find(file).Source)
+}
+
+// readRegular reads a file. Links, folders and devices count as missing.
+func readRegular(file string) ([]byte, error) {
+	info, err := os.Lstat(file)
+	switch {
+	case err != nil:
+		return nil, err
+	case !info.Mode().IsRegular():
+		return nil, fs.ErrNotExist
+	case info.Size() > maxRead:
+		return nil, fmt.Errorf("%s has %d bytes, but the limit is %d", filepath.Base(file), info.Size(), maxRead)
+	}
+	return os.ReadFile(file)
+}
+
+func (t *tree) leaveOut(reason int, name string) { t.leftOut[reason] = append(t.leftOut[reason], name) }
+
+func (t *tree) warn(format string, args ...any) {
+	t.warnings = append(t.warnings, fmt.Sprintf(format, args...))
+}
+
+func (t *tree) allWarnings() (all []string) {
+	for reason, names := range t.leftOut {
+		if names != nil {
+			all = append(all, fmt.Sprintf(reasons[reason], someOf(names)))
+		}
+	}
+	return append(all, t.warnings...)
+}
+
+// someOf lists the first few names.
+func someOf(names []string) string {
+	if len(names) <= maxNamed {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
+}

@@ -1,0 +1,235 @@
+package project
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/BurntSushi/toml"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/textfile"
+	"pytasks/taskpacks/typo"
+)
+
+const (
+	pyprojectFile  = "pyproject.toml"
+	maxConcurrency = 10_000
+)
+
+// pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.
+type pyproject struct {
+	Project *projectTable `toml:"project"`
+	Tool    struct {
+		Pytasks    map[string]any `toml:"pytasks"`
+		Poetry     map[string]any `toml:"poetry"`
+		Setuptools map[string]any `toml:"setuptools"`
+		UV         map[string]any `toml:"uv"`
+	} `toml:"tool"`
+}
+
+// projectTable is [project], as PEP 621 defines it.
+type projectTable struct {
+	Name           string              `toml:"name"`
+	Version        string              `toml:"version"`
+	Description    string              `toml:"description"`
+	RequiresPython string              `toml:"requires-python"`
+	Dependencies   []string            `toml:"dependencies"`
+	Extras         map[string][]string `toml:"optional-dependencies"`
+	Dynamic        []string            `toml:"dynamic"`
+}
+
+func parsePyproject(data []byte) (*pyproject, error) {
+	file := &pyproject{}
+	if err := decodeTOML(data, file); err != nil {
+		return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
+	}
+	return file, nil
+}
+
+func decodeTOML(data []byte, into any) error {
+	text, err := textfile.Decode(data)
+	if err != nil {
+		return err
+	}
+	if err := toml.Unmarshal(text, into); err != nil {
+		return errors.New(strings.TrimPrefix(err.Error(), "toml: "))
+	}
+	return nil
+}
+
+// about returns [project], completed from [tool.poetry].
+func (f *pyproject) about() projectTable {
+	about := *cmp.Or(f.Project, &projectTable{})
+	about.Name = cmp.Or(about.Name, at[string](f.Tool.Poetry, "name"))
+	about.Version = cmp.Or(about.Version, at[string](f.Tool.Poetry, "version"))
+	about.Description = cmp.Or(about.Description, at[string](f.Tool.Poetry, "description"))
+	return about
+}
+
+// at returns the value below some keys of nested tables, or zero if there is none with this type.
+func at[T any](value any, keys ...string) T {
+	for _, key := range keys {
+		table, _ := value.(map[string]any)
+		value = table[key]
+	}
+	found, _ := value.(T)
+	return found
+}
+
+// listOf returns the items of an array, or a list with the value if it is something else.
+func listOf(value any) (items []any) {
+	switch value := value.(type) {
+	case nil:
+		return nil
+	case []any:
+		return value
+	case []map[string]any:
+		for _, table := range value {
+			items = append(items, table)
+		}
+		return items
+	}
+	return []any{value}
+}
+
+// textsOf returns the strings in an array, or a list with the one string. It is not nil if there is such a value.
+func textsOf(value any) (texts []string, ok bool) {
+	if value != nil {
+		texts = []string{}
+	}
+	for _, item := range listOf(value) {
+		text, ok := item.(string)
+		if !ok {
+			return nil, false
+		}
+		texts = append(texts, text)
+	}
+	return texts, true
+}
+
+// settings are the keys under [tool.pytasks]. A list is nil if its key is missing.
+type settings struct {
+	name, celery, django                string
+	noDjango, noLock                    bool
+	concurrency                         int
+	modules, path, extras, requirements []string
+	env                                 map[string]string
+	queues                              map[string]any
+}
+
+const dottedName = `[\pL_][\pL\pN_]*(\.[\pL_][\pL\pN_]*)*`
+
+var (
+	moduleName = regexp.MustCompile(`^` + dottedName + `$`)
+	celeryApp  = regexp.MustCompile(`^` + dottedName + `(:` + dottedName + `)?$`)
+)
+
+// key is a key under [tool.pytasks].
+type key struct {
+	use string               // describes valid values
+	set func(value any) bool // reports whether the value is valid
+}
+
+func (s *settings) keys() map[string]key {
+	isBool := func(value any) bool { return value == true || value == false }
+	list := func(into *[]string, isValid func(string) bool) func(any) bool {
+		return func(value any) (ok bool) {
+			*into, ok = textsOf(value)
+			return ok && !slices.ContainsFunc(*into, func(text string) bool { return !isValid(text) })
+		}
+	}
+	isInside := func(name string) bool { return filepath.IsLocal(path.Clean(name)) && name != "" }
+	return map[string]key{
+		"application": {"true or false", isBool},
+		"exact":       {"true or false", isBool},
+		"lock":        {"true or false", func(value any) bool { s.noLock = value == false; return isBool(value) }},
+		"name": {"up to 64 letters, digits and underscores, with no digit first", func(value any) bool {
+			s.name = at[string](value)
+			return taskpacks.CheckName("pack", s.name) == nil
+		}},
+		"celery": {`a module and its Celery app, such as "shop.celery:app"`, func(value any) bool {
+			s.celery = at[string](value)
+			return celeryApp.MatchString(s.celery)
+		}},
+		"django": {`a settings module, such as "shop.settings", or false`, func(value any) bool {
+			s.django, s.noDjango = at[string](value), value == false
+			return s.noDjango || moduleName.MatchString(s.django) && !strings.HasSuffix(s.django, ".py")
+		}},
+		"concurrency": {fmt.Sprintf("a whole number from 1 to %d", maxConcurrency), func(value any) bool {
+			s.concurrency = int(min(at[int64](value), maxConcurrency+1))
+			return s.concurrency >= 1 && s.concurrency <= maxConcurrency
+		}},
+		"modules":      {`names of modules, such as ["shop.tasks"]`, list(&s.modules, moduleName.MatchString)},
+		"path":         {`folders in the project, such as ["src"]`, list(&s.path, isInside)},
+		"requirements": {`files in the project, such as ["requirements/prod.txt"]`, list(&s.requirements, isInside)},
+		"extras":       {`names of extras, such as ["postgres"]`, list(&s.extras, func(name string) bool { return name != "" })},
+		"env":          {`a table of strings, such as {TZ = "UTC", DEBUG = "0"}`, s.setEnv},
+		"queues": {`a table, such as {video = {gpu = "yes"}}`, func(value any) bool {
+			s.queues = at[map[string]any](value)
+			return s.queues != nil
+		}},
+	}
+}
+
+func (s *settings) setEnv(value any) bool {
+	table, ok := value.(map[string]any)
+	s.env = map[string]string{}
+	for name, value := range table {
+		text, isText := value.(string)
+		s.env[name], ok = text, ok && isText && !strings.Contains(text, "\x00")
+	}
+	return ok
+}
+
+// readSettings reads [tool.pytasks], and then the options.
+func readSettings(table map[string]any, o *Options) (s settings, err error) {
+	keys := s.keys()
+	for _, name := range slices.Sorted(maps.Keys(table)) {
+		k, ok := keys[name]
+		if !ok {
+			return s, fmt.Errorf("%s: [tool.pytasks] has no option %q%s", pyprojectFile, name,
+				typo.Hint(name, slices.Sorted(maps.Keys(keys))))
+		}
+		if !k.set(table[name]) {
+			return s, fmt.Errorf("%s: %s under [tool.pytasks]: use %s", pyprojectFile, name, k.use)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.env)) {
+		if err := taskpacks.CheckEnvName(name); err != nil {
+			return s, fmt.Errorf("%s: env under [tool.pytasks]: %w", pyprojectFile, err)
+		}
+	}
+	flags := o.asTable()
+	for _, name := range slices.Sorted(maps.Keys(flags)) {
+		if k := keys[name]; !k.set(flags[name]) {
+			return s, fmt.Errorf("--%s %v: use %s", name, flags[name], k.use)
+		}
+	}
+	return s, nil
+}
+
+// asTable returns the options that are set, as they would be under [tool.pytasks].
+func (o *Options) asTable() map[string]any {
+	table := map[string]any{"celery": o.Celery, "django": o.Django, "concurrency": int64(o.Concurrency)}
+	maps.DeleteFunc(table, func(_ string, value any) bool { return value == "" || value == int64(0) })
+	if o.Django == "false" {
+		table["django"] = false
+	}
+	for name, texts := range map[string][]string{"extras": o.Extras, "requirements": o.Requirements} {
+		if texts != nil {
+			items := []any{}
+			for _, text := range texts {
+				items = append(items, text)
+			}
+			table[name] = items
+		}
+	}
+	return table
+}

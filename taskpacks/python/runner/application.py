@@ -1,0 +1,105 @@
+"""Imports an application: an ordinary project whose modules keep their real names. See taskpacks.Application."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from pytasks import _application, _modules, _stdlib
+
+from .errors import PackError
+from .pack import Pack, Task
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable, Dict, Optional
+
+
+class ProjectModules(_modules.Modules):
+    """Leaves it to Python to find the modules."""
+
+    def install(self) -> None:
+        sys.path[:0] = self.roots
+        sys.path.append(os.path.join(self.folder, _application.FOLDER))  # for importlib.metadata
+
+
+class Application(Pack):
+    """A project with functions that have @task, or with the tasks of an adapter."""
+
+    shown_folder = ""
+
+    def __init__(self, folder: str, name: str, options: str, describing: bool) -> None:
+        super().__init__(folder, name)  # type: ignore[no-untyped-call]
+        self.options: Dict[str, Any] = json.loads(options)
+        self.describing = describing  # the process ends after the import, and runs no task
+        self.modules = ProjectModules(folder, name)
+        self.modules.roots = [os.path.normpath(os.path.join(folder, path)) for path in self.options["path"]]
+        self.dotted: Dict[str, str] = {}  # by task type
+        _application.running = _application.Project(name, folder, self.options)
+
+    def type_name(self, dotted: str) -> str:
+        """Returns the task type for the name that a task has in the project, and reserves it."""
+        name = _application.type_name(self.name, dotted)
+        if self.dotted.setdefault(name, dotted) != dotted:
+            raise PackError("the tasks %s and %s would both be named %s: rename one, or give the pack another name" % (
+                self.dotted[name], dotted, name
+            ))
+        return name
+
+    def name_task(self, fn: Callable[..., Any], name: Optional[str]) -> str:
+        return self.type_name(name if name and "." in name else "%s.%s" % (fn.__module__, name or fn.__name__))
+
+    def defaults(self) -> Dict[str, Any]:
+        return {"concurrency": self.options["concurrency"]} if "concurrency" in self.options else {}
+
+    def read_codes(self) -> Dict[str, str]:
+        return {}  # frameworks load settings, templates and plugins by name, so each file may matter
+
+    def prepare(self, settings: object, task: object = None) -> None:
+        """Has nothing to do, because the variables were there before the import."""
+
+    def import_late_tasks(self) -> None:
+        """Has nothing to do, because all modules with tasks are imported at the start."""
+
+    def load(self, warn: bool = False) -> None:
+        self.check_names()
+        start = os.getcwd()
+        os.chdir(self.folder)  # settings may read files with relative paths
+        try:
+            self.import_tasks()
+        finally:
+            os.chdir(start)
+        self.is_loaded = True
+        for task in list(self.tasks.values()):
+            warning = isinstance(task, Task) and task.find_wrapper(warn)  # type: ignore[no-untyped-call]
+            if warning:
+                self.warnings.append(warning)
+
+    def check_names(self) -> None:
+        """Warns about modules that "import" does not find in a worker, unlike in other programs."""
+        own = {name for root in self.modules.roots for name in _stdlib.modules_in(root)} if self.describing else set()
+        for name in sorted(_stdlib.hidden_by(own) & sys.modules.keys()):
+            self.warnings.append(
+                "`import %s` gives the module of the standard library, which workers need, and not the project's: "
+                "rename it" % name
+            )
+
+    def import_tasks(self) -> None:
+        if "django" in self.options:
+            self.options["django"] = os.environ.setdefault("DJANGO_SETTINGS_MODULE", self.options["django"])
+            _modules.load("pytasks.django").setup(self.options["django"])
+        if "celery" in self.options:
+            _modules.load(__name__.rpartition(".")[0] + ".celery_app").load(self, self.options["celery"])
+        for name in self.options.get("modules", ()):
+            _modules.load(name)
+        if not self.tasks:
+            raise PackError(
+                "the application has no tasks: for Celery, pass --celery with its app, such as shop.celery:app; "
+                "otherwise, add the decorator @task (from pytasks import task) to a function"
+            )
+
+    def add(self, task: Task) -> None:
+        if task.path or task.fn.__module__ in self.options.get("modules", ()):  # which may name a library's module
+            task.path = task.path or task.fn.__module__
+            super().add(task)  # type: ignore[no-untyped-call]
