@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -35,7 +34,7 @@ const (
 	ReasonRestored    = "restored"     // the cluster was restored from a snapshot while it ran
 	ReasonReplaced    = "replaced"     // the next tick of its schedule replaced it
 	ReasonSkipped     = "skipped"      // the step of a workflow did not need to run
-	ReasonInput       = "input"        // the arguments of a step could not be built, or are invalid
+	ReasonInput       = "input"        // the arguments of a step could not be built, or they or an Again are invalid
 	ReasonParts       = "parts"        // some parts of a step failed
 	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
 )
@@ -124,6 +123,7 @@ type applier struct {
 	auditDetail     string           // what the current command changed, for the audit log
 	err             error            // see keepError
 	endedSteps      []*Task          // finished tasks of workflows, see continueWorkflows
+	aborted         []*Task          // see queueHandlers
 	copied          int              // bytes of cached results that the entry has copied, see maxCopied
 }
 
@@ -139,6 +139,7 @@ func (a *applier) applyCommand(c *Command) (*Outcome, error) {
 	out, err := row.apply(a, c)
 	if err == nil {
 		err = a.continueWorkflows()
+		a.queueHandlers()
 	}
 	return out, cmp.Or(err, a.err)
 }
@@ -149,6 +150,8 @@ func (a *applier) keepError(err error) { a.err = cmp.Or(a.err, err) }
 
 // putTask replaces the record of a task. old is nil for a new task.
 func (a *applier) putTask(old, t *Task) {
+	a.follow(t)
+	t.Unconfirmed = t.Unconfirmed && t.Status == Status_STARTED
 	if t.Status.Final() && t.Parts.GetFirstKey() != nil {
 		t.Parts = a.index.countFailed(t.Parts)
 	}
@@ -157,9 +160,12 @@ func (a *applier) putTask(old, t *Task) {
 	}
 	inStore := a.index.set(t)
 	a.mem.tasks.put(Key(t.Key), taskChange{t, inStore})
-	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log)
+	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log) + afterBytes(t.After)
 	for _, past := range t.PastAttempts {
 		a.mem.bytes += len(past.Log)
+	}
+	if old.GetArgsBlob() != nil && !old.ArgsBlob.equal(t.ArgsBlob) {
+		a.mem.removeBlobs(old)
 	}
 	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil {
 		a.mem.addBlobs(t)
@@ -168,11 +174,21 @@ func (a *applier) putTask(old, t *Task) {
 	a.uploads.countTask(old, -1)
 	if t.Status.Final() {
 		r := resultOf(t)
+		if id := a.index.awaitedID(t); id != nil {
+			r.awaited = true
+			a.index.markFinished(id)
+		}
 		a.finished.add(&r, a.workflows)
 		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
 		if t.Step != nil {
 			a.endedSteps = append(a.endedSteps, t)
 		}
+		if t.OnAbort != nil && a.isAborted(t) {
+			a.aborted = append(a.aborted, t)
+		}
+	}
+	if len(t.After) > 0 {
+		a.keepError(a.updateWaiter(old, t))
 	}
 	if old == nil || old.Status != t.Status || old.Attempt != t.Attempt {
 		a.addEvent(t.Key, t.Status, t.Attempt, 0)
@@ -189,14 +205,16 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 	}
 	// A scheduled task with a Cache must wait for the Tick, which looks for a cached result.
 	canSkipTick := old.Status == Status_RETRY || old.Status == Status_SCHEDULED && old.Cache == nil
-	isReady := old.Status == Status_PENDING || canSkipTick && old.dueAt() <= a.now
 	l := a.index.tasks[Key(old.Key)]
+	isReady := old.Status == Status_PENDING || canSkipTick && l.dueMs <= a.now
 	if !isReady || old.IsOver(a.now) || a.index.isAbandoned(old) || c.Attempt != old.Attempt+1 ||
+		a.isBehind(old) || c.Pack != "" && c.Pack != l.Line.Queue.Pack ||
 		!a.canAssign(c.NodeBoot) || !a.index.ready.MayStart(&l.Task) {
 		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
 	}
 	t := old.clone()
 	t.assign(a.clock(), c.NodeBoot)
+	t.Unconfirmed = c.Unconfirmed
 	a.putTask(old, t)
 	a.index.ready.CountStart(&l.Task)
 	return &Outcome{Status: t.Status}, nil
@@ -245,26 +263,20 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 		a.putTask(old, t)
 		return &Outcome{Status: t.Status}, nil
 	}
-	t.Failures++
-	retryIn := max(0, c.RetryInMs)
+	if c.Again == nil {
+		t.Failures++
+	}
 	switch {
+	case c.Again != nil:
+		a.runAgain(t, c)
 	case c.Permanent || t.Failures >= a.maxAttempts(t, c):
 		t.Error = c.Error
 		if c.WantsRetry && !c.Permanent {
 			t.Error = c.Error.withReason(fmt.Sprintf("no attempts are left (max_attempts is %d)", t.Failures))
 		}
 		t.finish(a.clock(), Status_FAILURE, c.Reason)
-	case t.Deadline != nil && a.now+retryIn >= t.Deadline.TimerMs:
-		t.Error = c.Error.withReason("the deadline leaves no time for another attempt")
-		t.finish(a.clock(), Status_FAILURE, ReasonDeadline)
 	default:
-		t.endAttempt(a.clock(), c.Reason, c.Error.Message)
-		if a.Level() >= Level2 {
-			past := t.PastAttempts[len(t.PastAttempts)-1]
-			past.Log = bytes.Clone(t.Log[max(0, len(t.Log)-MaxPastLog):])
-		}
-		t.Status, t.DueMs, t.ClockOffsetMs = Status_RETRY, a.clock()+retryIn, a.clockOffset
-		t.Log = bytes.Clone(t.Log) // see newTask
+		a.retryLater(t, c.Error, c.Reason, max(0, c.RetryInMs))
 	}
 	if t.Status == Status_FAILURE && a.Level() >= Level3 {
 		t.ResultFiles = c.Files // those that the error refers to
@@ -282,56 +294,14 @@ func (f *Failure) withReason(reason string) *Failure {
 	return &Failure{Type: f.Type, Message: reason, Traceback: f.Traceback, Exception: f.Exception}
 }
 
-func (a *applier) requeue(c *Requeue) (*Outcome, error) {
-	old, out, err := a.runningTask(c.Key, c.Attempt)
-	if old == nil {
-		return out, err
-	}
-	t := a.requeueTask(old, c.Reason)
-	return &Outcome{Status: t.Status}, nil
-}
-
-// requeueTask ends the current attempt of a task without an outcome. The task keeps its position in
-// the queue. It fails if it has lost too many nodes, or must not run again.
-func (a *applier) requeueTask(old *Task, reason string) *Task {
-	t := old.clone()
-	if reason == ReasonWorkerLost {
-		t.Lost++
-	}
-	switch {
-	case !t.mayRunAgain(reason):
-		t.Error = notAgain(reason)
-		t.finish(a.clock(), Status_FAILURE, ReasonWorkerLost)
-	case t.Lost >= maxNodesLost:
-		// The text is part of the replicated state, so changing it needs a higher cluster level.
-		t.Error = &Failure{Type: workerLost, Message: fmt.Sprintf(
-			"the node that ran it was lost %d times: the task may be what kills it", t.Lost)}
-		t.finish(a.clock(), Status_FAILURE, reason)
-	default:
-		t.Status = Status_PENDING
-		if reason != ReasonNotStarted {
-			t.endAttempt(a.clock(), reason, "")
-		}
-	}
-	a.putTask(old, t)
-	return t
-}
-
-func (a *applier) cancel(c *Cancel) (*Outcome, error) {
-	old, err := a.taskByID(c.Id)
-	if err != nil || old == nil {
-		return &Outcome{Code: Code_NOT_FOUND}, err
-	}
-	if old.Status.Final() {
-		return &Outcome{Code: Code_FINISHED, Status: old.Status}, nil
-	}
-	return &Outcome{Status: a.revoke(old).Status}, nil
-}
-
 // tick ends waiting tasks that have expired or missed their deadline, parts of steps that have ended,
 // and tasks that get the result of an equal one. Then it makes due tasks pending, in the order of
-// their due times. c.Limit applies to all of these tasks together.
+// their due times. c.Limit applies to all of these tasks together. Before that, it moves as many tasks
+// to the latest release.
 func (a *applier) tick(c *Tick) (*Outcome, error) {
+	if err := a.moveFollowers(c.Limit); err != nil {
+		return nil, err
+	}
 	ended, err := a.endOverdue(c.Limit)
 	if err != nil {
 		return nil, err
@@ -360,6 +330,9 @@ func (a *applier) tick(c *Tick) (*Outcome, error) {
 		}
 		t := old.clone()
 		t.Status = Status_PENDING
+		if len(t.After) > 0 { // it has been ready only since now
+			t.DueMs, t.ClockOffsetMs = a.clock(), a.clockOffset
+		}
 		a.enqueue(old, t)
 	}
 	return &Outcome{}, nil

@@ -217,11 +217,30 @@ func (a *applier) cacheOutcome(t *Task) error {
 		a.setOutcome(key, t)
 		return nil
 	}
+	return a.forgetFailure(key)
+}
+
+// forgetFailure removes an old failure from the cache, which the tasks that wait now must not get.
+func (a *applier) forgetFailure(key string) error {
 	last, err := a.lastOutcome(key)
-	if last != nil && last.Status != Status_SUCCESS { // an old failure, which the waiting tasks must not get
+	if last != nil && last.Status != Status_SUCCESS {
 		a.setOutcome(key, nil)
 	}
 	return err
+}
+
+// leaveCache turns t into a task without a Cache. If equal tasks wait for it, one of them runs instead.
+func (a *applier) leaveCache(t *Task) {
+	if t.Cache == nil {
+		return
+	}
+	if l := a.index.tasks[Key(t.Key)]; l != nil && l.call != nil && l.call.runner == l {
+		a.keepError(a.forgetFailure(t.callKey()))
+	}
+	if t.Cache.Waiting {
+		t.Status = Status_PENDING
+	}
+	t.Cache = nil
 }
 
 // setOutcome makes t the task whose outcome equal ones copy. nil means that there is none.

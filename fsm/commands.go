@@ -303,6 +303,9 @@ var commands = [...]command{
 			return auditSubject{target: keyText(c.GetWorkflowDelete().Key), count: len(c.GetWorkflowDelete().Tasks)}
 		},
 	},
+	43: { // confirms that the code of an attempt is about to run
+		level: Level3, sender: node, apply: handle((*Command).GetBegin, (*applier).begin),
+	},
 }
 
 // handle combines the getter of a command's message with the function that applies the message.
@@ -338,11 +341,12 @@ func (c *Command) ApproxSize() int {
 	case *Command_Submit: // Submit and Finish are frequent, and counting every field takes time
 		n := overhead
 		for _, t := range k.Submit.Tasks {
-			n += len(t.Args) + len(t.Where) + len(t.Files)*fileOverhead + overhead
+			n += len(t.Args) + len(t.Where) + len(t.Files)*fileOverhead + t.ExtraBytes() + overhead
 		}
 		return n
 	case *Command_Finish:
-		return overhead + len(k.Finish.Result) + len(k.Finish.Log) + len(k.Finish.Files)*fileOverhead
+		f := k.Finish
+		return overhead + len(f.Result) + len(f.Log) + len(f.Files)*fileOverhead + f.Again.SizeVT()
 	}
 	return overhead + c.SizeVT()
 }

@@ -58,7 +58,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 			return err
 		}
 		for _, load := range []func(store.Tx) error{
-			c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished,
+			c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
 			c.loadRecords, c.loadAuth, c.loadAudits, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
@@ -87,6 +87,9 @@ func (c *contents) loadTasks(tx store.Tx) error {
 		t, err := decodeTask(v)
 		if err == nil {
 			c.index.set(t)
+			if len(t.After) > 0 {
+				c.index.addWaiter(t)
+			}
 			c.uploads.countTask(t, 1)
 			c.index.tasks[Key(t.Key)].inStore = true
 		}

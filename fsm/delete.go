@@ -23,6 +23,9 @@ func (a *applier) taskDelete(c *TaskDelete) (*Outcome, error) {
 			return &Outcome{Code: Code_INVALID, Status: t.Status}, err
 		}
 	}
+	if out, err := a.refuseIfAwaited(t); out != nil || err != nil {
+		return out, err
+	}
 	return &Outcome{Status: t.Status}, a.deleteFinished(t)
 }
 

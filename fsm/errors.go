@@ -105,6 +105,8 @@ func (o *Outcome) Err() error {
 		return ErrTooLarge.WithMessage(o.Message)
 	case o.Code == Code_QUEUE_FULL && o.Message != "":
 		return ErrQueueFull.WithMessage(o.Message)
+	case o.Code == Code_CONFLICT && o.Message != "":
+		return ErrConflict.WithMessage(o.Message)
 	}
 	return o.Code.Err()
 }

@@ -10,7 +10,8 @@ import (
 )
 
 // This file counts the finished tasks: in total, by owner and by workflow. The tasks of an unfinished
-// workflow are pinned: no purge deletes them. All others are kept until a purge does.
+// workflow are pinned, and so are those in the After of an unfinished task: no purge deletes them. All others
+// are kept until a purge does.
 
 // Usage is a number of tasks and their size.
 type Usage struct {
@@ -65,9 +66,10 @@ type ownerResults struct {
 
 // workflowResults are the finished tasks of one workflow.
 type workflowResults struct {
-	holding
-	owner  *ownerResults
-	pinned bool
+	holding // without the awaited ones, which are pinned in any case
+	awaited int64
+	owner   *ownerResults
+	pinned  bool
 }
 
 // holder is whom a finished task belongs to.
@@ -85,10 +87,11 @@ func holderOf(t *Task) holder {
 // result is what finishedStats needs to know about a finished task.
 type result struct {
 	holder
-	status Status
-	size   int64 // Task.storedBytes
-	files  []fileRef
-	failed packRelease // the release on which it has failed; zero for other tasks and compiled packs
+	status  Status
+	size    int64 // Task.storedBytes
+	files   []fileRef
+	failed  packRelease // the release on which it has failed; zero for other tasks and compiled packs
+	awaited bool        // it is in the After of an unfinished task
 }
 
 // fileRef is a reference to a file.
@@ -150,25 +153,40 @@ func (f *finishedStats) remove(t *Task) {
 	}
 }
 
+// setAwaited counts a task anew when the first task begins to wait for it, or the last one stops.
+func (f *finishedStats) setAwaited(t *Task, awaited bool, unfinished map[Key]*Workflow) {
+	r := resultOf(t)
+	r.awaited = awaited
+	f.add(&r, unfinished)
+	r.awaited = !awaited
+	f.change(&r, f.owners[t.Owner], -1)
+}
+
 func (f *finishedStats) change(r *result, o *ownerResults, by int) {
 	f.counts[r.status] += by
 	f.bytes += int64(by) * r.size
 	for _, file := range r.files {
 		f.files.change(file.digest, file.size, by)
 	}
-	pinned := false
+	pinned := r.awaited
 	if r.workflow != (Key{}) {
 		w := f.workflows[r.workflow]
-		if w.change(r, by); w.count == 0 {
+		if r.awaited {
+			w.awaited += int64(by)
+		} else {
+			w.change(r, by)
+		}
+		if w.count+w.awaited == 0 {
 			delete(f.workflows, r.workflow)
 		}
-		pinned = w.pinned
+		pinned = pinned || w.pinned
 	}
 	f.total.side(pinned).change(r, by)
 	o.side(pinned).change(r, by)
 	if r.failed != (packRelease{}) {
-		if f.failed[r.failed] += by; f.failed[r.failed] == 0 {
-			delete(f.failed, r.failed)
+		on := packRelease{strings.Clone(r.failed.pack), strings.Clone(r.failed.release)} // r may point into the store
+		if f.failed[on] += by; f.failed[on] == 0 {
+			delete(f.failed, on)
 		}
 	}
 }
@@ -245,8 +263,7 @@ func (r *result) readRecord(val []byte) error {
 	if err := t.UnmarshalVTUnsafe(val); err != nil { // arguments and results are not copied
 		return store.Damaged("decode task record: %w", err)
 	}
-	on := failedOn(&t)
-	r.holder, r.failed = holderOf(&t), packRelease{strings.Clone(on.pack), strings.Clone(on.release)}
+	r.holder, r.failed = holderOf(&t), failedOn(&t)
 	return nil
 }
 
@@ -323,8 +340,8 @@ func (a *applier) storeFinished() {
 	}
 }
 
-// Kept returns the finished tasks to which the limits of a Purge apply. From Level3 on, the tasks of
-// unfinished workflows are not among them.
+// Kept returns the finished tasks to which the limits of a Purge apply. From Level3 on, pinned
+// tasks are not among them.
 func (s *State) Kept() Usage {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

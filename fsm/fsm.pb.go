@@ -288,6 +288,7 @@ type Command struct {
 	//	*Command_WebhookRemove
 	//	*Command_WebhookAck
 	//	*Command_WorkflowDelete
+	//	*Command_Begin
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -682,6 +683,15 @@ func (x *Command) GetWorkflowDelete() *WorkflowDelete {
 	return nil
 }
 
+func (x *Command) GetBegin() *Begin {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Begin); ok {
+			return x.Begin
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -849,6 +859,10 @@ type Command_WorkflowDelete struct {
 	WorkflowDelete *WorkflowDelete `protobuf:"bytes,39,opt,name=workflow_delete,json=workflowDelete,proto3,oneof"`
 }
 
+type Command_Begin struct {
+	Begin *Begin `protobuf:"bytes,43,opt,name=begin,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -926,6 +940,8 @@ func (*Command_WebhookRemove) isCommand_Kind() {}
 func (*Command_WebhookAck) isCommand_Kind() {}
 
 func (*Command_WorkflowDelete) isCommand_Kind() {}
+
+func (*Command_Begin) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -1081,6 +1097,7 @@ type NewTask struct {
 	// Ids of tasks of the same owner. The task waits until all of them exist and have finished.
 	After         []string `protobuf:"bytes,34,rep,name=after,proto3" json:"after,omitempty"`
 	OnAbort       *OnAbort `protobuf:"bytes,35,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
+	Unconfirmed   bool     `protobuf:"varint,36,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // set by the leader with node_boot, see Assign
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1295,6 +1312,13 @@ func (x *NewTask) GetOnAbort() *OnAbort {
 		return x.OnAbort
 	}
 	return nil
+}
+
+func (x *NewTask) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
 }
 
 // Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
@@ -2134,7 +2158,9 @@ type Assign struct {
 	NodeBoot *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`
 	// For a task with latest: the PackKey for which the leader chose the node. Refused if the task has moved to
 	// another release since.
-	Pack          string `protobuf:"bytes,4,opt,name=pack,proto3" json:"pack,omitempty"`
+	Pack string `protobuf:"bytes,4,opt,name=pack,proto3" json:"pack,omitempty"`
+	// The node must send Begin before it runs the code. Until then, losing the node costs the task nothing.
+	Unconfirmed   bool `protobuf:"varint,5,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2197,6 +2223,66 @@ func (x *Assign) GetPack() string {
 	return ""
 }
 
+func (x *Assign) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
+// Begin confirms an attempt: from now on, its code may have run. The node runs it only if the command is accepted.
+type Begin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Begin) Reset() {
+	*x = Begin{}
+	mi := &file_fsm_fsm_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Begin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Begin) ProtoMessage() {}
+
+func (x *Begin) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Begin.ProtoReflect.Descriptor instead.
+func (*Begin) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Begin) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Begin) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
 // Finish records the outcome of an attempt.
 type Finish struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2221,7 +2307,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2233,7 +2319,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2246,7 +2332,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2372,7 +2458,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2384,7 +2470,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2397,7 +2483,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -2476,7 +2562,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2574,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2587,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Failure) GetType() string {
@@ -2544,7 +2630,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2642,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2655,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -2595,15 +2681,17 @@ func (x *Requeue) GetReason() string {
 
 // Cancel revokes an unfinished task.
 type Cancel struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// An attempt that runs continues, and its outcome counts. The task is revoked instead of running again.
+	LetFinish     bool `protobuf:"varint,2,opt,name=let_finish,json=letFinish,proto3" json:"let_finish,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2703,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2716,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Cancel) GetId() string {
@@ -2636,6 +2724,13 @@ func (x *Cancel) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *Cancel) GetLetFinish() bool {
+	if x != nil {
+		return x.LetFinish
+	}
+	return false
 }
 
 // TaskDelete deletes a finished task with everything that belongs to it. It is refused for the tasks of a
@@ -2649,7 +2744,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2756,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2769,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -2694,7 +2789,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2801,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2814,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -2755,7 +2850,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2862,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +2875,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -2879,7 +2974,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +2986,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +2999,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeUp) GetId() string {
@@ -2988,7 +3083,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3095,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3108,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -3042,7 +3137,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3149,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3162,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Label) GetKey() string {
@@ -3103,7 +3198,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3210,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3223,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -3167,7 +3262,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3274,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3287,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -3243,7 +3338,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3350,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3363,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -3311,7 +3406,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3418,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3431,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PackPut) GetName() string {
@@ -3415,7 +3510,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3427,7 +3522,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3440,7 +3535,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PackUse) GetName() string {
@@ -3473,7 +3568,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3485,7 +3580,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3498,7 +3593,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PackRemove) GetName() string {
@@ -3547,7 +3642,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3559,7 +3654,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3572,7 +3667,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -3606,7 +3701,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +3713,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +3726,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UserPut) GetName() string {
@@ -3693,7 +3788,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3800,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3813,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UserRemove) GetName() string {
@@ -3739,7 +3834,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3846,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3859,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -3792,7 +3887,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3899,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3912,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -3845,7 +3940,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3857,7 +3952,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3870,7 +3965,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -3897,7 +3992,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4004,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4017,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EnvPut) GetName() string {
@@ -3971,7 +4066,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3983,7 +4078,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3996,7 +4091,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4030,7 +4125,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4137,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4150,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4117,7 +4212,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4224,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4237,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -4164,7 +4259,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4176,7 +4271,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4189,7 +4284,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -4234,7 +4329,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4341,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4354,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -4351,7 +4446,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4458,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4471,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -4449,7 +4544,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4461,7 +4556,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4474,7 +4569,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -4523,7 +4618,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4630,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4643,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -4630,7 +4725,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4642,7 +4737,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4655,7 +4750,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -4711,7 +4806,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4818,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4831,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -4772,7 +4867,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4879,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4892,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -4880,7 +4975,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4892,7 +4987,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4905,7 +5000,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LimitPut) GetType() string {
@@ -4967,7 +5062,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4979,7 +5074,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4992,7 +5087,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5013,7 +5108,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5120,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5133,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5064,7 +5159,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5171,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5184,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -5145,7 +5240,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5157,7 +5252,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5170,7 +5265,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -5209,7 +5304,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5221,7 +5316,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5234,7 +5329,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -5316,7 +5411,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5423,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5436,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -5405,7 +5500,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5512,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5525,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -5464,7 +5559,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5571,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5584,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -5511,7 +5606,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5523,7 +5618,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5536,7 +5631,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -5575,7 +5670,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5682,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5695,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -5658,7 +5753,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5765,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5778,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -5717,8 +5812,8 @@ type Outcome struct {
 	// After a PackRemove: unfinished tasks that need the pack. After a Purge: the largest number of
 	// records that it deleted of one kind. After a WorkflowDelete: the tasks that the workflow still has.
 	Count uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	// These two come with QUEUE_FULL. They are not codes of their own, because nodes of earlier releases pass the
-	// leader's outcomes on to their callers.
+	// These two come with QUEUE_FULL, and message also with CONFLICT. They are not codes of their own,
+	// because nodes of earlier releases pass the leader's outcomes on to their callers.
 	Message       string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`                    // which limit is reached and what to do, in sentences for the caller
 	TooLarge      bool   `protobuf:"varint,7,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"` // the command would not fit even if its sender had nothing queued
 	unknownFields protoimpl.UnknownFields
@@ -5727,7 +5822,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5739,7 +5834,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5752,7 +5847,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -5814,7 +5909,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5826,7 +5921,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5839,7 +5934,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -5859,7 +5954,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +5966,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +5979,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -5947,13 +6042,15 @@ type Task struct {
 	After         []string               `protobuf:"bytes,64,rep,name=after,proto3" json:"after,omitempty"`
 	OnAbort       *OnAbort               `protobuf:"bytes,65,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
 	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"` // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
+	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`             // the current attempt waits for its Begin
+	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see Cancel.let_finish
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5965,7 +6062,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5978,7 +6075,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Task) GetKey() []byte {
@@ -6331,6 +6428,20 @@ func (x *Task) GetFirstArgs() []byte {
 	return nil
 }
 
+func (x *Task) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *Task) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
+}
+
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6344,7 +6455,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6356,7 +6467,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6369,7 +6480,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -6411,7 +6522,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6423,7 +6534,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6436,7 +6547,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -6472,7 +6583,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6484,7 +6595,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6497,7 +6608,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -6589,7 +6700,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6601,7 +6712,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6614,7 +6725,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Step) GetName() string {
@@ -6686,7 +6797,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6698,7 +6809,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6711,7 +6822,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -6756,7 +6867,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6768,7 +6879,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6781,7 +6892,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -6831,7 +6942,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6843,7 +6954,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6856,7 +6967,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -6892,7 +7003,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6904,7 +7015,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6917,7 +7028,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Explanation) GetReason() string {
@@ -6952,7 +7063,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6964,7 +7075,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6977,7 +7088,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7010,7 +7121,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7133,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7146,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -7114,7 +7225,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7126,7 +7237,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7139,7 +7250,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -7272,7 +7383,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7284,7 +7395,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7297,7 +7408,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7330,7 +7441,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7342,7 +7453,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7355,7 +7466,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Pack) GetName() string {
@@ -7411,7 +7522,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7423,7 +7534,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7436,7 +7547,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -7477,7 +7588,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7489,7 +7600,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7502,7 +7613,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -7615,7 +7726,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7627,7 +7738,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7640,7 +7751,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Schedule) GetName() string {
@@ -7728,7 +7839,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7740,7 +7851,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7753,7 +7864,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -7817,7 +7928,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7829,7 +7940,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7842,7 +7953,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *User) GetName() string {
@@ -7912,7 +8023,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7924,7 +8035,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7937,7 +8048,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -7970,7 +8081,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7982,7 +8093,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7995,7 +8106,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SigningKey) GetId() string {
@@ -8062,7 +8173,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8074,7 +8185,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8087,7 +8198,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -8148,7 +8259,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8160,7 +8271,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8173,7 +8284,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -8243,7 +8354,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8255,7 +8366,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8268,7 +8379,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Webhook) GetName() string {
@@ -8349,7 +8460,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8361,7 +8472,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8374,7 +8485,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -8430,7 +8541,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8442,7 +8553,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8455,7 +8566,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -8489,7 +8600,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8501,7 +8612,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8514,7 +8625,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Audit) GetUser() string {
@@ -8585,7 +8696,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8597,7 +8708,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8610,7 +8721,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -8647,7 +8758,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8659,7 +8770,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8672,7 +8783,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -8714,7 +8825,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8726,7 +8837,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8739,7 +8850,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -8819,7 +8930,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8831,7 +8942,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8844,7 +8955,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -8909,7 +9020,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xf3\x11\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\x9f\x12\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -8961,7 +9072,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0ewebhook_remove\x18% \x01(\v2\x1a.pytasks.fsm.WebhookRemoveH\x00R\rwebhookRemove\x12:\n" +
 	"\vwebhook_ack\x18& \x01(\v2\x17.pytasks.fsm.WebhookAckH\x00R\n" +
 	"webhookAck\x12F\n" +
-	"\x0fworkflow_delete\x18' \x01(\v2\x1b.pytasks.fsm.WorkflowDeleteH\x00R\x0eworkflowDelete\x12(\n" +
+	"\x0fworkflow_delete\x18' \x01(\v2\x1b.pytasks.fsm.WorkflowDeleteH\x00R\x0eworkflowDelete\x12*\n" +
+	"\x05begin\x18+ \x01(\v2\x12.pytasks.fsm.BeginH\x00R\x05begin\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"/\n" +
 	"\x05Actor\x12\x12\n" +
@@ -8971,7 +9083,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xb3\a\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xdb\a\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -9000,7 +9112,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05trace\x18  \x01(\v2\x12.pytasks.fsm.TraceB\x04\xc0\x8b$\x03R\x05trace\x12\x1c\n" +
 	"\x06latest\x18! \x01(\bB\x04\xc0\x8b$\x03R\x06latest\x12\x1a\n" +
 	"\x05after\x18\" \x03(\tB\x04\xc0\x8b$\x03R\x05after\x125\n" +
-	"\bon_abort\x18# \x01(\v2\x14.pytasks.fsm.OnAbortB\x04\xc0\x8b$\x03R\aonAbort\"u\n" +
+	"\bon_abort\x18# \x01(\v2\x14.pytasks.fsm.OnAbortB\x04\xc0\x8b$\x03R\aonAbort\x12&\n" +
+	"\vunconfirmed\x18$ \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"u\n" +
 	"\x05Trace\x12&\n" +
 	"\vtraceparent\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\vtraceparent\x12$\n" +
 	"\n" +
@@ -9060,12 +9173,16 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bfailures\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\bfailures\"2\n" +
 	"\bNodeBoot\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +
-	"\x04boot\x18\x02 \x01(\x04R\x04boot\"\x82\x01\n" +
+	"\x04boot\x18\x02 \x01(\x04R\x04boot\"\xaa\x01\n" +
 	"\x06Assign\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x122\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x18\n" +
-	"\x04pack\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x04pack\"\xfd\x03\n" +
+	"\x04pack\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x04pack\x12&\n" +
+	"\vunconfirmed\x18\x05 \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"3\n" +
+	"\x05Begin\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\"\xfd\x03\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -9104,9 +9221,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aRequeue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\x18\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"=\n" +
 	"\x06Cancel\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
+	"\n" +
+	"let_finish\x18\x02 \x01(\bB\x04\xc0\x8b$\x03R\tletFinish\"\x1c\n" +
 	"\n" +
 	"TaskDelete\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
@@ -9361,7 +9480,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xf1\r\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb1\x0e\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -9421,7 +9540,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05after\x18@ \x03(\tR\x05after\x12/\n" +
 	"\bon_abort\x18A \x01(\v2\x14.pytasks.fsm.OnAbortR\aonAbort\x12\x1d\n" +
 	"\n" +
-	"first_args\x18B \x01(\fR\tfirstArgs\"\x8c\x01\n" +
+	"first_args\x18B \x01(\fR\tfirstArgs\x12 \n" +
+	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
+	"\tcancelled\x18D \x01(\bR\tcancelled\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -9705,7 +9826,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -9728,239 +9849,241 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*RetryOn)(nil),                   // 18: pytasks.fsm.RetryOn
 	(*NodeBoot)(nil),                  // 19: pytasks.fsm.NodeBoot
 	(*Assign)(nil),                    // 20: pytasks.fsm.Assign
-	(*Finish)(nil),                    // 21: pytasks.fsm.Finish
-	(*Again)(nil),                     // 22: pytasks.fsm.Again
-	(*Failure)(nil),                   // 23: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 24: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 25: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 26: pytasks.fsm.TaskDelete
-	(*Tick)(nil),                      // 27: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 28: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 29: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 30: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 31: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 32: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 33: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 34: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 35: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 36: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 37: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 38: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 39: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 40: pytasks.fsm.UserRemove
-	(*SigningKeysPut)(nil),            // 41: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 42: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 43: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 44: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 45: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 46: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 47: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 48: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 49: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 50: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 51: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 52: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 53: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 54: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 55: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 56: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 57: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 58: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 59: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 60: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 61: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 62: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 63: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 64: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 65: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 66: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 67: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 68: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 69: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 70: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 71: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 72: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 73: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 74: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 75: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 76: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 77: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 78: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 79: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 80: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 81: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 82: pytasks.fsm.Node
-	(*Drain)(nil),                     // 83: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 84: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 85: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 86: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 87: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 88: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 89: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 90: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 91: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 92: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 93: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 94: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 95: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 96: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 97: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 98: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 99: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 100: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),              // 101: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 102: google.protobuf.FieldOptions
+	(*Begin)(nil),                     // 21: pytasks.fsm.Begin
+	(*Finish)(nil),                    // 22: pytasks.fsm.Finish
+	(*Again)(nil),                     // 23: pytasks.fsm.Again
+	(*Failure)(nil),                   // 24: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 25: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 26: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 27: pytasks.fsm.TaskDelete
+	(*Tick)(nil),                      // 28: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 29: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 30: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 31: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 32: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 33: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 34: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 35: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 36: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 37: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 38: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 39: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 40: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 41: pytasks.fsm.UserRemove
+	(*SigningKeysPut)(nil),            // 42: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 43: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 44: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 45: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 46: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 47: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 48: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 49: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 50: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 51: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 52: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 53: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 54: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 55: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 56: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 57: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 58: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 59: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 60: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 61: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 62: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 63: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 64: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 65: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 66: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 67: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 68: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 69: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 70: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 71: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 72: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 73: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 74: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 75: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 76: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 77: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 78: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 79: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 80: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 81: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 82: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 83: pytasks.fsm.Node
+	(*Drain)(nil),                     // 84: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 85: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 86: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 87: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 88: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 89: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 90: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 91: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 92: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 93: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 94: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 95: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 96: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 97: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 98: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 99: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 100: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 101: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),              // 102: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 103: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	5,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
 	20,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	21,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	24,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	25,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	27,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	28,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	29,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	32,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	33,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	35,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	36,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	37,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	38,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	39,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	40,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	41,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	42,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	34,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	58,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	43,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	44,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	45,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	51,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	59,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	61,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	63,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	64,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	65,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	53,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	54,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	55,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	56,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	57,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	26,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	46,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	47,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	48,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	67,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	4,   // 40: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	6,   // 41: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	17,  // 42: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	19,  // 43: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 44: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	14,  // 45: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	16,  // 46: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	12,  // 47: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	11,  // 48: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	11,  // 49: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	9,   // 50: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	7,   // 51: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	8,   // 52: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	17,  // 53: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	14,  // 54: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	9,   // 55: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	13,  // 56: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	15,  // 57: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	18,  // 58: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	19,  // 59: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	23,  // 60: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	15,  // 61: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	16,  // 62: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	22,  // 63: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	15,  // 64: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	31,  // 65: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	30,  // 66: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 67: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	19,  // 68: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 69: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 70: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	31,  // 71: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	19,  // 72: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	91,  // 73: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	92,  // 74: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	49,  // 75: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	50,  // 76: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	15,  // 77: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	52,  // 78: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 79: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	59,  // 80: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	13,  // 81: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	60,  // 82: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	75,  // 83: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 84: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	62,  // 85: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	19,  // 86: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	9,   // 87: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	19,  // 88: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 89: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 90: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	9,   // 91: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	23,  // 92: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	66,  // 93: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	10,  // 94: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 95: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 96: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 97: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	68,  // 98: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 99: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	17,  // 100: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	19,  // 101: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	23,  // 102: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	81,  // 103: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	78,  // 104: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	15,  // 105: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 106: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	14,  // 107: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	16,  // 108: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	16,  // 109: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	12,  // 110: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	11,  // 111: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	11,  // 112: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	72,  // 113: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	79,  // 114: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	73,  // 115: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	76,  // 116: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	77,  // 117: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 118: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	8,   // 119: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	9,   // 120: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	75,  // 121: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 122: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	10,  // 123: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	80,  // 124: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	83,  // 125: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	31,  // 126: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	31,  // 127: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	30,  // 128: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 129: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	86,  // 130: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	85,  // 131: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	52,  // 132: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	88,  // 133: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	91,  // 134: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	49,  // 135: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	13,  // 136: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	97,  // 137: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 138: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	71,  // 139: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	19,  // 140: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	101, // 141: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	14,  // 142: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	102, // 143: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	144, // [144:144] is the sub-list for method output_type
-	144, // [144:144] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	143, // [143:144] is the sub-list for extension extendee
-	0,   // [0:143] is the sub-list for field type_name
+	22,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	25,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	26,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	28,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	29,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	30,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	33,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	34,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	36,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	37,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	38,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	39,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	40,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	41,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	42,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	43,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	35,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	59,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	44,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	45,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	46,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	52,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	60,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	62,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	64,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	65,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	66,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	54,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	55,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	56,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	57,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	58,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	27,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	47,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	48,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	49,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	68,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	21,  // 40: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
+	4,   // 41: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	6,   // 42: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	17,  // 43: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	19,  // 44: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 45: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	14,  // 46: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	16,  // 47: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	12,  // 48: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	11,  // 49: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	11,  // 50: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	9,   // 51: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	7,   // 52: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	8,   // 53: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	17,  // 54: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	14,  // 55: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	9,   // 56: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	13,  // 57: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	15,  // 58: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	18,  // 59: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	19,  // 60: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 61: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	15,  // 62: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	16,  // 63: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	23,  // 64: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	15,  // 65: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	32,  // 66: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	31,  // 67: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 68: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	19,  // 69: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 70: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 71: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	32,  // 72: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	19,  // 73: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	92,  // 74: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	93,  // 75: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	50,  // 76: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	51,  // 77: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	15,  // 78: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	53,  // 79: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	6,   // 80: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	60,  // 81: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	13,  // 82: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	61,  // 83: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	76,  // 84: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	6,   // 85: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	63,  // 86: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	19,  // 87: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	9,   // 88: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	19,  // 89: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 90: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 91: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	9,   // 92: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	24,  // 93: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	67,  // 94: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	10,  // 95: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 96: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 97: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 98: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	69,  // 99: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 100: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	17,  // 101: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	19,  // 102: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 103: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	82,  // 104: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	79,  // 105: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	15,  // 106: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 107: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	14,  // 108: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	16,  // 109: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	16,  // 110: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	12,  // 111: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	11,  // 112: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	11,  // 113: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	73,  // 114: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	80,  // 115: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	74,  // 116: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	77,  // 117: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	78,  // 118: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	7,   // 119: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	8,   // 120: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	9,   // 121: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	76,  // 122: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 123: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	10,  // 124: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	81,  // 125: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	84,  // 126: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	32,  // 127: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	32,  // 128: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	31,  // 129: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 130: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	87,  // 131: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	86,  // 132: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	53,  // 133: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	89,  // 134: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	92,  // 135: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	50,  // 136: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	13,  // 137: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	98,  // 138: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 139: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	72,  // 140: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	19,  // 141: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	102, // 142: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	14,  // 143: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	103, // 144: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	145, // [145:145] is the sub-list for method output_type
+	145, // [145:145] is the sub-list for method input_type
+	145, // [145:145] is the sub-list for extension type_name
+	144, // [144:145] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -10008,6 +10131,7 @@ func file_fsm_fsm_proto_init() {
 		(*Command_WebhookRemove)(nil),
 		(*Command_WebhookAck)(nil),
 		(*Command_WorkflowDelete)(nil),
+		(*Command_Begin)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -10015,7 +10139,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   100,
+			NumMessages:   101,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

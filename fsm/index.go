@@ -22,11 +22,12 @@ type unfinishedTask struct {
 	status   Status
 	attempt  uint32
 	call     *call     // nil if it neither waits for equal tasks nor lets them wait, see joinCall
-	dueMs    int64     // Task.dueAt
+	dueMs    int64     // Task.dueAt, or neverDue while it waits for tasks in its After
 	endsMs   int64     // Task.EndsAt
 	nodeBoot *NodeBoot // of the current or last attempt
-	bytes    int       // of args and log
+	bytes    int       // of args, log, After and trace
 	isStep   bool      // it belongs to a step of a workflow, and is not one of its parts
+	latest   bool      // Task.Latest
 	inStore  bool      // the store has a record of it
 	record   *Task     // nil if it is not cached, see cacheRecord
 
@@ -95,6 +96,12 @@ type index struct {
 	calls      map[string]*call     // by waitKey
 	unanswered *btree.BTreeG[*call] // those with waiting tasks, but none that runs
 
+	// Tasks that wait for others, see after.go.
+	waiters map[Key]*waiter
+	awaited map[ownedID]*awaitedID
+
+	followers map[packRelease]*btree.BTreeG[*unfinishedTask] // tasks with Latest that do not run, see latest.go
+
 	packChanges *packChanges // see WatchPacks
 }
 
@@ -111,6 +118,9 @@ func newIndex(queue *ready.Queue) *index {
 		abandoned:   map[Key]*partGroup{},
 		calls:       map[string]*call{},
 		unanswered:  btree.NewG(8, callBefore),
+		waiters:     map[Key]*waiter{},
+		awaited:     map[ownedID]*awaitedID{},
+		followers:   map[packRelease]*btree.BTreeG[*unfinishedTask]{},
 		packChanges: newPackChanges(),
 	}
 }
@@ -163,7 +173,8 @@ func (x *index) set(t *Task) (inStore bool) {
 			x.ready.Add(&l.Task, &kind)
 		}
 	}
-	l.status, l.dueMs, l.attempt, l.bytes = t.Status, t.dueAt(), t.Attempt, len(t.Args)+len(t.Log)
+	l.status, l.dueMs, l.attempt, l.latest = t.Status, t.dueAt(), t.Attempt, t.Latest
+	l.bytes = len(t.Args) + len(t.Log) + afterBytes(t.After) + t.Trace.size()
 	l.nodeBoot, l.endsMs, l.isStep = t.NodeBoot, t.EndsAt(), t.Step != nil && t.Step.Part == 0
 	if t.Schedule != nil {
 		x.setRun(t, l)
@@ -222,6 +233,9 @@ func (l *unfinishedTask) state() ready.State {
 // link adds a task to the parts of the index that depend on its status.
 func (x *index) link(l *unfinishedTask) {
 	x.counts[l.status]++
+	if l.latest && l.status != Status_STARTED {
+		x.addFollower(l)
+	}
 	if l.endsMs != 0 {
 		x.ending.ReplaceOrInsert(l)
 	}
@@ -241,6 +255,9 @@ func (x *index) link(l *unfinishedTask) {
 // unlink undoes link, before the task changes.
 func (x *index) unlink(l *unfinishedTask) {
 	x.counts[l.status]--
+	if l.latest && l.status != Status_STARTED {
+		x.removeFollower(l)
+	}
 	if l.endsMs != 0 {
 		x.ending.Delete(l)
 	}

@@ -230,7 +230,8 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 	if tasks > 0 && !c.Force {
 		return &Outcome{Code: Code_PACK_BUSY, Count: uint64(tasks)}, nil
 	}
-	limit, size := int(c.Limit), removeBytes
+	limit, size, next := int(c.Limit), removeBytes, p.releaseAfterRemoval(selected)
+	delete(a.packs, p.Name) // until putPack: no task may move to a release that is about to be removed
 	for i, r := range p.Releases {
 		if !selected(r) {
 			continue
@@ -240,7 +241,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 				break
 			}
 			size -= l.bytes
-			if err := a.failRemoved(l.Key); err != nil {
+			if err := a.failRemoved(l.Key, next); err != nil {
 				return nil, err
 			}
 			tasks, limit = tasks-1, limit-1
@@ -255,13 +256,19 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 	return &Outcome{Count: uint64(tasks)}, nil
 }
 
-// failRemoved fails a task because its pack is being removed.
-func (a *applier) failRemoved(k Key) error {
+// failRemoved fails a task because its pack is being removed. A task with Latest that does not run moves to
+// the release next instead, unless that is "".
+func (a *applier) failRemoved(k Key, next string) error {
 	old, err := a.task(k)
 	if err != nil {
 		return err
 	}
 	t := old.clone()
+	if t.Latest && t.Status != Status_STARTED && next != "" {
+		a.moveTo(t, next)
+		a.putTask(old, t)
+		return nil
+	}
 	// All nodes must store the same text, so changing it needs a higher cluster level.
 	t.Error = &Failure{Type: "PackRemoved", Message: "the pack was removed: install it again and send the task again"}
 	t.finish(a.clock(), Status_FAILURE, ReasonPackRemoved)

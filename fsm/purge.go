@@ -175,7 +175,7 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 		if err != nil {
 			return err
 		}
-		keep := w.needsTasks(keepSince)
+		keep := w.needsTasks(keepSince) || p.index.awaitedID(t) != nil
 		if !keep {
 			if keep, err = p.purgeOutcome(t, keepSince > p.now); err != nil {
 				return err

@@ -269,16 +269,23 @@ func (q *Queue) Cancel(ctx context.Context, id string) (*Outcome, error) {
 	return q.Do(ctx, &Command{Kind: &Command_Cancel{&Cancel{Id: id}}})
 }
 
-// Delete deletes a finished task. It returns ErrUnfinished if the task is not finished, and
-// ErrInvalid if it belongs to a workflow.
+// Delete deletes a finished task. It returns ErrUnfinished if the task is not finished,
+// ErrInvalid if it belongs to a workflow, and ErrConflict if it is in the After of an unfinished task.
 func (q *Queue) Delete(ctx context.Context, id string) error {
 	return q.run(ctx, &Command_TaskDelete{&TaskDelete{Id: id}})
 }
 
 // Finish reports the outcome of an attempt. It returns ErrStale if the attempt is no longer the
 // task's current one, or the task is finished. While nodes of an older release belong to the
-// cluster, Finish clears WantsRetry, RetryAfterMs and Failure.Exception, which they do not know.
+// cluster, Finish clears WantsRetry, RetryAfterMs and Failure.Exception, which they do not know, and
+// a task that asks to run again fails.
 func (q *Queue) Finish(ctx context.Context, f *Finish) error {
+	if (f.Again != nil || f.Aborted) && q.log.CheckLevel(&Command{Kind: &Command_Finish{f}}) != nil {
+		if f.Again != nil && f.Error != nil {
+			f.Error, f.Permanent = f.Error.withReason("the task cannot run again: "+ErrUpgradeNeeded.Error()), true
+		}
+		f.Again, f.Aborted = nil, false
+	}
 	if f.Error.GetException() != "" && q.log.CheckLevel(&Command{Kind: &Command_Finish{f}}) != nil {
 		f.Error.Exception = ""
 	}
@@ -287,6 +294,9 @@ func (q *Queue) Finish(ctx context.Context, f *Finish) error {
 	}
 	return q.run(ctx, &Command_Finish{f})
 }
+
+// Begin confirms an attempt of a task with Unconfirmed. Run its code only if Begin returns nil.
+func (q *Queue) Begin(ctx context.Context, b *Begin) error { return q.run(ctx, &Command_Begin{b}) }
 
 // Requeue returns a task to the queue, so that it is assigned again.
 func (q *Queue) Requeue(ctx context.Context, r *Requeue) error {

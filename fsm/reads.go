@@ -167,8 +167,8 @@ func (s *State) TaskByKey(k Key) (*Task, error) {
 
 // NextDue returns when the next Tick has work to do, by the cluster's time, in ms since 1970. That
 // is when a task is due, when a waiting task expires or passes its deadline, or when a rate lets a
-// pending task start. It is now if there are parts to cancel, or tasks that can get the result of
-// an equal one. ok is false if there is nothing to wait for.
+// pending task start. It is now if there are parts to cancel, tasks that can get the result of
+// an equal one, or tasks to move to the latest release. ok is false if there is nothing to wait for.
 func (s *State) NextDue() (ms int64, ok bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -179,7 +179,7 @@ func (s *State) NextDue() (ms int64, ok bool) {
 	if l, found := s.index.ending.Min(); found && (!ok || l.endsMs < ms) {
 		ms, ok = l.endsMs, true
 	}
-	if len(s.index.abandoned) > 0 || s.index.unanswered.Len() > 0 {
+	if len(s.index.abandoned) > 0 || s.index.unanswered.Len() > 0 || s.nextToMove() != nil {
 		ms, ok = s.now, true
 	}
 	if opens, found := s.index.ready.NextStart(); found && (!ok || opens < ms) {

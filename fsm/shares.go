@@ -129,8 +129,8 @@ func (s *State) Queued(owner string) Portion {
 	return p
 }
 
-// Pinned returns a user's portion of the finished tasks that unfinished workflows keep, and the key of the
-// user's newest unfinished workflow, which is zero if there is none.
+// Pinned returns a user's portion of the finished tasks that unfinished workflows and tasks keep, and the key
+// of the user's newest unfinished workflow, which is zero if there is none.
 func (s *State) Pinned(owner string) (p Portion, newest Key) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -70,6 +70,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 func (a *applier) enqueue(old, t *Task) {
 	a.lastOrder++
 	t.Order = a.lastOrder
+	a.follow(t)
 	if t.Status == Status_PENDING && old.GetStatus() != Status_RETRY {
 		a.keepError(a.useCache(t))
 	}
@@ -156,8 +157,7 @@ func (a *applier) checkCustomID(c *Submit, n *NewTask, owner string, seen map[st
 	if err != nil || old == nil {
 		return nil, err
 	}
-	same := old.CustomId == n.CustomId && old.Owner == owner && old.Type == n.Type &&
-		bytes.Equal(old.Args, n.Args) && old.ArgsBlob.equal(n.ArgsBlob)
+	same := old.CustomId == n.CustomId && old.Owner == owner && old.Type == n.Type && old.wasSubmittedWith(n)
 	if len(c.Tasks) == 1 && same {
 		return a.existing([]string{n.CustomId})
 	}

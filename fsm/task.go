@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"math"
 	"strings"
@@ -61,10 +62,20 @@ func (n *NewTask) validInput() bool {
 	return n.ArgsBlob.valid() && (n.ArgsBlob == nil || len(n.Args) == 0) && validFiles(n.Files) && n.Cache.valid()
 }
 
-// validNeeds reports whether the labels, resources and limit of a new task are valid.
+// validNeeds reports whether the labels, resources and limit of a new task are valid, and what links it to
+// other tasks.
 func (n *NewTask) validNeeds() bool {
-	_, ok := ParseWhere(n.Where)
-	return (n.Where == "" || ok) && n.Resources.valid() && n.Limit.valid()
+	return validWhere(n.Where) && n.Resources.valid() && n.Limit.valid() &&
+		len(n.Parent) <= maxNameLen && n.Trace.size() <= MaxTrace && n.OnAbort.valid(n.Type) &&
+		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, keyText(n.Key))))
+}
+
+func validWhere(where string) bool {
+	if where == "" {
+		return true
+	}
+	_, ok := ParseWhere(where)
+	return ok
 }
 
 // valid reports whether a schedule can queue the task. Such tasks have no custom id, and their
@@ -87,7 +98,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Limit: n.Limit.clone(), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
 		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
 		Parent: strings.Clone(n.Parent), Trace: n.Trace.clone(), Latest: n.Latest, After: cloneStrings(n.After),
-		OnAbort: n.OnAbort.clone(), Tags: cloneStrings(n.Tags),
+		OnAbort: n.OnAbort.clone(), Tags: cloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()
@@ -96,9 +107,9 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		t.DueMs = a.clock() + n.DelayMs
 	}
 	a.startTimers(t)
-	if t.DueMs > a.clock() {
-		t.Status, t.ClockOffsetMs = Status_SCHEDULED, a.clockOffset
-	} else {
+	if t.DueMs > a.clock() || len(t.After) > 0 {
+		t.Status, t.DueMs, t.ClockOffsetMs = Status_SCHEDULED, max(t.DueMs, a.clock()), a.clockOffset
+	} else if !a.isBehind(t) {
 		a.assignAtOnce(t, ty, n.NodeBoot)
 	}
 	return t
@@ -136,6 +147,7 @@ func (t *Task) clone() *Task {
 		Expires: t.Expires, Deadline: t.Deadline, Tagged: t.Tagged,
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
+		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled,
 	}
 }
 

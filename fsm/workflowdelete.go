@@ -25,6 +25,9 @@ func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
 		return &Outcome{Code: Code_INVALID, Status: w.GetStatus()}, nil
 	}
 	workflow := Key(c.Key)
+	if out, err := a.refuseIfAnyAwaited(workflow, append(slices.Clip(c.Tasks), w.GetLastTask())); out != nil || err != nil {
+		return out, err
+	}
 	for _, key := range c.Tasks {
 		// A purge deletes a workflow together with its last task. So that task stays until the end, in
 		// case the sender stops halfway.
@@ -45,6 +48,26 @@ func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
 	return &Outcome{Status: w.GetStatus(), Count: a.countTasksOf(workflow)}, nil
 }
 
+// refuseIfAnyAwaited is refuseIfAwaited for the tasks with these keys that belong to a workflow.
+func (a *applier) refuseIfAnyAwaited(workflow Key, keys [][]byte) (*Outcome, error) {
+	if len(a.index.awaited) == 0 {
+		return nil, nil
+	}
+	for _, key := range keys {
+		t, _, err := a.findTask(key)
+		if err != nil {
+			return nil, err
+		}
+		if !bytes.Equal(t.GetStep().GetWorkflow(), workflow[:]) {
+			continue
+		}
+		if out, err := a.refuseIfAwaited(t); out != nil || err != nil {
+			return out, err
+		}
+	}
+	return nil, nil
+}
+
 // deleteTaskOf deletes a task if it belongs to a workflow that has ended.
 func (a *applier) deleteTaskOf(workflow Key, key []byte) error {
 	t, _, err := a.findTask(key)
@@ -60,7 +83,7 @@ func (a *applier) deleteTaskOf(workflow Key, key []byte) error {
 // countTasksOf returns how many tasks a workflow has after it has ended.
 func (a *applier) countTasksOf(workflow Key) (n uint64) {
 	if results := a.finished.workflows[workflow]; results != nil {
-		n = uint64(results.count)
+		n = uint64(results.count + results.awaited)
 	}
 	for _, g := range a.index.abandoned {
 		if g.workflow == workflow {

@@ -70,7 +70,7 @@ func (c *WorkflowStart) AsSubmit() *Submit {
 		t := step.Task
 		n := &NewTask{
 			Type: t.GetType(), Release: t.GetRelease(), Args: t.GetArgs(), ArgsBlob: t.GetArgsBlob(),
-			Where: t.GetWhere(), Resources: t.GetResources(),
+			Where: t.GetWhere(), Resources: t.GetResources(), Trace: t.GetTrace(),
 		}
 		if validRange(c.Key) {
 			key := Key(c.Key).At(uint32(i) + 1)
@@ -92,7 +92,8 @@ func (s *NewStep) valid(position int) bool {
 		}
 	}
 	n := s.Task
-	return n.CustomId == "" && n.DelayMs == 0 && n.EtaMs == 0 && n.NodeBoot == nil && n.validInput() && n.validNeeds()
+	return n.CustomId == "" && n.DelayMs == 0 && n.EtaMs == 0 && n.NodeBoot == nil && n.validInput() && n.validNeeds() &&
+		len(n.After) == 0 && n.OnAbort == nil && !n.Latest
 }
 
 // makeReady makes the task of a step, or of a part, pending. If the leader has chosen a node for
@@ -336,6 +337,7 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 func (t *Task) asNew() *Task {
 	c := t.clone()
 	c.Attempt, c.Failures, c.Lost, c.NodeBoot = 0, 0, 0, nil
+	c.After, c.Cancelled = nil, false
 	c.Cache = nil // its key was for the arguments and the code of the first run
 	c.DueMs, c.ClockOffsetMs, c.AssignedMs, c.StartedMs, c.FinishedMs = 0, 0, 0, 0, 0
 	c.Result, c.ResultBlob, c.ResultFiles, c.Error, c.Reason, c.PastAttempts, c.Log = nil, nil, nil, nil, "", nil, nil

@@ -32,6 +32,9 @@ type Line struct {
 	keys map[keyQueueID]*keyQueue
 }
 
+// Release returns the release of the line's tasks, "" for a pack that is compiled into the nodes.
+func (line *Line) Release() string { return line.key.taskType.Release }
+
 // lineKey identifies a line.
 type lineKey struct {
 	taskType *Type
