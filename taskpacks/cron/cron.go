@@ -22,8 +22,13 @@ import (
 const minInterval = time.Second
 
 // parser accepts the syntax of cron on Linux, and also L for the last day and FRI#2 for the second Friday.
-var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
-	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.LenientSteps).WithMaxSearchYears(longestGap)
+var parser = cron.MustNewParser(syntax | cron.DowOrDom | cron.StepWildcard).WithMaxSearchYears(longestGap)
+
+// bothDaysParser is parser for schedules whose day of the month and day of the week must both fit.
+var bothDaysParser = cron.MustNewParser(syntax).WithMaxSearchYears(longestGap)
+
+const syntax = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.Extended |
+	cron.StrictDays | cron.LenientSteps
 
 // longestGap is the most years between two times of a schedule: February 29 falls on the same day of the week
 // every 28 years, or after 40 around a year such as 2100.
@@ -38,7 +43,8 @@ type Times struct {
 
 // Parse reads five fields such as "30 2 * * *", a name such as "@daily", or "@every 10m". The timezone is
 // a name such as "Europe/Berlin"; "" means UTC. As in a crontab, the expression can also begin with
-// CRON_TZ=NAME or TZ=NAME. The error tells a user what to write instead.
+// CRON_TZ=NAME or TZ=NAME. If both the day of the month and the day of the week are given, one of them must
+// fit, or both if the day of the week begins with &. The error tells a user what to write instead.
 func Parse(expression, timezone string) (*Times, error) {
 	expression, named := cutZone(expression)
 	if named != "" && timezone != "" && named != timezone {
@@ -59,12 +65,17 @@ func Parse(expression, timezone string) (*Times, error) {
 		}
 		return &Times{interval: d, zone: zone}, nil
 	}
+	expression, bothDays := cutBothDays(expression)
 	if !strings.HasPrefix(expression, "@") {
 		if err := checkFields(strings.Fields(expression)); err != nil {
 			return nil, err
 		}
 	}
-	parsed, err := parser.Parse(expression)
+	chosen := parser
+	if bothDays {
+		chosen = bothDaysParser
+	}
+	parsed, err := chosen.Parse(expression)
 	spec, ok := parsed.(*cron.SpecSchedule)
 	switch {
 	case err == nil && ok:
@@ -74,6 +85,23 @@ func Parse(expression, timezone string) (*Times, error) {
 			expression)
 	}
 	return nil, err
+}
+
+// cutBothDays returns a clean expression without the & before its day of the week, and whether it had one.
+func cutBothDays(expression string) (rest string, found bool) {
+	parts := strings.Fields(expression)
+	if len(parts) != len(fields) || len(parts[4]) == 1 {
+		return expression, false
+	}
+	parts[4], found = strings.CutPrefix(parts[4], "&")
+	return strings.Join(parts, " "), found
+}
+
+// NeedsLevel3 reports whether nodes below cluster level 3 cannot read a valid expression.
+func NeedsLevel3(expression string) bool {
+	expression, _ = cutZone(expression)
+	_, bothDays := cutBothDays(expression)
+	return bothDays
 }
 
 func zoneOf(timezone string) (*time.Location, error) {
