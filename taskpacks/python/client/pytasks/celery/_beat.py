@@ -1,0 +1,218 @@
+"""Turns beat_schedule into schedules of the pack, and keeps `celery beat` from sending the same entries."""
+
+import datetime
+import logging
+import re
+from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
+
+from celery import Task, schedules, signals
+
+from . import _routing
+from ._options import digest, for_message, shorten
+
+SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
+MAX_NAME = 64
+MAX_INLINE = 32_000  # characters of arguments that a schedule holds itself
+
+# The options that mean the same for every run.
+FIXED_OPTIONS = {"queue", "priority", "expires", "time_limit", "soft_time_limit", "serializer", "ignore_result"}
+
+log = logging.getLogger("celery.beat")
+
+
+class Unsupported(Exception):
+    """The cluster cannot keep the times of an entry. The message says why."""
+
+
+def entries(app: Any) -> Iterator[Any]:
+    """Yields the entries of beat_schedule, which include those of add_periodic_task."""
+    if not app.conf.beat_schedule:
+        return
+    from celery.beat import ScheduleEntry
+
+    for name, fields in app.conf.beat_schedule.items():
+        try:
+            entry = ScheduleEntry(**dict(fields, name=name, app=app))
+        except (AttributeError, TypeError, ValueError) as err:
+            raise ValueError("beat_schedule[%r] is invalid: %s" % (name, err)) from None
+        if not isinstance(entry.task, str) or entry.schedule is None:
+            raise ValueError("beat_schedule[%r] needs a schedule, and the name of a task" % (name,))
+        yield entry
+
+
+def add_sender(app: Any) -> None:
+    """Registers SENDER. It also exists if no entry needs it, because a run of the previous release may be waiting."""
+    if not app.conf.beat_schedule or SENDER in app.tasks:
+        return
+
+    def send_periodic(name: str) -> Optional[str]:
+        """Sends an entry of beat_schedule, as celery beat would, and returns the id of its task."""
+        from celery.beat import Scheduler
+
+        for entry in entries(app):
+            if str(entry.name) == name:
+                return getattr(Scheduler(app, lazy=True).apply_async(entry, advance=False), "id", None)
+        raise LookupError("beat_schedule no longer has the entry %r" % name)
+
+    app.task(send_periodic, name=SENDER, base=Task, shared=False, lazy=False, serializer=app.conf.task_serializer)
+
+
+def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict[str, Any]]:
+    """Returns the schedules that submit a task, by the digests of the names of their entries."""
+    from ._messages import arguments_for
+
+    if task.name != SENDER and not any(fields.get("task") == task.name for fields in app.conf.beat_schedule.values()):
+        return {}
+    found = {}
+    names = schedule_names([str(name) for name in app.conf.beat_schedule])
+    for entry in entries(app):
+        name, is_direct = str(entry.name), is_fixed(app, entry)
+        if task.name != (entry.task if is_direct else SENDER):
+            continue
+        try:
+            schedule: Dict[str, Any] = {"name": names[name], **times_of(app, entry.schedule)}
+        except Unsupported:
+            continue
+        args, kwargs, options = (entry.args or (), entry.kwargs, entry.options) if is_direct else ((name,), {}, {})
+        try:
+            routed = _routing.route(app, task, options)
+            schedule["args"] = arguments_for(app, task.name, args, kwargs, {**options, "expires": None})
+            schedule["options"] = for_message(meta, {"timelimit": [routed["time_limit"]]}, routed, routed["queue"])
+        except Exception as err:  # serializers raise what they like
+            raise ValueError("beat_schedule[%r] cannot be sent: %s" % (name, err)) from None
+        if is_direct and routed["expires"]:
+            schedule["options"]["expires"] = routed["expires"]
+        found[digest(name)] = schedule
+    return found
+
+
+def is_fixed(app: Any, entry: Any) -> bool:
+    """Reports whether every run of an entry sends the same message, without running code of the application."""
+    from celery.beat import BeatLazyFunc
+
+    task = app.tasks.get(entry.task)
+    if task is None or type(task).apply_async is not Task.apply_async:
+        return False
+    expires = entry.options.get("expires", task.expires)
+    values = list(entry.args or ()) + list(entry.kwargs.values())
+    return (
+        set(entry.options) <= FIXED_OPTIONS
+        and (expires is None or isinstance(expires, (int, float)) and expires >= 0.001)
+        and not any(isinstance(value, BeatLazyFunc) for value in values)
+        and len(repr(values)) <= MAX_INLINE
+        and _routing.has_fixed_routes(app)
+        and not signals.before_task_publish.has_listeners(task.name)
+        and not signals.after_task_publish.has_listeners(task.name)
+    )
+
+
+def schedule_names(names: List[str]) -> Dict[str, str]:
+    """Returns a valid name of a schedule for each name of an entry."""
+    plain = {name: re.sub(r"[^A-Za-z0-9_-]+", "-", name).strip("-") for name in names}
+    taken = list(plain.values())
+    return {
+        name: shorten(text if text == name or text and taken.count(text) == 1 else text + "-" + digest(name), MAX_NAME)
+        for name, text in plain.items()
+    }
+
+
+def times_of(app: Any, schedule: Any) -> Dict[str, str]:
+    """Returns the fields of a schedule that say when it runs. It raises Unsupported if there are none."""
+    if type(schedule) not in (schedules.schedule, schedules.crontab):
+        raise Unsupported("its schedule is a %s" % type(schedule).__name__)
+    if schedule.nowfun is not None:
+        raise Unsupported("its schedule has a nowfun")
+    if type(schedule) is schedules.crontab:
+        times = {"cron": cron_of(schedule), "timezone": zone_of(app)}
+        # The cluster never makes up for a time later than the application allows, but it may skip one sooner.
+        return times if app.conf.get("beat_cron_starting_deadline") is None else {**times, "missed": "skip"}
+    if schedule.relative:
+        raise Unsupported("its interval is relative")
+    milliseconds = round(schedule.run_every / datetime.timedelta(milliseconds=1))
+    if milliseconds < 1000:
+        raise Unsupported("its interval is less than a second")
+    units = (("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1))
+    return {"cron": next("@every %d%s" % (milliseconds // n, unit) for unit, n in units if milliseconds % n == 0)}
+
+
+def cron_of(crontab: Any) -> str:
+    minute, hour = field_of(crontab.minute, 0, 59), field_of(crontab.hour, 0, 23)
+    day, month = field_of(crontab.day_of_month, 1, 31), field_of(crontab.month_of_year, 1, 12)
+    weekday = field_of(crontab.day_of_week, 0, 6)
+    if day != "*" and weekday != "*":
+        weekday = "&" + weekday  # Celery wants both days to fit, but cron only one
+    return " ".join((minute, hour, day, month, weekday))
+
+
+def field_of(numbers: Collection[int], first: int, last: int) -> str:
+    """Writes a set of numbers as a field of a cron expression."""
+    ordered = sorted(numbers)
+    if not ordered:
+        raise Unsupported("its crontab is never due")
+    if len(ordered) == last - first + 1:
+        return "*"
+    if len(ordered) > 2 and ordered == list(range(ordered[0], ordered[-1] + 1, ordered[1] - ordered[0])):
+        step = ordered[1] - ordered[0]
+        is_whole = step > 1 and ordered[0] == first and ordered[-1] + step > last
+        return ("*" if is_whole else "%d-%d" % (ordered[0], ordered[-1])) + ("/%d" % step if step > 1 else "")
+    return ",".join(map(str, ordered))
+
+
+def zone_of(app: Any) -> str:
+    if not app.conf.timezone:
+        if not app.conf.enable_utc:
+            raise Unsupported("it uses the local time of a machine (set timezone instead)")
+        return "UTC"
+    zone = app.timezone
+    name = "UTC" if zone is datetime.timezone.utc else getattr(zone, "key", None) or getattr(zone, "zone", None)
+    if not name:
+        raise Unsupported('its time zone has no name such as "Europe/Berlin"')
+    return str(name)
+
+
+def report(app: Any) -> List[str]:
+    """Returns what the user must know about periodic tasks."""
+    lines = []
+    for entry in entries(app):
+        try:
+            times_of(app, entry.schedule)
+        except Unsupported as err:
+            lines.append("the cluster does not run the periodic task %r, because %s; keep `celery beat` running, "
+                         "which sends only such entries" % (entry.name, err))
+        if entry.task not in app.tasks:
+            lines.append("the periodic task %r names %s, which is not a task of this application"
+                         % (entry.name, entry.task))
+    if has_own_scheduler(app):
+        lines.append("the cluster runs only the entries of beat_schedule, even those that are disabled elsewhere; for "
+                     "those in the database of django_celery_beat or another beat_scheduler, keep `celery beat` running")
+    return lines
+
+
+def has_own_scheduler(app: Any) -> bool:
+    import sys
+
+    # A project that has django_celery_beat among its applications often names it only in `celery beat --scheduler`.
+    return "celery.beat" not in re.findall(r"[\w.]+(?=[:.]\w+)", str(app.conf.beat_scheduler)) or (
+        "django_celery_beat.models" in sys.modules
+    )
+
+
+def leave_entries_to_cluster(scheduler: Any) -> None:
+    """Makes a scheduler of `celery beat` skip the entries that the installed pack runs. It asks each time that one is
+    due, so beat needs no restart after an install."""
+    from ._client import types_for
+
+    apply_async = scheduler.apply_async
+    skipped = scheduler.app.AsyncResult("skipped")
+
+    def apply_unless_installed(entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
+        types = types_for(scheduler.app, fresh=True)
+        if any(digest(str(entry.name)) in types[name][1].get("beat", ()) for name in (entry.task, SENDER)
+               if name in types):
+            log.info("Scheduler: Not sending %s, because it is a schedule of the cluster", entry.name)
+            if advance:
+                scheduler.reserve(entry)
+            return skipped
+        return apply_async(entry, producer=producer, advance=advance, **options)
+
+    scheduler.apply_async = apply_unless_installed

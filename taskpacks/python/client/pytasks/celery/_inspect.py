@@ -1,0 +1,148 @@
+"""Answers the commands of app.control.inspect(). Each node appears as a worker with the name celery@NODE."""
+
+from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Tuple
+from urllib.parse import urlencode
+
+from celery.exceptions import NotRegistered
+
+from .._failures import ClusterError
+from . import _client
+from ._options import read_time
+
+PAGE = 1000
+STATES = {"STARTED": "active", "PENDING": "reserved", "SCHEDULED": "scheduled", "RETRY": "scheduled"}
+
+Record = Dict[str, Any]
+Replies = Dict[str, Any]  # by the name of the worker
+
+
+def type_of(app: Any, name: str) -> Tuple[str, Any]:
+    """Returns the task type and its meta for the name of a Celery task."""
+    found = _client.types_for(app, fresh=True).get(name)
+    if found is None:
+        raise NotRegistered(name)
+    return found[0], found[1]
+
+
+def patterns_of(app: Any) -> List[str]:
+    """Returns the patterns that match the types of the application's packs."""
+    return sorted({type.partition(".")[0] + ".*" for type, _ in _client.types_for(app, fresh=True).values()})
+
+
+def live_nodes(app: Any) -> Dict[str, Record]:
+    return {
+        "celery@" + node["name"]: node
+        for node in _client.nodes_for(app).request("GET", "/nodes")["nodes"] if node["status"] == "alive"
+    }
+
+
+def worker_names(app: Any) -> List[str]:
+    """Returns at least one name: a caller who may not list the nodes sees the cluster as one worker."""
+    try:
+        return sorted(live_nodes(app)) or ["celery@cluster"]
+    except ClusterError as err:
+        if err.status != 403 and err.code != "token_missing":
+            raise
+        return ["celery@cluster"]
+
+
+def records(app: Any, statuses: List[str], only_newest: bool = False) -> Iterator[Record]:
+    for pattern in patterns_of(app):
+        query = {"type": pattern, "status": statuses, "fields": "args", "limit": PAGE}
+        while True:
+            page = _client.nodes_for(app).request("GET", "/task?" + urlencode(query, doseq=True))
+            yield from page["tasks"]
+            if only_newest or not page.get("next_cursor"):
+                break
+            query["cursor"] = page["next_cursor"]
+
+
+def requests(app: Any, found: Iterator[Record], safe: Any = False) -> Dict[str, List[Tuple[Record, Record]]]:
+    """Returns each record with what a worker says about its request. Tasks that wait have no node yet, so they appear
+    under the first worker."""
+    from ._messages import call_of
+
+    replies: Dict[str, List[Tuple[Record, Record]]] = {name: [] for name in worker_names(app)}
+    first = next(iter(replies))
+    names = {type: name for name, (type, _) in _client.types_for(app, fresh=True).items()}
+    for record in found:
+        if record["type"] not in names:
+            continue
+        is_running = record["status"] == "STARTED"
+        worker = "celery@" + record["node"] if is_running else first
+        id, args, kwargs = call_of(app, record)
+        queue = next((tag[len("queue:"):] for tag in record.get("tags") or () if tag.startswith("queue:")), None)
+        started = read_time("started_at", record.get("started_at") or record.get("assigned_at")) if is_running else None
+        replies.setdefault(worker, []).append((record, {
+            "id": id, "name": names[record["type"]], "type": names[record["type"]], "hostname": worker,
+            "args": repr(tuple(args)) if safe else list(args), "kwargs": repr(kwargs) if safe else kwargs,
+            "time_start": started and started.timestamp(), "acknowledged": is_running, "worker_pid": None,
+            "delivery_info": {"exchange": "", "routing_key": queue, "priority": None, "redelivered": False},
+        }))
+    return replies
+
+
+def active(app: Any, given: Mapping[str, Any]) -> Replies:
+    found = requests(app, records(app, ["STARTED"]), given.get("safe"))
+    return {worker: [request for _, request in pairs] for worker, pairs in found.items()}
+
+
+def reserved(app: Any, given: Mapping[str, Any]) -> Replies:
+    """Lists the newest PAGE tasks that wait for a node. Celery's workers also know only a part of the queue."""
+    found = requests(app, records(app, ["PENDING"], only_newest=True))
+    return {worker: [request for _, request in pairs] for worker, pairs in found.items()}
+
+
+def scheduled(app: Any, given: Mapping[str, Any]) -> Replies:
+    def eta_of(record: Record) -> Optional[str]:
+        due = read_time("due_at", record.get("due_at"))
+        return due.isoformat() if due else None
+
+    return {
+        worker: [{"eta": eta_of(task), "priority": task.get("priority"), "request": request} for task, request in pairs]
+        for worker, pairs in requests(app, records(app, ["SCHEDULED", "RETRY"])).items()
+    }
+
+
+def query_task(app: Any, given: Mapping[str, Any]) -> Replies:
+    from ._ids import cluster_id
+
+    def unfinished() -> Iterator[Record]:
+        for id in given.get("ids") or ():
+            try:
+                record = _client.nodes_for(app).request("GET", "/task/" + cluster_id(id))
+            except ClusterError as err:
+                if err.code != "not_found":
+                    raise
+                continue
+            if record["status"] in STATES:
+                yield record
+
+    return {
+        worker: {request["id"]: [STATES[record["status"]], request] for record, request in pairs}
+        for worker, pairs in requests(app, unfinished()).items()
+    }
+
+
+def registered(app: Any, given: Mapping[str, Any]) -> Replies:
+    if given.get("taskinfoitems"):
+        raise NotImplementedError("pytasks knows only the names of the registered tasks: call registered() without "
+                                  "arguments")
+    names = sorted(name for name in _client.types_for(app, fresh=True) if not name.startswith("celery."))
+    return {worker: list(names) for worker in worker_names(app)}
+
+
+def ping(app: Any, given: Mapping[str, Any]) -> Replies:
+    return {worker: {"ok": "pong"} for worker in worker_names(app)}
+
+
+def stats(app: Any, given: Mapping[str, Any]) -> Replies:
+    return {
+        worker: {"pool": {"implementation": "pytasks", "max-concurrency": node.get("slots")}}
+        for worker, node in live_nodes(app).items()
+    }
+
+
+COMMANDS: Dict[str, Callable[[Any, Mapping[str, Any]], Replies]] = {
+    command.__name__: command for command in (active, reserved, scheduled, query_task, registered, ping, stats)
+}

@@ -1,0 +1,96 @@
+"""Turns the options of a Celery message into those of a task of the cluster."""
+
+import bisect
+import datetime
+import hashlib
+from typing import Any, Dict, Mapping, Optional
+
+from celery.utils.time import maybe_iso8601
+
+NORMAL, HIGHEST = 5, 9  # priorities of the cluster
+NO_TIME_LIMIT = 10 * 365 * 24 * 3600  # the longest timeout that the cluster accepts, in seconds
+MAX_TAG = 64
+EARLIEST = datetime.datetime(1970, 1, 2, tzinfo=datetime.timezone.utc)
+
+
+def for_message(
+    meta: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any], queue: Optional[str]
+) -> Dict[str, Any]:
+    """Returns the fields of POST /task for a message. meta is that of the task type."""
+    # The priority is always set, because the cluster would raise that of a task which another one submits.
+    options: Dict[str, Any] = {"priority": priority_of(meta.get("priorities"), properties.get("priority"))}
+    if queue:
+        options["tags"] = [queue_tag(queue)]
+    if meta.get("queues"):
+        options["where"] = meta["queues"].get(queue, {})
+    hard_limit = (headers.get("timelimit") or (None,))[0]
+    if hard_limit:
+        options["timeout"] = timeout_of(hard_limit)
+    eta, expires = read_time("eta", headers.get("eta")), read_time("expires", headers.get("expires"))
+    if expires and eta and expires - eta < datetime.timedelta(milliseconds=2):
+        eta, expires = None, EARLIEST  # it can never start; Celery revokes such a task, but the cluster refuses it
+    if eta:
+        options["eta"] = eta.isoformat()
+    if expires:
+        options["expires"] = expires.isoformat()
+    return options
+
+
+def priority_of(order: Optional[Mapping[str, Any]], priority: Any) -> int:
+    """Returns the cluster's priority for one of Celery.
+
+    order has either the "steps" of Redis, where 0 goes first, or the "max" of RabbitMQ, which goes first there. Both
+    treat a message without a priority as 0. That becomes NORMAL if the other priorities leave room for it, so that the
+    application neither pushes other packs aside nor waits behind them."""
+    try:
+        number = max(0, int(priority or 0))
+    except (TypeError, ValueError, OverflowError):
+        raise ValueError("priority=%r: use a whole number, such as 0 or 9" % (priority,)) from None
+    if order and "max" in order:
+        most: int = order["max"]
+        if most > HIGHEST:
+            return -(-min(number, most) * HIGHEST // most)  # rounded up, so that each priority beats none
+        return min(NORMAL, HIGHEST - most) + min(number, most)
+    steps = order["steps"] if order else (0, 3, 6, 9)
+    rank = max(0, bisect.bisect(steps, min(number, HIGHEST)) - 1)
+    return max(NORMAL, len(steps) - 1) - rank
+
+
+def timeout_of(time_limit: Any) -> float:
+    """Returns the timeout of an attempt in seconds. Without one, the node's --task-timeout would apply."""
+    if not time_limit:
+        return NO_TIME_LIMIT
+    try:
+        seconds = float(time_limit)
+    except (TypeError, ValueError):
+        seconds = -1
+    if not seconds > 0:
+        raise ValueError("time_limit=%r: use a number of seconds above 0, or None" % (time_limit,))
+    return min(max(seconds, 0.001), NO_TIME_LIMIT)
+
+
+def read_time(option: str, value: Any) -> Optional[datetime.datetime]:
+    """Reads a time of a message. As in Celery, one without a time zone is in UTC."""
+    if not value:
+        return None
+    try:
+        moment: datetime.datetime = maybe_iso8601(value)
+    except (TypeError, ValueError):
+        raise ValueError("%s=%r: use a datetime" % (option, value)) from None
+    if moment.utcoffset() is None:
+        moment = moment.replace(tzinfo=datetime.timezone.utc)
+    return max(moment, EARLIEST).astimezone(datetime.timezone.utc)
+
+
+def queue_tag(queue: str) -> str:
+    """Returns the tag of the tasks that were sent to a queue."""
+    return shorten("queue:" + queue, MAX_TAG)
+
+
+def shorten(name: str, most: int) -> str:
+    """Limits a name to most characters. Different names stay different."""
+    return name if len(name) <= most else name[:most - 9] + "-" + digest(name)
+
+
+def digest(name: str) -> str:
+    return hashlib.sha256(name.encode("utf-8", "replace")).hexdigest()[:8]

@@ -1,0 +1,137 @@
+"""Tells the user at the install which settings of the application have no effect, or another one."""
+
+import re
+from typing import Any, Dict, List, Mapping
+
+from celery import Task, signals
+from celery.app.defaults import DEFAULTS
+
+from . import _routing
+
+# The settings that have no effect, and what to use instead. The first pattern that matches a name counts, and None
+# means that the setting works. So settings of workers and brokers that a later Celery adds are also reported.
+SETTINGS = [
+    (r"broker_((read_|write_)?url|transport|transport_options|pool_limit)|result_backend", None),
+    (r"worker_(disable_rate_limits|hijack_root_logger|(task_)?log_format|log_color|redirect_stdouts.*)", None),
+    (r"worker_concurrency|worker_autoscaler", "a node runs a task for each of its --cpus; for tasks that wait, "
+                                              "set concurrency in [tool.pytasks]"),
+    (r"worker_pool", "each task has a process, unless you set concurrency in [tool.pytasks]"),
+    (r"worker_.*prefetch.*|worker_eta_task_limit", "the cluster gives a node tasks when it has room"),
+    (r"worker_max_memory_per_child", "use --task-max-memory of the nodes, which fails a task that exceeds it"),
+    (r"worker_max_tasks_per_child", "the nodes decide when to replace a process"),
+    (r"worker_send_task_events|task_send_sent_event|event_.*", "use the dashboard or `pytasks events`"),
+    (r"worker_.*shutdown.*", "use `pytasks node drain`"),
+    (r"worker_.*|control_.*", "there are no Celery workers"),
+    (r"broker_use_ssl", "use pytasks+https://"),
+    (r"broker_connection_.*|task_publish_retry.*", 'set broker_transport_options = {"wait": SECONDS}'),
+    (r"broker_.*|task_default_(delivery_mode|queue_type)|task_create_missing_queue_.*", "there is no broker"),
+]
+
+# The same for the settings that have no effect if the cluster also stores the results.
+BACKEND_SETTINGS = [
+    (r"result_expires", "use --keep-finished of the nodes (24 h by default)"),
+    (r"result_chord_.*", "chords do not poll"),
+    (r"result_(backend_.*|exchange.*|persistent|compression)|(redis|database|cache|cassandra|s3|gcs|azureblockblob|"
+     r"couchbase|arangodb|mongodb|cosmosdbsql|elasticsearch)_.*", "the cluster stores the results"),
+]
+
+TRANSPORT_OPTIONS = {"wait", "priority_steps"}  # those that work
+
+# Signals of parts of Celery's worker that the cluster does not have.
+SILENT_SIGNALS = ("heartbeat_sent", "eventlet_pool_started", "eventlet_pool_apply", "worker_before_create_process")
+
+
+def report(app: Any, options: Mapping[str, Any], has_shared_pool: bool) -> List[str]:
+    """Returns lines for the install. They name settings, but not their values, which may be secret."""
+    return addresses(app) + without_effect(app, options, has_shared_pool) + worker_parts(app) + routing(app, options)
+
+
+def addresses(app: Any) -> List[str]:
+    lines = []
+    if not is_cluster(app.conf.broker_write_url):
+        lines.append("broker_url is not pytasks://, so delay() does not reach this cluster")
+    if not backend_of(app):
+        lines.append("there is no result_backend, so get() and chords do not work; to use them, set it to pytasks://")
+    elif not is_cluster(backend_of(app)):
+        lines.append("result_backend is not pytasks://, so results go to that backend, which must keep running")
+    return lines
+
+
+def backend_of(app: Any) -> Any:
+    return app.backend_cls or app.conf.result_backend
+
+
+def is_cluster(url: Any) -> bool:
+    return isinstance(url, str) and re.match(r"pytasks(\+\w+)?(://|$)", url) is not None
+
+
+def without_effect(app: Any, options: Mapping[str, Any], has_shared_pool: bool) -> List[str]:
+    rules = SETTINGS + (BACKEND_SETTINGS if is_cluster(backend_of(app)) else [])
+    if has_shared_pool:
+        is_replaced = options.get("concurrency") is not None
+        rules = [("worker_(pool|concurrency)", "concurrency of the pack replaces it" if is_replaced else None), *rules]
+    names: Dict[str, List[str]] = {}  # by advice
+    for name, default in sorted(DEFAULTS.items()):
+        advice = next((advice for pattern, advice in rules if re.fullmatch(pattern, name)), None)
+        if advice and not is_same(app.conf.get(name, default), default):
+            names.setdefault(advice, []).append(name)
+    for key in sorted(set(app.conf.broker_transport_options or ()) - TRANSPORT_OPTIONS):
+        advice = "the tasks of a lost node move at once" if key == "visibility_timeout" else "there is no broker"
+        names.setdefault(advice, []).append("broker_transport_options[%r]" % key)
+    return ["%s %s no effect: %s" % (", ".join(found), "has" if len(found) == 1 else "have", advice)
+            for advice, found in names.items()]
+
+
+def is_same(value: Any, default: Any) -> bool:
+    return bool(value == default or hasattr(default, "total_seconds") and value == default.total_seconds())
+
+
+def worker_parts(app: Any) -> List[str]:
+    """Reports code of the application that only Celery's own worker would run, or would run at other times."""
+    lines = []
+    if app.steps["worker"] or app.steps["consumer"]:
+        steps = [step for step in [*app.steps["worker"], *app.steps["consumer"]] if is_own(step)]
+        if steps:
+            lines.append("bootsteps (app.steps) have no effect: use the signal worker_process_init")
+    own_strategy = sorted(task.name for task in app.tasks.values() if task.Strategy != Task.Strategy)
+    if own_strategy:
+        lines.append("the Strategy of %s has no effect" % some(own_strategy))
+    silent = [name for name in SILENT_SIGNALS if has_own_receivers(name)]
+    if silent:
+        lines.append("the cluster never sends the signal %s" % ", ".join(silent))
+    if has_own_receivers("worker_ready"):
+        lines.append("worker_ready is sent in every worker process, before its first task, and not once for a machine")
+    return lines
+
+
+def has_own_receivers(name: str) -> bool:
+    import weakref
+
+    receivers = [receiver for _, receiver in getattr(getattr(signals, name, None), "receivers", ())]
+    return any(is_own(receiver() if isinstance(receiver, weakref.ref) else receiver) for receiver in receivers)
+
+
+def is_own(code: Any) -> bool:
+    """Reports whether a function or class belongs to the application."""
+    return code is not None and str(getattr(code, "__module__", "")).partition(".")[0] not in ("celery", "pytasks")
+
+
+def routing(app: Any, options: Mapping[str, Any]) -> List[str]:
+    lines = []
+    queues = _routing.known_queues(app)
+    anywhere = sorted(queues - set(_routing.queue_labels(options)) - {app.conf.task_default_queue})
+    if anywhere and "queues" not in options:
+        lines.append("the tasks of all queues (%s) share all nodes; to keep them apart, give the labels of their nodes "
+                     "under queues in [tool.pytasks]" % some(anywhere))
+    if "priorities" not in options:
+        is_rabbit = "max" in _routing.priority_order(app, options)
+        order, other = ("last, as with RabbitMQ", "redis") if is_rabbit else ("first, as with Redis", "rabbitmq")
+        lines.append('priority 0 goes %s; for the opposite, set priorities = "%s" in [tool.pytasks]' % (order, other))
+    limited = sorted(name for name, task in app.tasks.items() if task.rate_limit and not name.startswith("celery."))
+    if limited and not app.conf.worker_disable_rate_limits:
+        lines.append("the rate_limit of %s applies to the whole cluster, not to each worker" % some(limited))
+    return lines
+
+
+def some(names: List[str]) -> str:
+    return ", ".join(names[:5]) + (" and %d more" % (len(names) - 5) if len(names) > 5 else "")
