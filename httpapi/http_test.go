@@ -121,7 +121,7 @@ func TestQuery(t *testing.T) {
 		{"HEAD", "/task?stauts=FAILURE", 400, ""},
 		{"POST", "/task?countdown=5", 400, `unknown query parameter "countdown": POST /task takes wait`},
 		{"GET", "/task/a?follow=1", 400, `unknown query parameter "follow": GET /task/{id} takes wait, consistency, omit_args`},
-		{"GET", "/tasks?pack=test", 400, `unknown query parameter "pack": GET /tasks takes none`},
+		{"GET", "/tasks?pack=test", 400, `unknown query parameter "pack": GET /tasks takes type, fields`},
 		{"DELETE", "/users/a?force", 400, `unknown query parameter "force": DELETE /users/{name} takes none`},
 		{"GET", "/task?status=FAILURE&_=1700000000", 200, ""}, // jQuery's cache: false
 		{"GET", "/task/a?_=1700000000", 200, ""},

@@ -120,7 +120,7 @@ var firstListed = map[Place]string{
 	InQuery: "priority delay eta timeout expires deadline id tags where cpu memory gpu limit release retry_on max_attempts",
 	InForm:  "priority delay expires deadline timeout max_attempts retry_on cache limit tags where cpu memory gpu",
 	InDecorator: "timeout max_attempts protected name secrets cpu memory gpu where retry_on expires deadline " +
-		"schedule cache version",
+		"schedule cache version exact",
 }
 
 // OptionsIn returns the options that exist in a place.

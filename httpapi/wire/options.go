@@ -17,9 +17,17 @@ const (
 	MaxRetryOn  = 32
 	MaxLimitKey = 128 // characters
 	MaxRunning  = 1_000_000
+	MaxAfter    = 100_000 // ids
 
 	// DefaultAttempts is max_attempts of a retry option without it.
 	DefaultAttempts = 3
+)
+
+// Values of options that name no release or task type.
+const (
+	ReleaseLatest  = "latest"  // each attempt runs the release that is current when it starts
+	ReleaseCurrent = "current" // all attempts run the release that is current now
+	NoOnAbort      = "none"    // switches off the on_abort of the task type
 )
 
 // The positions of the options in TaskOptions. They are not stored or sent.
@@ -42,19 +50,23 @@ const (
 	OptionGPU
 	OptionLimit
 	OptionRelease
+	OptionAfter
+	OptionOnAbort
+	OptionTraceparent
 	OptionProtected
 	OptionName
 	OptionSecrets
 	OptionSchedule
 	OptionVersion
 	OptionExact
+	OptionConcurrency
 )
 
 // TaskOptions declares every option of a task. Nodes and the command line read it when they run. The
 // other places are generated from it, so run `make generate` after a change. Do not change it at run time.
 var TaskOptions = [...]Option{
 	OptionPriority: {
-		Name: "priority", Kind: KindInt, In: anyCall | anyPlan | InRetry, Example: `7`, Default: `5`,
+		Name: "priority", Kind: KindInt, In: anyCall | anyPlan | InRetry | InDecorator, Example: `7`, Default: `5`,
 		Rules: `"minimum":0,"maximum":9`,
 		Doc: "0 to 9. Tasks with a higher priority start first. Within a priority, users take turns, and the tasks " +
 			"of each start in order. Every 16th task to start is the oldest one, so that none waits forever. " +
@@ -132,7 +144,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionID: {
 		Name: "id", Kind: KindText, In: anyCall, Example: `"order-42"`,
-		Rules:   fmt.Sprintf(`"pattern":"^[A-Za-z0-9._:-]{1,%d}$"`, MaxIDLen),
+		Rules:   idRule,
 		Doc:     "An id of your choice instead of a new UUID. All users share the ids.",
 		Without: "a new UUIDv7",
 		Usage:   "id for the task (default: a random one)",
@@ -177,7 +189,7 @@ var TaskOptions = [...]Option{
 		Label:   "GPUs", Hint: "a whole number",
 	},
 	OptionLimit: {
-		Name: "limit", Kind: KindLimit, In: anyCall | anyPlan | InRetry,
+		Name: "limit", Kind: KindLimit, In: anyCall | anyPlan | InRetry | InDecorator,
 		Example: `{"key":"db","running":30,"rate":"1000/s"}`, Rules: limitRules,
 		Doc: "Limit the task together with all others that have the same key. " +
 			"The task waits until the limit allows it to start. `running` is how many run at once, and `rate` " +
@@ -187,10 +199,36 @@ var TaskOptions = [...]Option{
 		Label:   "Shared limit", Hint: "such as db=3 or api=10/m",
 	},
 	OptionRelease: {
-		Name: "release", Kind: KindText, In: anyCall&^InForm | anyPlan, Example: `"1.0+5e40b02c08e6"`,
-		Doc:     "Run the task on this release of its pack instead of the current one.",
-		Without: "the current one",
-		Usage:   "run on this release of the pack (default: the current one)",
+		Name: "release", Kind: KindText, In: anyCall&^InForm | anyPlan | InDecorator, Example: `"latest"`,
+		Doc: "The release of its pack that the task runs on. With `latest`, each attempt runs the release that is " +
+			"current when it starts. A call can also name a release, such as `1.0+5e40b02c08e6`, or `current` for the " +
+			"one that is current now.",
+		Without: "`current`",
+		Usage:   "run on this release of the pack; latest: on the one that is current when an attempt starts",
+	},
+	OptionAfter: {
+		Name: "after", Kind: KindList, In: InBody | InQuery | InGo | InFlag, Example: `["order-41","order-40"]`,
+		Rules: fmt.Sprintf(`"items":{"type":"string",%s},"maxItems":%d`, idRule, MaxAfter),
+		Doc: "Start the task when all your tasks with these ids have finished, in any way. " +
+			"They need not exist yet; `expires` ends the wait.",
+		Without: "at once",
+		Usage:   "wait until your task with this id has finished; can be repeated",
+	},
+	OptionOnAbort: {
+		Name: "on_abort", Kind: KindText, In: anyCall | InSchedule | InRetry | InDecorator, Example: `"shop.main.clean_up"`,
+		Doc: "A task type of the same pack. If the task ends without its code having reported the outcome, as after a " +
+			"timeout, a crash or a cancellation, a task of this type gets the same arguments. " +
+			"In a call, `none` switches the default off.",
+		Without: "none",
+		Usage:   "run this task type with the same arguments if the task times out, crashes or is revoked",
+		Label:   "If it is aborted, run", Hint: "a task type of the same pack",
+	},
+	OptionTraceparent: {
+		Name: "traceparent", Kind: KindText, In: anyCall&^InForm | InRetry,
+		Example: `"00-5b8aa5a2d2c872e8321cf37308d69df2-051581bf3cb55c13-01"`,
+		Doc:     "The trace that the task and the tasks that it submits belong to, in the format of W3C Trace Context.",
+		Without: "the header `traceparent`, or else the trace of the task that submits it",
+		Usage:   "the W3C trace context of the task",
 	},
 
 	// Only the author of a task can set the others.
@@ -225,7 +263,15 @@ var TaskOptions = [...]Option{
 			"With `false`, results and arguments without a declared type are converted to JSON.",
 		Without: "`exact` under `[tool.pytasks]`, or else `false`",
 	},
+	OptionConcurrency: {
+		Name: "concurrency", Kind: KindInt, In: InDecorator, Example: `200`,
+		Doc: "Up to this many calls, at most 10,000, share one process and one reservation of CPUs, memory and GPUs. " +
+			"They run in threads, or on one event loop if the function is async.",
+		Without: "1",
+	},
 }
+
+var idRule = fmt.Sprintf(`"pattern":"^[A-Za-z0-9._:-]{1,%d}$"`, MaxIDLen)
 
 const retryOnDoc = "Retry only after these failures: exceptions, such as ConnectionError, which include their " +
 	"subclasses, or the reasons error, timeout, memory, crash and worker_lost. If the list has only exceptions, " +
@@ -267,7 +313,11 @@ type Submission struct {
 	Memory   string                     `json:"memory,omitempty"` // such as 4GB
 	GPU      *int                       `json:"gpu,omitempty"`
 	Limit    json.RawMessage            `json:"limit,omitempty"`
-	Release  string                     `json:"release,omitempty"`
+	Release  string                     `json:"release,omitempty"` // also ReleaseLatest or ReleaseCurrent
+
+	After       []string `json:"after,omitempty"`    // ids of tasks
+	OnAbort     string   `json:"on_abort,omitempty"` // a task type, or NoOnAbort
+	Traceparent string   `json:"traceparent,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

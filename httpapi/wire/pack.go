@@ -40,6 +40,10 @@ type PackTask struct {
 	Exact       bool              `json:"exact,omitempty" doc:"Python callers get the exact result, instead of its conversion to JSON."`
 	Returns     json.RawMessage   `json:"returns,omitempty" doc:"JSON Schema of the result; absent if it can be any value."`
 	Code        string            `json:"code,omitempty" doc:"Changes whenever the code that the task uses changes."`
+
+	Concurrency int    `json:"concurrency,omitempty" doc:"How many calls share one process."`
+	Release     string `json:"release,omitempty" doc:"latest, if that is the default of the option release."`
+	OnAbort     string `json:"on_abort,omitempty" doc:"The default of the option on_abort."`
 }
 
 // PackNode is the state of a release on one node.

@@ -25,7 +25,7 @@ type Object map[string]any
 func (Object) JSONSchema() string { return `{"type":"object"}` }
 
 // Task is a task. Lists leave out args and results. The answer to a submission without ?wait=
-// has only id, type and status. Times are RFC 3339 text.
+// has only id, type and status, and release if the type has meta. Times are RFC 3339 text.
 type Task struct {
 	Raw json.RawMessage `json:"-"` // the complete JSON; only the Go client sets it
 
@@ -73,6 +73,16 @@ type Task struct {
 	Error      *TaskError        `json:"error" optional:"true"`
 	Attempts   []PastAttempt     `json:"attempts" optional:"true" doc:"The attempts before the last one."`
 	Warnings   []string          `json:"warnings" optional:"true" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
+
+	Latest      bool     `json:"latest,omitempty" doc:"Each attempt runs the release that is current when it starts."`
+	Concurrency int      `json:"concurrency,omitempty" doc:"How many calls share one process, and the cpu, memory and gpu."`
+	Parent      string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
+	After       []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`
+	AfterCount  int      `json:"after_count,omitempty" doc:"How many ids after has in all."`
+	OnAbort     string   `json:"on_abort,omitempty" doc:"The task type that runs if this task is aborted."`
+	Traceparent string   `json:"traceparent,omitempty" doc:"The W3C trace context of the submission."`
+	Tracestate  string   `json:"tracestate,omitempty" doc:"The header that came with traceparent. Not in lists."`
+	Baggage     string   `json:"baggage,omitempty" doc:"The header that came with traceparent. Not in lists."`
 }
 
 // Finished reports whether the task has ended.
@@ -126,6 +136,8 @@ func (TaskRetry) SchemaName() string { return "Retry" }
 type Progress struct {
 	Fraction float64 `json:"fraction" doc:"0 to 1."`
 	Text     string  `json:"text"`
+
+	Data *json.RawMessage `json:"data,omitempty" doc:"Any JSON of up to 64 KiB."`
 }
 
 // TaskError is the error of a task that failed.

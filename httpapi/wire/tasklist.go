@@ -17,6 +17,10 @@ type TaskType struct {
 	Protected bool              `json:"require_authorization"`
 	Args      map[string]string `json:"args" doc:"The types of the parameters, in Python's notation."`
 	Returns   string            `json:"returns,omitempty" doc:"The type of the result; absent if it can be any value."`
+
+	Release  string          `json:"release,omitempty" doc:"The current release of its pack. Only with ?fields=meta."`
+	RunsCode bool            `json:"runs_code,omitempty" doc:"The args are code, so callers need the scope packs:write. Only with ?fields=meta."`
+	Meta     json.RawMessage `json:"meta,omitempty" doc:"What the pack tells its clients about the type. Only with ?fields=meta."`
 }
 
 // TaskTypes is the answer to GET /tasks.
@@ -31,6 +35,8 @@ type Batch struct {
 type BatchQueued struct {
 	IDs      []string `json:"ids" doc:"In the order of the tasks."`
 	Warnings []string `json:"warnings,omitempty" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
+
+	Releases map[string]string `json:"releases,omitempty" doc:"The current release of each pack, for task types that have meta. If it changes, read GET /tasks?fields=meta again."`
 }
 
 // Wait is the body of POST /tasks/wait.

@@ -39,6 +39,7 @@ var filterFlags = []struct{ name, usage, phrase string }{
 	{"step", "with --workflow, only tasks of this step", " of the step "},
 	{"until", "only tasks created before this time", " until "},
 	{"retried", "true: only tasks that were retried; false: only tasks that were not", " with retried="},
+	{"parent", "only tasks that the task with this id has submitted", " submitted by "},
 }
 
 // flags adds the flags of the filter to a command, except those named in except.

@@ -55,6 +55,12 @@ func (p *optionParser) limit(value []byte) *fsm.Limit {
 	return l
 }
 
+// defaultLimit reads the limit of a task type, with the same checks as the option.
+func (p *optionParser) defaultLimit(l *taskpacks.Limit) *fsm.Limit {
+	value, _ := json.Marshal(l) // never fails: it has only texts and numbers
+	return p.limit(value)
+}
+
 func (p *optionParser) rate(option string, value []byte) *fsm.Rate {
 	text, isText := rawjson.Text(value)
 	r, ok := fsm.ParseRate(string(text))

@@ -1,6 +1,7 @@
 package admit
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"regexp"
@@ -41,6 +42,8 @@ func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.
 	n.Priority = fsm.DefaultPriority
 	if v := r.Options[wire.OptionPriority]; jsonbuf.IsSet(v) {
 		n.Priority = p.priority(v)
+	} else if spec.Priority != nil {
+		n.Priority = uint32(*spec.Priority)
 	}
 	delay := r.Options[wire.OptionDelay]
 	if jsonbuf.IsSet(delay) {
@@ -84,18 +87,31 @@ func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.
 		n.Where = fsm.FormatWhere(spec.Where)
 	}
 	n.Resources = p.resources(r, &spec.Resources)
+	if spec.Concurrency > 1 {
+		n.Resources = shared(n.Resources, uint32(spec.Concurrency), groupOf(spec))
+	}
 	r.readCache(&p, spec)
 	if v := r.Options[wire.OptionLimit]; jsonbuf.IsSet(v) {
 		n.Limit = p.limit(v)
+	} else if spec.Limit != nil {
+		n.Limit = p.defaultLimit(spec.Limit)
+	}
+	if v := r.Options[wire.OptionAfter]; jsonbuf.IsSet(v) {
+		n.After = p.after(v, n.CustomId)
+	}
+	if v := r.Options[wire.OptionTraceparent]; jsonbuf.IsSet(v) {
+		n.Trace = p.traceparent(v)
 	}
 	return p.faults
 }
 
 // KeepOptions gives the retry n of a task the options that have wire.InRetry. Its expiry and its deadline
-// begin again at nowMs.
+// begin again at nowMs. NewTask has already set on_abort and the trace, which depend on the caller.
 func KeepOptions(n *fsm.NewTask, old *fsm.Task, nowMs int64) {
 	n.Priority, n.TimeoutMs, n.Retry, n.Tags = old.Priority, old.TimeoutMs, old.Retry, old.Tags
-	n.Where, n.Resources, n.Limit = old.Where, old.Resources, old.Limit
+	n.Where, n.Limit = old.Where, cmp.Or(old.Limit, n.Limit) // a call cannot switch off the limit of its type
+	// Whether calls may share a process depends on the code that runs now.
+	n.Resources = shared(old.Resources, n.Resources.GetConcurrency(), n.Resources.GetGroup())
 	n.Expires, n.Deadline = old.Expires.Again(nowMs), old.Deadline.Again(nowMs)
 	if n.Cache != nil {
 		n.Cache.Renew = true // the caller wants a new run

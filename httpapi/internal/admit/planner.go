@@ -178,32 +178,6 @@ func newPlan(s *taskpacks.Schedule) *fsm.SchedulePlan {
 	}
 }
 
-// OfPacks returns the schedules that the code of installed packs contains. Each has the name of its
-// task type, and belongs to the user who installed the current release.
-func (p *Planner) OfPacks() []*fsm.SchedulePut {
-	var puts []*fsm.SchedulePut
-	for _, spec := range p.Catalog.Specs() {
-		_, release, _ := p.Catalog.Spec(spec.Name)
-		if spec.Schedule == nil || taskpacks.IsScript(release) {
-			continue
-		}
-		if _, err := cron.Check(spec.Schedule); err != nil {
-			continue // only nodes with a newer release understand it
-		}
-		plan := newPlan(spec.Schedule)
-		plan.Task = slices.Concat([]byte(`{"type":`), jsonbuf.Quoted(spec.Name), []byte("}"))
-		plan.Pack = taskpacks.PackOf(spec.Name)
-		put := &fsm.SchedulePut{Name: spec.Name, Plan: plan}
-		for _, r := range p.Pack(plan.Pack).GetReleases() {
-			if r.Release == release && len(r.Users) > 0 {
-				put.Owner = r.Users[0]
-			}
-		}
-		puts = append(puts, put)
-	}
-	return puts
-}
-
 // normalize rewrites a schedule in the spellings that every release reads, because the leader parses it
 // again for each run. It leaves invalid values to the checks of plan.
 func (s *ScheduleChange) normalize() {

@@ -2,6 +2,7 @@ package admit
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"net/url"
@@ -41,6 +42,9 @@ type Request struct {
 	cacheRule *fsm.Cache     // the option cache, without a key; nil if the task always runs
 	stepCache *fsm.StepCache // see setCache
 }
+
+// isStep reports whether the task belongs to a workflow.
+func (r *Request) isStep() bool { return r.isOpen != nil }
 
 // unknownField is a field that tasks do not have, as it was sent.
 type unknownField struct{ name, value []byte }
@@ -197,10 +201,17 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 	if faults := append(r.readOptions(n, spec), s.checkUnknown(r)...); faults != nil {
 		return &problem.Problem{Code: wire.CodeInvalid, Message: faults[0].Message, Faults: faults}
 	}
+	if p := cmp.Or(s.setLatest(r, n, spec), s.setOnAbort(ctx, r, n, spec)); p != nil {
+		return p
+	}
+	if p := s.rules.checkLevel(r, n); p != nil {
+		return p
+	}
 	if p := s.setCache(ctx, r, n, spec); p != nil {
 		return p
 	}
-	if s.Task != nil && !jsonbuf.IsSet(r.Options[wire.OptionPriority]) {
+	s.setOrigin(r, n)
+	if s.Task != nil && spec.Priority == nil && !jsonbuf.IsSet(r.Options[wire.OptionPriority]) {
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.
 		n.Priority = min(s.Task.Priority+1, fsm.MaxPriority)
@@ -221,7 +232,7 @@ func (s *Submitter) SpecOf(
 			return nil, "", p
 		}
 	}
-	if jsonbuf.IsSet(wanted) {
+	if jsonbuf.IsSet(wanted) && namesRelease(valueText(wanted)) {
 		text, _ := rawjson.Text(wanted)
 		if release = string(text); release == "" {
 			return nil, "", problem.Invalid("release", "a release of a pack is a string, such as 1.0+5e40b02c08e6")

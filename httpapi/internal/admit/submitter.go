@@ -22,12 +22,14 @@ import (
 // schedule. Start reading with NewTask, in request.go.
 type Submitter struct {
 	*access.Sender
+	Trace *fsm.Trace // from the headers of the request; nil if there is none
 	rules *Rules
 
 	// files has the sizes of files that the caller may use, by SHA-256. nil if none are known.
 	files map[[32]byte]int64
 
 	caughtUp     bool // specIn has already waited for the node to catch up
+	traceBytes   int  // of the tracestate and baggage of all tasks so far
 	hasLatestEnv bool // setCache has already waited for the variables
 }
 

@@ -116,7 +116,7 @@ func (s *Submitter) needPacksWrite(because string) *problem.Problem {
 // runsCode reports whether the arguments of a task are code; see taskpacks.Spec.RunsCode.
 func (r *Rules) runsCode(taskType, release string) bool {
 	spec, _, _ := r.Catalog.Spec(taskType)
-	if release != "" {
+	if release != "" && namesRelease(release) {
 		spec, _ = r.Catalog.SpecIn(taskType, release)
 	}
 	return spec != nil && spec.RunsCode

@@ -111,7 +111,8 @@ func (s *Submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 		faults = append(faults, taskpacks.Fault{Param: param, Code: "option", Message: message})
 	}
 	for _, option := range request.optionsOutside(wire.InStep) {
-		refuse(option, "steps have no "+option+": a step starts when the steps before it have finished")
+		refuse(option, "steps have no "+option+": "+
+			cmp.Or(notInSteps[option], "a step starts when the steps before it have finished"))
 	}
 	if step.Each != nil {
 		if exceeds(request.Args, MaxEachArgs) {
@@ -139,6 +140,12 @@ func (s *Submitter) newStepTask(ctx context.Context, step *workflow.Step) (*fsm.
 	}
 	p.Message, p.Faults = faults[0].Message, faults
 	return nil, nil, p
+}
+
+// notInSteps says what to use instead of options that steps do not have.
+var notInSteps = map[string]string{
+	"on_abort":    `add a step with "if": "failure"`,
+	"traceparent": "send the header traceparent, which applies to all steps",
 }
 
 // misnamedInStep maps what other workflow systems call the fields of a step to ours. The keys are

@@ -210,7 +210,7 @@ func (a *API) startWorkflow(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	w, p := a.Rules.For(&c.Sender).NewWorkflow(c.Request.Context(), object)
+	w, p := a.Submitter(c).NewWorkflow(c.Request.Context(), object)
 	if p != nil {
 		out, err := a.Repeated(c, k, p)
 		if err != nil {

@@ -106,7 +106,7 @@ var typesOf = map[wire.OptionKind]types{
 	wire.KindList:     {"[]string", "Union[str, Sequence[str]]", "Sequence[str]"},
 	wire.KindFailures: {"[]string", failures, failures},
 	wire.KindLabels:   {"", "Mapping[str, str]", "Mapping[str, str]"},
-	wire.KindLimit:    {"", "Mapping[str, Any]", ""},
+	wire.KindLimit:    {"", "Mapping[str, Any]", "Mapping[str, Any]"},
 	wire.KindObject:   {"", "Mapping[str, Any]", ""},
 	wire.KindSchedule: {"*Schedule", "", "Union[str, Mapping[str, str]]"},
 	wire.KindVersion:  {"", "", "Union[int, str]"},

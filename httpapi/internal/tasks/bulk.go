@@ -34,7 +34,7 @@ func (a *API) retryMany(c *rest.Call) (any, error) {
 	}
 	slices.Reverse(page.Tasks) // so that they run in the same order as before
 	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
-	s, by, steps := new(fsm.Submit), a.Rules.For(&c.Sender), a.steps()
+	s, by, steps := new(fsm.Submit), a.Submitter(c), a.steps()
 	for _, old := range page.Tasks {
 		if p := steps.refuse(old); p != nil {
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})

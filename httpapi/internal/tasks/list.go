@@ -130,7 +130,7 @@ func readFilter(c *rest.Call, limit int) (f fsm.Filter, err error) {
 	f = fsm.Filter{
 		Prefix: q.Get("id"), Type: q.Get("type"), Tag: q.Get("tag"), Owner: q.Get("owner"), Owned: q.Get("owner") != "",
 		Node: q.Get("node"), Error: q.Get("error"), Cause: q.Get("cause"), Cursor: q.Get("cursor"), Limit: limit,
-		Workflow: q.Get("workflow"), Step: q.Get("step"),
+		Workflow: q.Get("workflow"), Step: q.Get("step"), Parent: q.Get("parent"),
 	}
 	for _, v := range q["status"] {
 		s := fsm.Status(fsm.Status_value[strings.ToUpper(v)])

@@ -34,14 +34,14 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	if p := ReserveArgs(c, old); p != nil {
 		return nil, p
 	}
-	if c.Query.Get("release") == latestRelease {
+	if c.Query.Get("release") == wire.ReleaseLatest {
 		c.CatchUp() // the newest version may have been sent through another node
 	}
 	k, err := ReadIdempotencyKey(c)
 	if err != nil {
 		return nil, err
 	}
-	n, p, err := a.retryOf(c, a.Rules.For(&c.Sender), old)
+	n, p, err := a.retryOf(c, a.Submitter(c), old)
 	switch {
 	case err != nil:
 		return nil, err
@@ -92,16 +92,13 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	return n, nil, nil
 }
 
-// latestRelease is the value of ?release= for the newest code.
-const latestRelease = "latest"
-
 // releaseFor returns the release for the retry of a task, or "" for the current release of its
 // pack. Without ?release=, a script runs in the same version again. "latest" means the version
 // that the owner of the task has run last, because other users may have scripts with the same
 // name.
 func (a *API) releaseFor(c *rest.Call, old *fsm.Task) string {
 	wanted := c.Query.Get("release")
-	if wanted != "" && wanted != latestRelease {
+	if wanted != "" && wanted != wire.ReleaseLatest {
 		return wanted
 	}
 	if !taskpacks.IsScript(old.Release) {
@@ -111,7 +108,7 @@ func (a *API) releaseFor(c *rest.Call, old *fsm.Task) string {
 	switch {
 	case newer == "":
 		return old.Release
-	case wanted == latestRelease:
+	case wanted == wire.ReleaseLatest:
 		return newer
 	}
 	c.Warn("the script has changed, but this runs the same version again; " +

@@ -148,7 +148,7 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "GET", Pattern: "/tasks", Needs: rest.TokenOrSubmit, Handle: a.listTypes,
 			ID: "listTypes", Summary: "List the task types that the cluster can run, with their args",
-			Answer: wire.TaskTypes{},
+			Params: typesParams, Answer: wire.TaskTypes{}, OtherAnswers: []openapi.Answer{notModified},
 		},
 		{
 			Method: "POST", Pattern: RunPattern, Needs: rest.TokenOrSubmit, Handle: a.run,
@@ -191,7 +191,7 @@ func (a *API) Routes() []rest.Route {
 				"The answer ends after the last task. If it ends earlier, its last line has a `code` but no `id`: " +
 				"`unfinished` means that the time in `?timeout=` is over, and `no_leader` that you should send the " +
 				"remaining ids again, to another node if possible.",
-			Params: []openapi.Param{waitTimeoutParam}, Body: wire.Wait{}, Answer: rest.JSONLines,
+			Params: []openapi.Param{waitTimeoutParam, missingParam}, Body: wire.Wait{}, Answer: rest.JSONLines,
 			Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors, wire.CodeBusy),
 		},
 		{
@@ -223,9 +223,11 @@ var SubmitErrors = slices.Concat(rest.BodyErrors, rest.WriteErrors, []string{
 // Answers that are neither a success nor a wire.Error.
 var partOfFile = []openapi.Answer{
 	{Status: 206, Doc: "The part of the file that the Range header asks for."},
-	{Status: 304, Doc: "The content has not changed since the ETag in If-None-Match."},
+	notModified,
 	{Status: 416, Doc: "The file does not have the part that the Range header asks for."},
 }
+
+var notModified = openapi.Answer{Status: 304, Doc: "The content has not changed since the ETag in If-None-Match."}
 
 // bulkDoc describes how to change all tasks that match a filter.
 const bulkDoc = "Each request changes up to `limit` tasks. " +
@@ -235,6 +237,13 @@ const bulkDoc = "Each request changes up to `limit` tasks. " +
 var (
 	waitTimeoutParam = rest.Text("timeout",
 		"End the answer after this time: seconds, or with a unit (`10m`). The default is to wait for all tasks.")
+	missingParam = rest.InQuery("missing",
+		"With `wait`, also wait for tasks that do not exist yet, instead of reporting them.",
+		`{"type":"string","enum":["report","wait"],"default":"report"}`)
+	typesParams = []openapi.Param{
+		rest.Text("type", "Only this type. `*` stands for any text."),
+		rest.Text("fields", "With `meta`, list only the types that you may submit, and add `release`, `runs_code` and `meta`."),
+	}
 	retryReleaseParam = rest.Text("release",
 		"The release to run the tasks on. By default, tasks of scripts run the same version again, and other tasks run "+
 			"on the current release of their pack. `latest` is the newest version of a script that the owner of the task "+
@@ -266,6 +275,7 @@ var (
 			`{"type":"boolean"}`),
 		rest.Text("workflow", "Only tasks of the workflow with this id."),
 		rest.Text("step", "Only the task of this step, and those of its parts. Requires `workflow`."),
+		rest.Text("parent", "Only tasks that the task with this id has submitted, and its `on_abort` task."),
 	}
 	failuresParams = append(
 		slices.DeleteFunc(slices.Clone(filterParams), func(p openapi.Param) bool { return p.Name == "status" }),

@@ -61,6 +61,9 @@ type Tasks interface {
 }
 
 // TaskReceiver gets the tasks of WaitEach, one after the other. An error ends WaitEach.
+//
+// If a receiver also has the method WaitsForMissing() bool and it returns true, WaitEach never calls NotFound.
+// It waits until there is a task with the id that the caller may see, and until that has finished.
 type TaskReceiver interface {
 	// MaySee reports whether the caller may see a task.
 	MaySee(t *fsm.Task) bool

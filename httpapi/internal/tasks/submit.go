@@ -24,6 +24,13 @@ const (
 	maxIdempotencyKey = 255
 )
 
+// Submitter returns what checks the tasks of a request.
+func (a *API) Submitter(c *rest.Call) *admit.Submitter {
+	by := a.Rules.For(&c.Sender)
+	by.Trace = admit.ReadTrace(c.Request.Header)
+	return by
+}
+
 // submit is POST /task.
 func (a *API) submit(c *rest.Call) (any, error) {
 	body, object, err := c.ReadObject("type", admit.NeedType, admit.MaxDepth+1) // the args are inside the object
@@ -59,7 +66,7 @@ func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte)
 		return nil, err
 	}
 	n := new(fsm.NewTask)
-	if p := a.Rules.For(&c.Sender).NewTask(c.Request.Context(), request, n); p != nil {
+	if p := a.Submitter(c).NewTask(c.Request.Context(), request, n); p != nil {
 		out, err := a.Repeated(c, k, p)
 		if err != nil {
 			return nil, err
@@ -83,7 +90,7 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	by := a.Rules.For(&c.Sender)
+	by := a.Submitter(c)
 	list, count, p := by.CheckBatch(object)
 	if p != nil {
 		return nil, p
@@ -94,7 +101,8 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 	}
 
 	var out *fsm.Outcome
-	if tasks, p := by.NewBatch(c.Request.Context(), list, count, c.Server.Now); p == nil {
+	tasks, p := by.NewBatch(c.Request.Context(), list, count, c.Server.Now)
+	if p == nil {
 		out, err = a.enqueue(c, tasks, k)
 	} else {
 		out, err = a.Repeated(c, k, p)
@@ -103,6 +111,7 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	b := jsonbuf.Strings(append(c.Buf[:0], `{"ids":`...), out.Ids)
+	b = a.appendReleases(b, tasks)
 	return c.JSON(http.StatusOK, c.AppendWarnings(append(b, '}'))), nil
 }
 
@@ -222,6 +231,9 @@ func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string) (any, 
 	b := append(c.Buf[:0], `{"id":`...)
 	b = jsonbuf.String(b, id)
 	b = jsonbuf.Text(b, "type", taskType)
+	if release := a.releaseOfMeta(taskType); release != "" {
+		b = jsonbuf.Text(b, "release", release)
+	}
 	b = append(b, `,"status":"`...)
 	b = append(b, out.Status.String()...)
 	return c.JSON(status, c.AppendWarnings(append(b, '"', '}'))), nil

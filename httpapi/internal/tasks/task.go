@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strconv"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
-	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
@@ -150,34 +148,6 @@ func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
 	}
 	return problem.Forbidden("This is another user's task. To " + how + " it, you need the `" + auth.TasksWrite +
 		"` scope.")
-}
-
-// listTypes is GET /tasks.
-func (a *API) listTypes(c *rest.Call) (any, error) {
-	b := append(c.Buf[:0], '{')
-	for i, spec := range a.Catalog.Specs() {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = jsonbuf.String(b, spec.Name)
-		b = append(b, `:{"require_authorization":`...)
-		b = strconv.AppendBool(b, spec.Protected || spec.RunsCode)
-		b = append(b, `,"args":{`...)
-		for j := range spec.Params {
-			if j > 0 {
-				b = append(b, ',')
-			}
-			b = jsonbuf.String(b, spec.Params[j].Name)
-			b = append(b, ':')
-			b = jsonbuf.String(b, spec.Params[j].Type.String())
-		}
-		b = append(b, '}')
-		if spec.Returns != nil {
-			b = jsonbuf.String(append(b, `,"returns":`...), spec.Returns.String())
-		}
-		b = append(b, '}')
-	}
-	return c.JSON(http.StatusOK, append(b, '}')), nil
 }
 
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.

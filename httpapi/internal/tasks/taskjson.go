@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/taskpacks/rawjson"
@@ -40,8 +41,12 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = append(b, `,"progress":{"fraction":`...)
 		b = strconv.AppendFloat(b, p.Fraction, 'f', -1, 64)
 		b = jsonbuf.Text(b, "text", p.Text)
+		if len(p.Data) > 0 {
+			b = append(append(b, `,"data":`...), e.Values(p.Data, false)...)
+		}
 		b = append(b, '}')
 	}
+	b = e.appendContext(b, t)
 	if t.Error != nil {
 		b = AppendTaskError(b, t.Error)
 		b = jsonbuf.Text(b, "traceback", t.Error.Traceback)
@@ -146,6 +151,9 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	if t.Release != "" {
 		b = jsonbuf.Text(b, "release", t.Release)
 	}
+	if t.Latest {
+		b = append(b, `,"latest":true`...)
+	}
 	if newer := e.tasks.NewerScript(t); newer != "" && t.Status.Final() {
 		b = jsonbuf.Text(b, "newer_release", newer)
 	}
@@ -175,7 +183,7 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	}
 	b = jsonbuf.TimeField(b, "started_at", t.StartedMs)
 	b = jsonbuf.TimeField(b, "finished_at", t.FinishedMs)
-	b = e.appendStepOf(b, t)
+	b = e.appendLinks(e.appendStepOf(b, t), t)
 	b = append(b, `,"priority":`...)
 	b = jsonbuf.Int(b, int64(t.Priority))
 	b = append(b, `,"tags":`...)
@@ -200,6 +208,47 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 		b = jsonbuf.Text(b, "reason", t.Reason)
 	}
 	return appendChoices(b, t)
+}
+
+// seesLinks reports whether the caller may see the ids of a task's relatives. Knowing the id of a task may be
+// enough to read it, so that must not lead to other tasks.
+func (e *encoder) seesLinks(t *fsm.Task) bool {
+	return e.Caller.Owns(t.Owner) || e.Caller.May(auth.TasksRead)
+}
+
+// appendLinks writes how a task is related to others.
+func (e *encoder) appendLinks(b []byte, t *fsm.Task) []byte {
+	if t.Parent != "" && e.seesLinks(t) {
+		b = jsonbuf.Text(b, "parent", t.Parent)
+	}
+	if t.Trace != nil {
+		b = jsonbuf.Text(b, "traceparent", t.Trace.Traceparent)
+	}
+	if t.OnAbort != nil {
+		b = jsonbuf.Text(b, "on_abort", t.OnAbort.Type)
+	}
+	return b
+}
+
+// shownAfter is how many ids of the option after an answer has.
+const shownAfter = 100
+
+// appendContext writes the links that are too long for lists.
+func (e *encoder) appendContext(b []byte, t *fsm.Task) []byte {
+	if len(t.After) == 0 && t.Trace == nil || !e.seesLinks(t) {
+		return b
+	}
+	if len(t.After) > 0 {
+		b = jsonbuf.Strings(append(b, `,"after":`...), t.After[:min(len(t.After), shownAfter)])
+		b = jsonbuf.Int(append(b, `,"after_count":`...), int64(len(t.After)))
+	}
+	if state := t.Trace.GetTracestate(); state != "" {
+		b = jsonbuf.Text(b, "tracestate", state)
+	}
+	if baggage := t.Trace.GetBaggage(); baggage != "" {
+		b = jsonbuf.Text(b, "baggage", baggage)
+	}
+	return b
 }
 
 // AppendTaskError writes the error of a task without the closing brace.
@@ -270,6 +319,9 @@ func appendResources(b []byte, r *fsm.Resources) []byte {
 	if needs.GPUs > 0 {
 		b = append(b, `,"gpu":`...)
 		b = jsonbuf.Int(b, needs.GPUs)
+	}
+	if r.Concurrency > 1 {
+		b = jsonbuf.Int(append(b, `,"concurrency":`...), int64(r.Concurrency))
 	}
 	return b
 }

@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
@@ -36,6 +37,10 @@ func (a *API) waitTasks(c *rest.Call) (any, error) {
 		return nil, problem.Newf(wire.CodeTooLarge,
 			"One request can wait for up to %d tasks. Send several requests.", maxWaitIDs)
 	}
+	waitsForMissing, err := readMissing(c, body.IDs)
+	if err != nil {
+		return nil, err
+	}
 	ctx := c.Request.Context()
 	if text := c.Query.Get("timeout"); text != "" {
 		timeout, ok := rest.ParseDuration(text)
@@ -55,10 +60,10 @@ func (a *API) waitTasks(c *rest.Call) (any, error) {
 	a.Streams.Inc()
 	defer a.Streams.Dec()
 
-	out := &taskLines{encoder: a.encoder(c), out: c.Stream(rest.TypeLines)}
+	out := &taskLines{encoder: a.encoder(c), out: c.Stream(rest.TypeLines), waitsForMissing: waitsForMissing}
 	out.out.Buffered = true
 	out.out.SetLastLine(rest.ProblemLine)
-	err := a.Tasks.WaitEach(ctx, body.IDs, out)
+	err = a.Tasks.WaitEach(ctx, body.IDs, out)
 	switch {
 	case err == nil:
 	case out.broken:
@@ -79,13 +84,38 @@ func (a *API) waitTasks(c *rest.Call) (any, error) {
 	return nil, nil
 }
 
+// readMissing reads ?missing=. It refuses to wait for what the caller can never get.
+func readMissing(c *rest.Call, ids []string) (waits bool, err error) {
+	switch c.Query.Get("missing") {
+	case "", "report":
+		return false, nil
+	case "wait":
+	default:
+		return false, problem.BadRequest("missing must be report or wait")
+	}
+	if c.TokenProblem != nil {
+		return false, c.TokenProblem
+	}
+	for _, id := range ids {
+		if !admit.ValidID(id) {
+			return false, problem.Newf(wire.CodeBadRequest, "No task can have the id %.80q.", id)
+		}
+	}
+	return true, nil
+}
+
 // taskLines sends finished tasks as lines of JSON. It implements TaskReceiver. Lines are collected
 // in Call.Buf, and sent by Flush or when there are enough of them.
 type taskLines struct {
 	encoder
 	out    *rest.Stream
 	broken bool // a line could not be sent completely
+
+	waitsForMissing bool
 }
+
+// WaitsForMissing reports whether the request has ?missing=wait; see TaskReceiver.
+func (l *taskLines) WaitsForMissing() bool { return l.waitsForMissing }
 
 // Finished adds the line of a task.
 func (l *taskLines) Finished(t *fsm.Task) error {

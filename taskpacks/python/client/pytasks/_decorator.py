@@ -23,6 +23,11 @@ def task(
     cache: object = None,
     version: object = None,
     exact: object = None,
+    priority: object = None,
+    limit: object = None,
+    release: object = None,
+    on_abort: object = None,
+    concurrency: object = None,
     **unknown: object
 ) -> object:
     """Makes a function a task. Use it as @task or @task(...).
@@ -62,6 +67,23 @@ def task(
     exact: With `true`, Python callers get the result with its types, and all arguments keep
         theirs. With `false`, results and arguments without a declared type are converted to JSON.
         Example: True.
+    priority: 0 to 9. Tasks with a higher priority start first. Within a priority, users take
+        turns, and the tasks of each start in order. Every 16th task to start is the oldest one, so
+        that none waits forever. If another task submits this one, the default is one more than the
+        priority of that task. Example: 7.
+    limit: Limit the task together with all others that have the same key. The task waits until
+        the limit allows it to start. `running` is how many run at once, and `rate` how many start
+        in a period of at most a day. Tasks with different keys take turns. Example:
+        {"key":"db","running":30,"rate":"1000/s"}.
+    release: The release of its pack that the task runs on. With `latest`, each attempt runs the
+        release that is current when it starts. A call can also name a release, such as
+        `1.0+5e40b02c08e6`, or `current` for the one that is current now. Example: "latest".
+    on_abort: A task type of the same pack. If the task ends without its code having reported
+        the outcome, as after a timeout, a crash or a cancellation, a task of this type gets the
+        same arguments. In a call, `none` switches the default off. Example: "shop.main.clean_up".
+    concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
+        CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
+        Example: 200.
     """
     return decorate(fn, unknown, {
         "timeout": ("duration", timeout),
@@ -80,6 +102,11 @@ def task(
         "cache": ("age", cache),
         "version": ("version", version),
         "exact": ("bool", exact),
+        "priority": ("int", priority),
+        "limit": ("limit", limit),
+        "release": ("text", release),
+        "on_abort": ("text", on_abort),
+        "concurrency": ("int", concurrency),
     })
 
 

@@ -20,6 +20,8 @@ KINDS = {
     "gpu": "int",
     "limit": "limit",
     "release": "text",
+    "on_abort": "text",
+    "traceparent": "text",
 }
 PATHS = {  # the options that are sent as a part of another one
     "max_attempts": "retry.max_attempts",

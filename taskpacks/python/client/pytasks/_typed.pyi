@@ -72,6 +72,8 @@ class Remote(Generic[R]):
         gpu: int = ...,
         limit: Mapping[str, Any] = ...,
         release: str = ...,
+        on_abort: str = ...,
+        traceparent: str = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:
@@ -131,6 +133,11 @@ def task(
     cache: Union[bool, Time] = ...,
     version: Union[int, str] = ...,
     exact: bool = ...,
+    priority: int = ...,
+    limit: Mapping[str, Any] = ...,
+    release: str = ...,
+    on_abort: str = ...,
+    concurrency: int = ...,
 ) -> Decorator:
     """Makes a function a task. You can still call it as before, and f.remote(...) runs it on the cluster.
 
@@ -164,4 +171,21 @@ def task(
     exact: With `true`, Python callers get the result with its types, and all arguments keep
         theirs. With `false`, results and arguments without a declared type are converted to JSON.
         Example: True.
+    priority: 0 to 9. Tasks with a higher priority start first. Within a priority, users take
+        turns, and the tasks of each start in order. Every 16th task to start is the oldest one, so
+        that none waits forever. If another task submits this one, the default is one more than the
+        priority of that task. Example: 7.
+    limit: Limit the task together with all others that have the same key. The task waits until
+        the limit allows it to start. `running` is how many run at once, and `rate` how many start
+        in a period of at most a day. Tasks with different keys take turns. Example:
+        {"key":"db","running":30,"rate":"1000/s"}.
+    release: The release of its pack that the task runs on. With `latest`, each attempt runs the
+        release that is current when it starts. A call can also name a release, such as
+        `1.0+5e40b02c08e6`, or `current` for the one that is current now. Example: "latest".
+    on_abort: A task type of the same pack. If the task ends without its code having reported
+        the outcome, as after a timeout, a crash or a cancellation, a task of this type gets the
+        same arguments. In a call, `none` switches the default off. Example: "shop.main.clean_up".
+    concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
+        CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
+        Example: 200.
     """

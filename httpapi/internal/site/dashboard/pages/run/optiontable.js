@@ -4,7 +4,7 @@
 // says where the option is in a body. The form does not fill in a value that equals usual.
 export const options = [
   {
-    name: "priority", key: "priority", path: "priority", kind: "int", usual: 5,
+    name: "priority", key: "priority", path: "priority", kind: "int",
     label: "Priority", hint: "0 to 9. Higher ones start first; the default is 5",
   },
   {
@@ -66,5 +66,9 @@ export const options = [
   {
     name: "id", key: "id", path: "id", kind: "text",
     label: "Id", hint: "the default is a random one",
+  },
+  {
+    name: "on_abort", key: "on_abort", path: "on_abort", kind: "text",
+    label: "If it is aborted, run", hint: "a task type of the same pack",
   },
 ];
