@@ -303,6 +303,22 @@ var commands = [...]command{
 			return auditSubject{target: keyText(c.GetWorkflowDelete().Key), count: len(c.GetWorkflowDelete().Tasks)}
 		},
 	},
+	40: { // gives a user an API key
+		level: Level3, sender: user, visible: true, apply: handle((*Command).GetApiKeyAdd, (*applier).apiKeyAdd),
+		action: "apikey.add", describe: func(_ *applier, c *Command, _ *Outcome) auditSubject {
+			return auditSubject{target: c.GetApiKeyAdd().User, detail: c.GetApiKeyAdd().Key.GetName()}
+		},
+	},
+	41: { // removes an API key
+		level: Level3, sender: user, visible: true, removes: true,
+		apply:  handle((*Command).GetApiKeyRevoke, (*applier).apiKeyRevoke),
+		action: "apikey.revoke", describe: func(_ *applier, c *Command, _ *Outcome) auditSubject {
+			return auditSubject{target: c.GetApiKeyRevoke().User, detail: c.GetApiKeyRevoke().Name}
+		},
+	},
+	42: { // stores the last use of an API key
+		level: Level3, sender: node, apply: handle((*Command).GetApiKeyUse, (*applier).apiKeyUse),
+	},
 	43: { // confirms that the code of an attempt is about to run
 		level: Level3, sender: node, apply: handle((*Command).GetBegin, (*applier).begin),
 	},

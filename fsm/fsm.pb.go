@@ -288,6 +288,9 @@ type Command struct {
 	//	*Command_WebhookRemove
 	//	*Command_WebhookAck
 	//	*Command_WorkflowDelete
+	//	*Command_ApiKeyAdd
+	//	*Command_ApiKeyRevoke
+	//	*Command_ApiKeyUse
 	//	*Command_Begin
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
@@ -683,6 +686,33 @@ func (x *Command) GetWorkflowDelete() *WorkflowDelete {
 	return nil
 }
 
+func (x *Command) GetApiKeyAdd() *ApiKeyAdd {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ApiKeyAdd); ok {
+			return x.ApiKeyAdd
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetApiKeyRevoke() *ApiKeyRevoke {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ApiKeyRevoke); ok {
+			return x.ApiKeyRevoke
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetApiKeyUse() *ApiKeyUse {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ApiKeyUse); ok {
+			return x.ApiKeyUse
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetBegin() *Begin {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_Begin); ok {
@@ -859,6 +889,18 @@ type Command_WorkflowDelete struct {
 	WorkflowDelete *WorkflowDelete `protobuf:"bytes,39,opt,name=workflow_delete,json=workflowDelete,proto3,oneof"`
 }
 
+type Command_ApiKeyAdd struct {
+	ApiKeyAdd *ApiKeyAdd `protobuf:"bytes,40,opt,name=api_key_add,json=apiKeyAdd,proto3,oneof"`
+}
+
+type Command_ApiKeyRevoke struct {
+	ApiKeyRevoke *ApiKeyRevoke `protobuf:"bytes,41,opt,name=api_key_revoke,json=apiKeyRevoke,proto3,oneof"`
+}
+
+type Command_ApiKeyUse struct {
+	ApiKeyUse *ApiKeyUse `protobuf:"bytes,42,opt,name=api_key_use,json=apiKeyUse,proto3,oneof"`
+}
+
 type Command_Begin struct {
 	Begin *Begin `protobuf:"bytes,43,opt,name=begin,proto3,oneof"`
 }
@@ -940,6 +982,12 @@ func (*Command_WebhookRemove) isCommand_Kind() {}
 func (*Command_WebhookAck) isCommand_Kind() {}
 
 func (*Command_WorkflowDelete) isCommand_Kind() {}
+
+func (*Command_ApiKeyAdd) isCommand_Kind() {}
+
+func (*Command_ApiKeyRevoke) isCommand_Kind() {}
+
+func (*Command_ApiKeyUse) isCommand_Kind() {}
 
 func (*Command_Begin) isCommand_Kind() {}
 
@@ -3823,6 +3871,274 @@ func (x *UserRemove) GetName() string {
 	return ""
 }
 
+// ApiKeyAdd gives a user another API key.
+type ApiKeyAdd struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Key           *ApiKey                `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"` // its times of creation and use are ignored
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApiKeyAdd) Reset() {
+	*x = ApiKeyAdd{}
+	mi := &file_fsm_fsm_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApiKeyAdd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApiKeyAdd) ProtoMessage() {}
+
+func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
+func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *ApiKeyAdd) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ApiKeyAdd) GetKey() *ApiKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+// ApiKeyRevoke removes an API key.
+type ApiKeyRevoke struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // selects the key, because a newer one may have the same name
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // for the audit log
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApiKeyRevoke) Reset() {
+	*x = ApiKeyRevoke{}
+	mi := &file_fsm_fsm_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApiKeyRevoke) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApiKeyRevoke) ProtoMessage() {}
+
+func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
+func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *ApiKeyRevoke) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ApiKeyRevoke) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *ApiKeyRevoke) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// ApiKeyUse stores when an API key was last used.
+type ApiKeyUse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`
+	UsedMs        int64                  `protobuf:"varint,3,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApiKeyUse) Reset() {
+	*x = ApiKeyUse{}
+	mi := &file_fsm_fsm_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApiKeyUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApiKeyUse) ProtoMessage() {}
+
+func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
+func (*ApiKeyUse) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ApiKeyUse) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ApiKeyUse) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *ApiKeyUse) GetUsedMs() int64 {
+	if x != nil {
+		return x.UsedMs
+	}
+	return 0
+}
+
+// ApiKey lets a program act as a user, with the rights that both have.
+type ApiKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the key
+	Scopes        []string               `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	AllowedTasks  []string               `protobuf:"bytes,4,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for never
+	CreatedMs     int64                  `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	UsedMs        int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"` // 0 if it was never used
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApiKey) Reset() {
+	*x = ApiKey{}
+	mi := &file_fsm_fsm_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApiKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApiKey) ProtoMessage() {}
+
+func (x *ApiKey) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
+func (*ApiKey) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *ApiKey) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ApiKey) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *ApiKey) GetScopes() []string {
+	if x != nil {
+		return x.Scopes
+	}
+	return nil
+}
+
+func (x *ApiKey) GetAllowedTasks() []string {
+	if x != nil {
+		return x.AllowedTasks
+	}
+	return nil
+}
+
+func (x *ApiKey) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *ApiKey) GetCreatedMs() int64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *ApiKey) GetUsedMs() int64 {
+	if x != nil {
+		return x.UsedMs
+	}
+	return 0
+}
+
 // SigningKeysPut replaces the keys that sign tokens.
 type SigningKeysPut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3834,7 +4150,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +4162,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +4175,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -3887,7 +4203,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4215,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4228,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -3940,7 +4256,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4268,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4281,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -3992,7 +4308,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4004,7 +4320,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4017,7 +4333,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *EnvPut) GetName() string {
@@ -4066,7 +4382,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4394,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4407,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4125,7 +4441,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4137,7 +4453,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4150,7 +4466,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4212,7 +4528,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4540,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4553,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -4259,7 +4575,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4587,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4600,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -4329,7 +4645,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4657,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4670,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -4446,7 +4762,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4774,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4787,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -4544,7 +4860,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4872,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4885,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -4618,7 +4934,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4946,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4959,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -4725,7 +5041,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +5053,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +5066,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -4806,7 +5122,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +5134,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +5147,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -4867,7 +5183,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4879,7 +5195,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4892,7 +5208,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -4975,7 +5291,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5303,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5316,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LimitPut) GetType() string {
@@ -5062,7 +5378,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5074,7 +5390,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5087,7 +5403,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5108,7 +5424,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5436,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5449,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5159,7 +5475,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5171,7 +5487,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5184,7 +5500,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -5240,7 +5556,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5252,7 +5568,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5265,7 +5581,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -5304,7 +5620,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5632,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5645,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -5411,7 +5727,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5423,7 +5739,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5436,7 +5752,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -5500,7 +5816,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5512,7 +5828,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5525,7 +5841,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -5559,7 +5875,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5571,7 +5887,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5584,7 +5900,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -5606,7 +5922,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5934,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5947,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -5670,7 +5986,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5682,7 +5998,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5695,7 +6011,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -5753,7 +6069,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +6081,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +6094,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -5822,7 +6138,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +6150,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +6163,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -5909,7 +6225,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6237,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6250,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -5954,7 +6270,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5966,7 +6282,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5979,7 +6295,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -6050,7 +6366,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6062,7 +6378,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6075,7 +6391,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Task) GetKey() []byte {
@@ -6455,7 +6771,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6467,7 +6783,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6480,7 +6796,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -6522,7 +6838,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6534,7 +6850,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6547,7 +6863,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -6583,7 +6899,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6595,7 +6911,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6608,7 +6924,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -6700,7 +7016,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6712,7 +7028,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6725,7 +7041,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Step) GetName() string {
@@ -6797,7 +7113,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6809,7 +7125,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6822,7 +7138,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -6867,7 +7183,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6879,7 +7195,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6892,7 +7208,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -6942,7 +7258,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6954,7 +7270,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6967,7 +7283,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -7003,7 +7319,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7015,7 +7331,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7028,7 +7344,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Explanation) GetReason() string {
@@ -7063,7 +7379,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7075,7 +7391,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7088,7 +7404,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7121,7 +7437,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7133,7 +7449,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7146,7 +7462,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -7225,7 +7541,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7237,7 +7553,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7250,7 +7566,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -7383,7 +7699,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7395,7 +7711,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7408,7 +7724,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7441,7 +7757,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7453,7 +7769,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7466,7 +7782,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Pack) GetName() string {
@@ -7522,7 +7838,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7534,7 +7850,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7547,7 +7863,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -7588,7 +7904,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7600,7 +7916,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7613,7 +7929,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -7726,7 +8042,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7738,7 +8054,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7751,7 +8067,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Schedule) GetName() string {
@@ -7839,7 +8155,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7851,7 +8167,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7864,7 +8180,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -7921,14 +8237,16 @@ type User struct {
 	ChangedMs    int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
 	// The user was removed. All other fields except name and changed_ms are empty. The record
 	// keeps the name reserved, because the next user with this name would own the tasks of this one.
-	Removed       bool `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`
+	Removed       bool      `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`
+	ApiKeys       []*ApiKey `protobuf:"bytes,9,rep,name=api_keys,json=apiKeys,proto3" json:"api_keys,omitempty"`            // oldest first
+	FirstEpoch    uint64    `protobuf:"varint,10,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"` // the epoch before the first new password at level 3 or above; 0 if there was none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7940,7 +8258,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7953,7 +8271,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *User) GetName() string {
@@ -8012,6 +8330,20 @@ func (x *User) GetRemoved() bool {
 	return false
 }
 
+func (x *User) GetApiKeys() []*ApiKey {
+	if x != nil {
+		return x.ApiKeys
+	}
+	return nil
+}
+
+func (x *User) GetFirstEpoch() uint64 {
+	if x != nil {
+		return x.FirstEpoch
+	}
+	return 0
+}
+
 // SigningKeys are the keys that sign and verify tokens.
 type SigningKeys struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8023,7 +8355,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8035,7 +8367,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8048,7 +8380,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -8081,7 +8413,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8093,7 +8425,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8106,7 +8438,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SigningKey) GetId() string {
@@ -8173,7 +8505,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8185,7 +8517,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8198,7 +8530,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -8259,7 +8591,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8271,7 +8603,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8284,7 +8616,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -8354,7 +8686,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8366,7 +8698,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8379,7 +8711,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Webhook) GetName() string {
@@ -8460,7 +8792,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8472,7 +8804,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8485,7 +8817,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -8541,7 +8873,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8553,7 +8885,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8566,7 +8898,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -8600,7 +8932,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8612,7 +8944,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8625,7 +8957,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Audit) GetUser() string {
@@ -8696,7 +9028,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8708,7 +9040,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8721,7 +9053,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -8758,7 +9090,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8770,7 +9102,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8783,7 +9115,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -8825,7 +9157,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8837,7 +9169,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8850,7 +9182,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -8930,7 +9262,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8942,7 +9274,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8955,7 +9287,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -9020,7 +9352,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\x9f\x12\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xd6\x13\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -9072,7 +9404,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0ewebhook_remove\x18% \x01(\v2\x1a.pytasks.fsm.WebhookRemoveH\x00R\rwebhookRemove\x12:\n" +
 	"\vwebhook_ack\x18& \x01(\v2\x17.pytasks.fsm.WebhookAckH\x00R\n" +
 	"webhookAck\x12F\n" +
-	"\x0fworkflow_delete\x18' \x01(\v2\x1b.pytasks.fsm.WorkflowDeleteH\x00R\x0eworkflowDelete\x12*\n" +
+	"\x0fworkflow_delete\x18' \x01(\v2\x1b.pytasks.fsm.WorkflowDeleteH\x00R\x0eworkflowDelete\x128\n" +
+	"\vapi_key_add\x18( \x01(\v2\x16.pytasks.fsm.ApiKeyAddH\x00R\tapiKeyAdd\x12A\n" +
+	"\x0eapi_key_revoke\x18) \x01(\v2\x19.pytasks.fsm.ApiKeyRevokeH\x00R\fapiKeyRevoke\x128\n" +
+	"\vapi_key_use\x18* \x01(\v2\x16.pytasks.fsm.ApiKeyUseH\x00R\tapiKeyUse\x12*\n" +
 	"\x05begin\x18+ \x01(\v2\x12.pytasks.fsm.BeginH\x00R\x05begin\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"/\n" +
@@ -9312,7 +9647,28 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\arestore\x18\a \x01(\bB\x04\xc0\x8b$\x02R\arestore\" \n" +
 	"\n" +
 	"UserRemove\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"W\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"F\n" +
+	"\tApiKeyAdd\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12%\n" +
+	"\x03key\x18\x02 \x01(\v2\x13.pytasks.fsm.ApiKeyR\x03key\"J\n" +
+	"\fApiKeyRevoke\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"L\n" +
+	"\tApiKeyUse\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x17\n" +
+	"\aused_ms\x18\x03 \x01(\x03R\x06usedMs\"\xc4\x01\n" +
+	"\x06ApiKey\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
+	"\x06scopes\x18\x03 \x03(\tR\x06scopes\x12#\n" +
+	"\rallowed_tasks\x18\x04 \x03(\tR\fallowedTasks\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x17\n" +
+	"\aused_ms\x18\a \x01(\x03R\x06usedMs\"W\n" +
 	"\x0eSigningKeysPut\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.pytasks.fsm.SigningKeyR\x04keys\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"a\n" +
@@ -9674,7 +10030,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04task\x18\x03 \x01(\fR\x04task\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
-	"\bworkflow\x18\x06 \x01(\fR\bworkflow\"\xea\x01\n" +
+	"\bworkflow\x18\x06 \x01(\fR\bworkflow\"\xbb\x02\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rpassword_hash\x18\x02 \x01(\tR\fpasswordHash\x12#\n" +
@@ -9685,7 +10041,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x1d\n" +
 	"\n" +
 	"changed_ms\x18\a \x01(\x03R\tchangedMs\x12\x18\n" +
-	"\aremoved\x18\b \x01(\bR\aremoved\"T\n" +
+	"\aremoved\x18\b \x01(\bR\aremoved\x12.\n" +
+	"\bapi_keys\x18\t \x03(\v2\x13.pytasks.fsm.ApiKeyR\aapiKeys\x12\x1f\n" +
+	"\vfirst_epoch\x18\n" +
+	" \x01(\x04R\n" +
+	"firstEpoch\"T\n" +
 	"\vSigningKeys\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.pytasks.fsm.SigningKeyR\x04keys\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd5\x01\n" +
@@ -9826,7 +10186,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -9870,68 +10230,72 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*NodePacks)(nil),                 // 39: pytasks.fsm.NodePacks
 	(*UserPut)(nil),                   // 40: pytasks.fsm.UserPut
 	(*UserRemove)(nil),                // 41: pytasks.fsm.UserRemove
-	(*SigningKeysPut)(nil),            // 42: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 43: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 44: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 45: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 46: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 47: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 48: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 49: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 50: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 51: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 52: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 53: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 54: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 55: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 56: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 57: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 58: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 59: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 60: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 61: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 62: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 63: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 64: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 65: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 66: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 67: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 68: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 69: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 70: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 71: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 72: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 73: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 74: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 75: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 76: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 77: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 78: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 79: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 80: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 81: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 82: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 83: pytasks.fsm.Node
-	(*Drain)(nil),                     // 84: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 85: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 86: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 87: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 88: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 89: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 90: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 91: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 92: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 93: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 94: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 95: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 96: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 97: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 98: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 99: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 100: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 101: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),              // 102: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 103: google.protobuf.FieldOptions
+	(*ApiKeyAdd)(nil),                 // 42: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 43: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 44: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 45: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 46: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 47: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 48: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 49: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 50: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 51: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 52: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 53: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 54: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 55: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 56: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 57: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 58: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 59: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 60: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 61: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 62: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 63: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 64: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 65: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 66: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 67: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 68: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 69: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 70: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 71: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 72: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 73: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 74: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 75: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 76: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 77: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 78: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 79: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 80: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 81: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 82: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 83: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 84: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 85: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 86: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 87: pytasks.fsm.Node
+	(*Drain)(nil),                     // 88: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 89: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 90: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 91: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 92: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 93: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 94: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 95: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 96: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 97: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 98: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 99: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 100: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 101: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 102: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 103: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 104: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 105: pytasks.fsm.Heartbeat
+	(*TaskProgress)(nil),              // 106: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 107: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -9951,139 +10315,144 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	39,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
 	40,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
 	41,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	42,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	43,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	46,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	47,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
 	35,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	59,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	44,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	45,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	46,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	52,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	60,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	62,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	64,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	65,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	66,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	54,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	55,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	56,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	57,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	58,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	63,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	48,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	49,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	50,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	56,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	64,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	66,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	68,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	69,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	70,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	58,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	59,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	60,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	61,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	62,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
 	27,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	47,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	48,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	49,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	68,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	21,  // 40: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
-	4,   // 41: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	6,   // 42: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	17,  // 43: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	19,  // 44: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 45: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	14,  // 46: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	16,  // 47: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	12,  // 48: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	11,  // 49: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	11,  // 50: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	9,   // 51: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	7,   // 52: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	8,   // 53: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	17,  // 54: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	14,  // 55: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	9,   // 56: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	13,  // 57: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	15,  // 58: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	18,  // 59: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	19,  // 60: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 61: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	15,  // 62: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	16,  // 63: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	23,  // 64: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	15,  // 65: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	32,  // 66: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	31,  // 67: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 68: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	19,  // 69: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 70: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 71: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	32,  // 72: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	19,  // 73: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	92,  // 74: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	93,  // 75: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	50,  // 76: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	51,  // 77: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	15,  // 78: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	53,  // 79: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 80: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	60,  // 81: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	13,  // 82: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	61,  // 83: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	76,  // 84: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 85: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	63,  // 86: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	19,  // 87: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	9,   // 88: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	19,  // 89: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 90: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 91: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	9,   // 92: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	24,  // 93: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	67,  // 94: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	10,  // 95: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 96: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 97: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 98: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	69,  // 99: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 100: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	17,  // 101: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	19,  // 102: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 103: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	82,  // 104: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	79,  // 105: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	15,  // 106: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 107: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	14,  // 108: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	16,  // 109: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	16,  // 110: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	12,  // 111: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	11,  // 112: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	11,  // 113: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	73,  // 114: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	80,  // 115: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	74,  // 116: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	77,  // 117: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	78,  // 118: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 119: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	8,   // 120: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	9,   // 121: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	76,  // 122: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 123: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	10,  // 124: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	81,  // 125: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	84,  // 126: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	32,  // 127: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	32,  // 128: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	31,  // 129: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 130: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	87,  // 131: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	86,  // 132: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	53,  // 133: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	89,  // 134: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	92,  // 135: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	50,  // 136: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	13,  // 137: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	98,  // 138: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 139: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	72,  // 140: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	19,  // 141: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	102, // 142: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	14,  // 143: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	103, // 144: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	145, // [145:145] is the sub-list for method output_type
-	145, // [145:145] is the sub-list for method input_type
-	145, // [145:145] is the sub-list for extension type_name
-	144, // [144:145] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	51,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	52,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	53,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	72,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	42,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	43,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	44,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	21,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
+	4,   // 44: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	6,   // 45: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	17,  // 46: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	19,  // 47: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 48: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	14,  // 49: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	16,  // 50: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	12,  // 51: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	11,  // 52: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	11,  // 53: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	9,   // 54: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	7,   // 55: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	8,   // 56: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	17,  // 57: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	14,  // 58: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	9,   // 59: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	13,  // 60: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	15,  // 61: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	18,  // 62: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	19,  // 63: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 64: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	15,  // 65: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	16,  // 66: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	23,  // 67: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	15,  // 68: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	32,  // 69: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	31,  // 70: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 71: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	19,  // 72: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 73: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 74: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	32,  // 75: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	19,  // 76: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	45,  // 77: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	96,  // 78: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	97,  // 79: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	54,  // 80: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	55,  // 81: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	15,  // 82: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	57,  // 83: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	6,   // 84: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	64,  // 85: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	13,  // 86: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	65,  // 87: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	80,  // 88: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	6,   // 89: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	67,  // 90: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	19,  // 91: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	9,   // 92: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	19,  // 93: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 94: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 95: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	9,   // 96: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	24,  // 97: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	71,  // 98: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	10,  // 99: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 100: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 101: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 102: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	73,  // 103: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 104: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	17,  // 105: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	19,  // 106: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 107: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	86,  // 108: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	83,  // 109: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	15,  // 110: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 111: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	14,  // 112: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	16,  // 113: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	16,  // 114: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	12,  // 115: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	11,  // 116: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	11,  // 117: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	77,  // 118: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	84,  // 119: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	78,  // 120: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	81,  // 121: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	82,  // 122: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	7,   // 123: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	8,   // 124: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	9,   // 125: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	80,  // 126: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 127: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	10,  // 128: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	85,  // 129: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	88,  // 130: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	32,  // 131: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	32,  // 132: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	31,  // 133: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 134: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	91,  // 135: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	90,  // 136: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	57,  // 137: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	93,  // 138: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	45,  // 139: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	96,  // 140: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	54,  // 141: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	13,  // 142: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	102, // 143: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 144: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	76,  // 145: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	19,  // 146: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	106, // 147: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	14,  // 148: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	107, // 149: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	150, // [150:150] is the sub-list for method output_type
+	150, // [150:150] is the sub-list for method input_type
+	150, // [150:150] is the sub-list for extension type_name
+	149, // [149:150] is the sub-list for extension extendee
+	0,   // [0:149] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -10131,6 +10500,9 @@ func file_fsm_fsm_proto_init() {
 		(*Command_WebhookRemove)(nil),
 		(*Command_WebhookAck)(nil),
 		(*Command_WorkflowDelete)(nil),
+		(*Command_ApiKeyAdd)(nil),
+		(*Command_ApiKeyRevoke)(nil),
+		(*Command_ApiKeyUse)(nil),
 		(*Command_Begin)(nil),
 	}
 	type x struct{}
@@ -10139,7 +10511,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   101,
+			NumMessages:   105,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -76,6 +76,12 @@ func goldenCommands() []*Command {
 			Scopes: []string{"tasks:write", "admin"}, Create: true, KeepRights: true, Restore: true,
 		}}},
 		{Actor: root, Kind: &Command_UserRemove{&UserRemove{Name: "ann"}}},
+		{Actor: root, Kind: &Command_ApiKeyAdd{&ApiKeyAdd{User: "ann", Key: &ApiKey{
+			Name: "web", Hash: keyHash("1"), Scopes: []string{"tasks:read"}, AllowedTasks: []string{"p.*"},
+			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2,
+		}}}},
+		apiKeyRevoke("ann", "1"),
+		apiKeyUse("ann", "1", 1700000000000),
 		{Actor: root, Kind: &Command_SigningKeysPut{&SigningKeysPut{Version: 41, Keys: []*SigningKey{{
 			Id: "k1", Algorithm: "EdDSA", PublicDer: []byte{0x30, 0x2a}, Sealed: []byte{0x5e, 0xa1}, SealedBy: "s1",
 			CreatedMs: 1700000000000, VerifyUntilMs: 1700000900000,

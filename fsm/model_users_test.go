@@ -46,6 +46,9 @@ func (m *model) userPut(c *UserPut) *Outcome {
 	if c.PasswordHash != "" && c.PasswordHash != old.PasswordHash {
 		what = append(what, "password")
 		u.PasswordHash, u.Epoch = c.PasswordHash, m.index
+		if m.level >= Level3 && u.FirstEpoch == 0 {
+			u.FirstEpoch = old.Epoch
+		}
 	}
 	if !c.KeepRights && (!slices.Equal(c.Scopes, old.Scopes) || !slices.Equal(c.AllowedTasks, old.AllowedTasks)) {
 		what = append(what, "rights"+m.rightsText(c))

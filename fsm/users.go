@@ -113,8 +113,12 @@ func (a *applier) updatedUser(old *User, c *UserPut) *User {
 	if old != nil {
 		u.Name, u.PasswordHash, u.Epoch, u.CreatedMs = old.Name, old.PasswordHash, old.Epoch, old.CreatedMs
 		u.AllowedTasks, u.Scopes = old.AllowedTasks, old.Scopes
+		u.ApiKeys, u.FirstEpoch = old.ApiKeys, old.FirstEpoch
 	}
 	if c.PasswordHash != "" && c.PasswordHash != u.PasswordHash {
+		if a.Level() >= Level3 {
+			u.FirstEpoch = cmp.Or(u.FirstEpoch, u.Epoch)
+		}
 		u.PasswordHash, u.Epoch = strings.Clone(c.PasswordHash), a.changes.Index
 	}
 	if !c.KeepRights {

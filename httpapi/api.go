@@ -45,7 +45,7 @@ type Options struct {
 	Stats     Stats
 
 	// State is this node's copy of the replicated state, and Do sends a command that changes it and waits for the
-	// commit. Without them, cache keys leave out variables, and workflows cannot be deleted.
+	// commit. Without them, cache keys leave out variables, workflows cannot be deleted, and there are no API keys.
 	State State
 	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 
@@ -150,6 +150,7 @@ func New(o Options) http.Handler {
 		RateLimit: o.RateLimit, TrustedProxies: o.TrustedProxies, CORSOrigins: o.CORSOrigins,
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,
 		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now, Level: level,
+		Do: o.Do,
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,

@@ -65,8 +65,11 @@ func Unauthorized(reason *auth.Error) *problem.Problem {
 	case !errors.Is(reason, auth.ErrMissing):
 		p.Challenge = `Bearer error="invalid_token"`
 	}
-	if errors.Is(reason, auth.ErrLocal) {
+	switch reason {
+	case auth.ErrLocal:
 		p.Detail = howToCallLocally
+	case auth.ErrAPIKey:
+		p.Detail = "`pytasks apikey ls` lists the keys, and `pytasks apikey add` creates one."
 	}
 	return p
 }
@@ -77,6 +80,7 @@ type Sender struct {
 	Claims       *auth.Claims     // of the caller's token; nil if there is none
 	TokenProblem *problem.Problem // why the caller's token was ignored; nil if it was not
 	Task         *fsm.Task        // the running task that sent the request with its own token, or nil
+	APIKey       *fsm.ApiKey      // the key that the caller has sent, or nil
 	// OwnerSendsCode means that the owner of Task has the scope packs:write.
 	OwnerSendsCode bool
 	// SendsTags means that the values in the request may contain tags; see wire.ValuesHeader.

@@ -104,7 +104,7 @@ func protected(c *rest.Call) (any, error) {
 	switch {
 	case c.Claims == nil: // the caller sent the LocalToken
 		return map[string]any{"sub": c.Caller.Sub, "scopes": []string{auth.Admin}}, nil
-	case c.Task != nil: // its token has no claims in it
+	case c.Task != nil || c.APIKey != nil: // its token has no claims in it
 		return c.Claims, nil
 	}
 	return c.JSON(http.StatusOK, append(c.Buf[:0], c.Claims.Text...)), nil

@@ -24,7 +24,7 @@ type API struct {
 
 // Routes returns the operations of this package.
 func (a *API) Routes() []rest.Route {
-	return []rest.Route{
+	return append([]rest.Route{
 		{
 			Method: "GET", Pattern: "/token", Needs: rest.Public, Handle: a.token,
 			ID: "getToken", Summary: "Get a token for a user and a password in a JSON body",
@@ -116,7 +116,7 @@ func (a *API) Routes() []rest.Route {
 			ID: "rotateSecret", Summary: "Replace the cluster's secret",
 			Body: secretChange{}, Answer: wire.Rotation{}, Errors: changeErrors,
 		},
-	}
+	}, a.apiKeyRoutes()...)
 }
 
 // Error codes that several routes share.

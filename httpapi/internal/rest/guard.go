@@ -25,16 +25,17 @@ const recheckEvery = time.Second
 // or nil if they may. It reads only this node's memory, and is safe to call after the request.
 func (c *Call) rechecker(needed Permission) func() *problem.Problem {
 	api, caller, claims, task, token := c.Server, c.Caller, c.Claims, c.Task, Bearer(c.Request)
-	epoch := claims.Epoch
-	if task != nil {
-		epoch = task.OwnerEpoch
-	}
+	key := c.APIKey
 	return func() *problem.Problem {
 		var err error
 		switch {
 		case task != nil:
 			if t, _ := api.TaskOf(token); t == nil {
 				err = auth.ErrTaskEnded
+			}
+		case key != nil:
+			if api.validKey(api.Users.User(caller.Sub), key.Hash) == nil {
+				err = auth.ErrAPIKey
 			}
 		case caller == access.LocalAdmin:
 			err = api.localKeys.Recheck(claims, api.Now())
@@ -48,7 +49,7 @@ func (c *Call) rechecker(needed Permission) func() *problem.Problem {
 			return nil
 		}
 		u := api.Users.User(caller.Sub)
-		if u == nil || epoch != 0 && u.Epoch != epoch {
+		if u == nil || claims.Epoch != 0 && u.Epoch != claims.Epoch || task != nil && !u.HadEpoch(task.OwnerEpoch) {
 			return access.Unauthorized(auth.ErrRevoked)
 		}
 		now := api.principal(caller.Sub, caller.Rights[0], access.RightsOf(u))

@@ -39,7 +39,7 @@ const (
 
 // Authorize identifies the caller and checks that they have a permission.
 func (c *Call) Authorize(needed Permission) *problem.Problem {
-	c.Caller, c.Claims, c.TokenProblem, c.Task = access.Nobody, nil, nil, nil
+	c.Caller, c.Claims, c.TokenProblem, c.Task, c.APIKey = access.Nobody, nil, nil, nil, nil
 	if needed == Public {
 		return nil
 	}
@@ -56,6 +56,9 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 		}
 		c.Caller, c.TokenProblem = c.Server.anonymous, p
 		c.Warn("ignored the token, so the task has no owner: " + p.Message)
+	}
+	if (needed == TokenOrSubmit || needed == TokenOrRead) && c.keyIsForOtherThings() {
+		return problem.Forbidden("This API key has no rights to tasks.")
 	}
 	allowed := false
 	switch needed {
@@ -77,7 +80,9 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 		return NeedsToken(needed)
 	}
 	p := access.LacksScope(string(needed))
-	if u := c.Server.Users.User(c.Caller.Sub); u != nil && c.Task == nil {
+	if c.APIKey != nil {
+		p.Detail = "Both the API key and its user need it. `pytasks apikey add` creates another key."
+	} else if u := c.Server.Users.User(c.Caller.Sub); u != nil && c.Task == nil {
 		p.Detail = "Get a new token."
 		if !slices.Contains(u.Scopes, string(needed)) {
 			scopes := append(slices.Clone(u.Scopes), string(needed))
@@ -148,6 +153,9 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	if local, ok := strings.CutPrefix(token, LocalPrefix); ok {
 		return c.verifyLocal(local)
 	}
+	if user, hash, ok := auth.ParseAPIKey(token); ok {
+		return c.verifyAPIKey(user, hash)
+	}
 	keys := c.Server.Keys.Set()
 	claims, err := keys.Verify(token, c.Server.Now())
 	if errors.Is(err, auth.ErrKey) { // this node may not have the newest key yet
@@ -167,7 +175,7 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 		}
 		return claims, who, nil
 	}
-	if u, err = c.currentUser(claims.Sub, claims.Epoch); err != nil {
+	if u, err = c.currentUser(claims.Sub, func(u *fsm.User) bool { return u.Epoch == claims.Epoch }); err != nil {
 		return nil, nil, err
 	}
 	who.Rights = append(who.Rights, access.RightsOf(u))
@@ -176,12 +184,12 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 
 // verifyTask returns the claims and the caller for the token of a running task, or an error if t is
 // nil. The task acts for its owner: it may submit what the owner may submit now, and see the
-// owner's tasks. It has no scopes, so it may do nothing else.
+// owner's tasks. It has no scopes. The token outlasts a new password of the owner.
 func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	if t == nil {
 		return nil, nil, auth.ErrTaskEnded
 	}
-	u, err := c.currentUser(t.Owner, t.OwnerEpoch)
+	u, err := c.currentUser(t.Owner, func(u *fsm.User) bool { return u.HadEpoch(t.OwnerEpoch) })
 	if err != nil {
 		return nil, nil, err
 	}
@@ -190,18 +198,18 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	return claims, c.Server.principal(u.Name, claims.Rights(), access.RightsOf(u)), nil
 }
 
-// currentUser returns the user that a token was made for. epoch is the user's epoch at that time.
-// The error is auth.ErrRevoked if the user was removed since then, or has a new password.
-func (c *Call) currentUser(name string, epoch uint64) (*fsm.User, error) {
+// currentUser returns the user that a token was made for. The error is auth.ErrRevoked if the user
+// was removed since then, or if accepts says that the token is no longer valid for them.
+func (c *Call) currentUser(name string, accepts func(*fsm.User) bool) (*fsm.User, error) {
 	u := c.Server.Users.User(name)
-	if u.GetEpoch() != epoch { // this node may not have the latest change of the user yet
+	if u == nil || !accepts(u) { // this node may not have the latest change of the user yet
 		ctx := c.Context()
 		var err error
 		if u, err = c.Server.Users.Find(ctx, name); err != nil {
 			return nil, fmt.Errorf("find user %s: %w", name, err)
 		}
 	}
-	if u == nil || u.Epoch != epoch {
+	if u == nil || !accepts(u) {
 		return nil, auth.ErrRevoked
 	}
 	return u, nil
@@ -214,11 +222,13 @@ func (a *Server) principal(name string, rights ...auth.Rights) *auth.Principal {
 }
 
 // WithActor returns a context that names the caller as the author of commands, for the audit log.
-// If the caller is a task, the log shows which one.
+// If the caller is a task or has sent an API key, the log shows which one.
 func (c *Call) WithActor(ctx context.Context) context.Context {
 	from := clientIP(c.Request)
 	if c.Task != nil {
 		from = "task " + c.Task.ID()
+	} else if c.APIKey != nil {
+		from += " key " + c.APIKey.Name
 	}
 	return fsm.WithActor(ctx, &fsm.Actor{User: c.Caller.Sub, Addr: from})
 }

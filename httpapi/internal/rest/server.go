@@ -35,6 +35,7 @@ type Options struct {
 	Keys     interface{ Set() *auth.KeySet }
 	CatchUp  func(context.Context) error
 	Level    func() uint32 // returns the cluster level; nil means the highest
+	Do       func(context.Context, *fsm.Command) (*fsm.Outcome, error)
 	TaskOf   func(token string) (t *fsm.Task, ok bool)
 	LendCPUs func(ctx context.Context, t *fsm.Task) (resume func())
 
@@ -71,7 +72,8 @@ type Server struct {
 	calls     sync.Pool // of *Call
 	throttle  *auth.Throttle
 	passwords *auth.PasswordCache // of requests for /metrics
-	localKeys *auth.KeySet        // for tokens made from the LocalToken
+	keyUses   keyUses
+	localKeys *auth.KeySet // for tokens made from the LocalToken
 
 	largeBodies *semaphore.Weighted // bytes of large bodies in memory
 	bodyFiles   atomic.Int64        // bytes of large bodies that are still arriving in files

@@ -190,6 +190,10 @@ func TestTaskToken(t *testing.T) {
 	if w := send("GET", "/task/anns", ""); w.Code != 401 || apitest.Decode(t, w).Code != "token_revoked" {
 		t.Errorf("after another ann was added: %d %s", w.Code, w.Body)
 	}
+	s.Accounts.ByName["ann"].FirstEpoch = 5
+	if w := send("GET", "/task/anns", ""); w.Code != 200 {
+		t.Errorf("after ann has got a new password: %d %s", w.Code, w.Body)
+	}
 	s.Accounts.ByName["ann"] = ann
 	s.Tasks.Tasks["caller"].Status = fsm.Status_SUCCESS
 	if w := send("GET", "/task/anns", ""); w.Code != 401 || apitest.Decode(t, w).Code != "token_ended" {

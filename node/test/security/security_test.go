@@ -32,6 +32,7 @@ func TestSecurity(t *testing.T) {
 		{"requests without a token", testAnonymous},
 		{"no default credentials", testDefaults},
 		{"scopes", testScopes},
+		{"API keys", testAPIKeys},
 		{"task owners", testOwner},
 		{"protected tasks", testProtected},
 		{"invalid tokens", testBadToken},

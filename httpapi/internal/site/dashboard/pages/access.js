@@ -1,4 +1,4 @@
-// Users, their permissions, and the audit log.
+// Users, their permissions and API keys, and the audit log.
 
 import { get, lines, post, remove } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -8,14 +8,16 @@ import { card, code, confirm, dialog, dialogButtons, field, time } from "../lib/
 // If the caller may see neither users nor the audit log, the request for users fails, and the page shows why.
 export const show = (page) => page.live(async (consistency) => {
   const { can, signal, act } = page;
-  const [users, audit] = await Promise.all([
+  const [users, keys, audit] = await Promise.all([
     (can.users || !can.audit) && get("users", { consistency }, { signal }).then((answer) => answer.users),
+    can.users && get("apikeys", { consistency }, { signal }).then((answer) => answer.keys),
     can.audit && newestAudit(page, consistency),
   ]);
   page.render("Access",
     h("div", { class: "heading" }, h("h1", {}, "Access"),
       can.users && h("button", { class: "primary", onclick: () => editUser(null, act) }, "Add a user")),
     users && userTable(users, page.who.user, act),
+    keys?.length > 0 && keyTable(keys, act),
     can.admin && card("Signing keys", { actions: h("button", { onclick: () => rotateKeys(act) }, "Use a new key") },
       h("p", { class: "muted" },
         "The cluster signs tokens with a key. With a new one, everyone has to sign in again within an hour.")),
@@ -63,6 +65,24 @@ function userActions(user, isOwn, act) {
     !isOwn && button("Reset password", "Reset the password of", resetPassword),
     button("Remove", "Remove", removeUser),
   ];
+}
+
+const keyTable = (keys, act) => card("API keys", {}, h("div", { class: "table" }, h("table", {},
+  h("thead", {}, h("tr", {}, ["Name", "User", "Permissions", "Expires", "Last used"].map((name) => h("th", {}, name)),
+    h("th", {}, h("span", { class: "visually-hidden" }, "Actions")))),
+  h("tbody", {}, keys.map((k) => h("tr", { key: k.user + "/" + k.name },
+    h("td", {}, h("strong", {}, k.name)),
+    h("td", {}, k.user),
+    h("td", {}, permissions(k)),
+    [k.expires_at, k.last_used_at].map((at) => h("td", {}, at ? time(at) : "never")),
+    h("td", {}, h("button", { class: "quiet", "aria-label": "Revoke " + k.name, onclick: () => revokeKey(k, act) },
+      "Revoke"))))))));
+
+async function revokeKey({ user, name }, act) {
+  const content = h("p", {}, "It stops working at once. Tasks that it has submitted still run.");
+  if (await confirm(`Revoke the key ${name} of ${user}?`, "Revoke the key", { danger: true, content })) {
+    await act(`${name} was revoked.`, () => remove(`apikeys/${encodeURIComponent(user)}/${encodeURIComponent(name)}`));
+  }
 }
 
 const letters = "abcdefghijkmnpqrstuvwxyz23456789"; // 32, without those that look alike
@@ -133,6 +153,7 @@ const actions = {
   "user.remove": "Removed the user", "pack.install": "Installed the pack",
   "pack.use": "Changed the release of", "pack.remove": "Removed the pack", "node.label": "Changed the labels of",
   "node.remove": "Removed the node", "env.put": "Set the variable", "env.remove": "Removed the variable",
+  "apikey.add": "Created an API key for", "apikey.revoke": "Revoked an API key of",
   "keys.put": "Changed the signing keys:", "secret.put": "Changed the secret of the cluster:",
 };
 

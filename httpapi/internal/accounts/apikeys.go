@@ -1,0 +1,174 @@
+package accounts
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/jsonbuf"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
+)
+
+func (a *API) apiKeyRoutes() []rest.Route {
+	return []rest.Route{
+		{
+			Method: "GET", Pattern: "/apikeys", Needs: rest.AnyToken, Handle: a.apiKeys, CatchUp: true,
+			ID: "listAPIKeys", Summary: "List API keys",
+			Doc:    "You see your own. With the `users:write` scope, you see those of all users.",
+			Answer: wire.APIKeyList{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeForbidden),
+		},
+		{
+			Method: "POST", Pattern: "/apikeys", Needs: auth.UsersWrite, Handle: a.addAPIKey,
+			ID: "addAPIKey", Summary: "Create an API key",
+			Doc:  "The answer has the key. The cluster stores only its hash.",
+			Body: newAPIKey{}, Answer: wire.APIKey{}, Errors: rest.Codes(changeErrors, "upgrade_needed"),
+		},
+		{
+			Method: "DELETE", Pattern: "/apikeys/:user/:name", Needs: rest.AnyToken, Handle: a.revokeAPIKey,
+			ID: "revokeAPIKey", Summary: "Revoke an API key",
+			Doc:    "Tasks that it has submitted still run. For another user's key, you need the `users:write` scope.",
+			Answer: wire.Done{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
+		},
+	}
+}
+
+func viewAPIKey(user string, k *fsm.ApiKey) wire.APIKey {
+	text := func(ms int64) string {
+		if ms == 0 {
+			return ""
+		}
+		return time.UnixMilli(ms).UTC().Format(time.RFC3339Nano)
+	}
+	return wire.APIKey{
+		Name: k.Name, User: user, Scopes: rest.NotNil(k.Scopes), AllowedTasks: rest.NotNil(k.AllowedTasks),
+		CreatedAt: text(k.CreatedMs), ExpiresAt: text(k.ExpiresMs), LastUsedAt: text(k.UsedMs),
+	}
+}
+
+// isOwnKey reports whether the caller may see and revoke a key of a user without the scope users:write: they have
+// logged in as that user, or have sent this very key.
+func isOwnKey(c *rest.Call, user, name string) bool {
+	return c.Caller.Sub == user && c.Task == nil && (c.APIKey == nil || c.APIKey.Name == name)
+}
+
+// apiKeys is GET /apikeys.
+func (a *API) apiKeys(c *rest.Call) (any, error) {
+	list, seesAll := []wire.APIKey{}, c.Caller.May(auth.UsersWrite)
+	for _, u := range a.Users.Users() {
+		for _, k := range u.ApiKeys {
+			if seesAll || isOwnKey(c, u.Name, k.Name) {
+				list = append(list, viewAPIKey(u.Name, k))
+			}
+		}
+	}
+	return wire.APIKeyList{Keys: list}, nil
+}
+
+// newAPIKey has a name of its own, because errors about the body mention it.
+type newAPIKey wire.NewAPIKey
+
+// addAPIKey is POST /apikeys. It needs users:write even for the caller's own keys: otherwise, a stolen token
+// could be exchanged for a key that outlasts it.
+func (a *API) addAPIKey(c *rest.Call) (any, error) {
+	var request newAPIKey
+	if err := c.ReadStruct(&request); err != nil {
+		return nil, err
+	}
+	ctx, name := c.Context(), cmp.Or(request.User, c.Caller.Sub)
+	u, err := a.Users.Find(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if u == nil {
+		return nil, problem.New(wire.CodeNotFound, fmt.Sprintf("There is no user %.64q. GET /users lists the users.", name))
+	}
+	if p := mayGrant(c, u, &fsm.UserPut{}); p != nil {
+		return nil, p
+	}
+	key, p := request.record(u, c.Server.Now())
+	if p != nil {
+		return nil, p
+	}
+	var text string
+	text, key.Hash = auth.NewAPIKey(u.Name)
+	add := &fsm.Command_ApiKeyAdd{ApiKeyAdd: &fsm.ApiKeyAdd{User: u.Name, Key: key}}
+	if _, err := c.Server.Do(c.WithActor(ctx), &fsm.Command{Kind: add}); err != nil {
+		return nil, problem.OfChange(err, "If GET /apikeys lists the key, revoke it. Then try again.")
+	}
+	view := viewAPIKey(u.Name, cmp.Or(a.Users.User(u.Name).KeyWithHash(key.Hash), key))
+	view.Key = text
+	c.Header()["Cache-Control"] = []string{"no-store"}
+	return view, nil
+}
+
+// record checks the request, and returns the key that it describes, without a hash.
+func (n *newAPIKey) record(u *fsm.User, now time.Time) (*fsm.ApiKey, *problem.Problem) {
+	key := &fsm.ApiKey{
+		Name: n.Name, Scopes: withoutDuplicates(n.Scopes), AllowedTasks: withoutDuplicates(n.AllowedTasks),
+		CreatedMs: now.UnixMilli(),
+	}
+	if n.Scopes == nil && n.AllowedTasks == nil {
+		key.Scopes, key.AllowedTasks = u.Scopes, u.AllowedTasks
+	}
+	invalid := func(text string) (*fsm.ApiKey, *problem.Problem) { return nil, problem.New(wire.CodeInvalid, text) }
+	if !fsm.ValidUserName(n.Name) || strings.Trim(n.Name, ".") == "" { // a URL cannot have the part ".."
+		return invalid("name must have 1 to 64 letters, digits, or any of . _ - @")
+	}
+	if err := cmp.Or(auth.CheckScopes(key.Scopes), auth.CheckAllowed(key.AllowedTasks)); err != nil {
+		return invalid(err.Error())
+	}
+	if jsonbuf.IsSet(n.Expires) {
+		lifetime, ok := rest.ParseDuration(strings.Trim(string(n.Expires), `"`))
+		if !ok || lifetime <= 0 {
+			return invalid("expires must be a length of time, such as 90d")
+		}
+		key.ExpiresMs = now.Add(lifetime).UnixMilli()
+	}
+	owner := auth.Principal{Rights: []auth.Rights{access.RightsOf(u)}}
+	patterns := key.AllowedTasks
+	if owner.May(auth.TasksWrite) { // the key can then submit those that are not protected
+		patterns = nil
+	}
+	switch missing := owner.Missing(key.Scopes, patterns); {
+	case missing != "":
+		return invalid("The user " + u.Name + " does not have " + missing + ", so their key cannot have it.")
+	case u.KeyNamed(n.Name) != nil:
+		return nil, problem.New("conflict", "The user "+u.Name+" already has an API key "+n.Name+
+			". Choose another name, or revoke that key first.")
+	case len(u.ApiKeys) >= fsm.MaxAPIKeys:
+		return invalid(fmt.Sprintf("A user can have %d API keys. Revoke one first.", fsm.MaxAPIKeys))
+	}
+	return key, nil
+}
+
+// revokeAPIKey is DELETE /apikeys/:user/:name.
+func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
+	ctx, user, name := c.Context(), c.Param("user"), c.Param("name")
+	isOwn := isOwnKey(c, user, name)
+	if !isOwn && !c.Caller.May(auth.UsersWrite) {
+		return nil, access.LacksScope(auth.UsersWrite)
+	}
+	u, err := a.Users.Find(ctx, user)
+	if err != nil {
+		return nil, err
+	}
+	if p := mayGrant(c, u, &fsm.UserPut{}); p != nil && !isOwn {
+		return nil, p
+	}
+	key := u.KeyNamed(name)
+	if key == nil {
+		return nil, problem.New(wire.CodeNotFound,
+			fmt.Sprintf("The user %.64q has no API key %.64q. `pytasks apikey ls` lists the keys.", user, name))
+	}
+	revoke := &fsm.Command_ApiKeyRevoke{ApiKeyRevoke: &fsm.ApiKeyRevoke{User: user, Name: name, Hash: key.Hash}}
+	if _, err := c.Server.Do(c.WithActor(ctx), &fsm.Command{Kind: revoke}); err != nil {
+		return nil, problem.OfChange(err, "Ask GET /apikeys, or try again.")
+	}
+	return wire.Done{Name: name, Status: "revoked"}, nil
+}
