@@ -18,6 +18,7 @@ type Pack struct {
 	Releases    []PackRelease `json:"releases,omitempty" doc:"Oldest first."`
 	Packages    []string      `json:"packages,omitempty" doc:"Python packages of the release, the same on all nodes."`
 	Warnings    []string      `json:"warnings,omitempty" doc:"Warnings for the author of the pack. Only in the answer to POST /packs."`
+	Application bool          `json:"application,omitempty" doc:"This release is a project that was installed as an application."`
 }
 
 // PackTask is one task type of a pack.

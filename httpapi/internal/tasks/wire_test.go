@@ -78,14 +78,16 @@ func fullTask(status fsm.Status) *fsm.Task {
 		CreatedMs: 1, DueMs: 2, StartedMs: 3, AssignedMs: 4, FinishedMs: 5,
 		Priority: 5, Tags: []string{"a"}, Where: "zone=eu", TimeoutMs: 1500,
 		Expires: &fsm.Moment{AfterMs: 1000, AtMs: 1001}, Deadline: &fsm.Moment{AfterMs: 2000, AtMs: 2001},
-		Resources: &fsm.Resources{CpuMilli: 500, Memory: 1 << 20, Gpus: 1},
+		Resources: &fsm.Resources{CpuMilli: 500, Memory: 1 << 20, Gpus: 1, Concurrency: 2},
 		Limit:     &fsm.Limit{Key: "k", Running: 1, Rate: &fsm.Rate{Tasks: 1, PerMs: 1000}},
 		Retry: &fsm.Retry{
 			MaxAttempts: 3, InitialMs: 100, Factor: 2, MaxMs: 900, Jitter: 0.1, On: &fsm.RetryOn{Failures: []string{"error"}},
 		},
 		Cache:    &fsm.TaskCache{Options: &fsm.Cache{}, Source: other[:]},
 		Schedule: &fsm.ScheduleTick{Name: "nightly"}, Step: &fsm.StepRef{Workflow: other[:], Part: 1},
-		Explanation: &fsm.Explanation{Reason: "busy"}, Progress: &fsm.Progress{Fraction: 0.5, Text: "half"},
+		Explanation: &fsm.Explanation{Reason: "busy"}, Progress: &fsm.Progress{Fraction: 0.5, Text: "half", Data: []byte(`1`)},
+		Latest: true, Parent: "p", After: []string{"a"}, OnAbort: &fsm.OnAbort{Type: "test.main.echo"},
+		Trace:  &fsm.Trace{Traceparent: "t", Tracestate: "a=1", Baggage: "b=2"},
 		Reason: "error", Error: &fsm.Failure{Type: "E", Message: "m", Traceback: "t", Exception: `{}`},
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},
 	}
