@@ -3,6 +3,7 @@
 import datetime
 import logging
 import re
+import sys
 from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
 
 from celery import Task, schedules, signals
@@ -12,6 +13,7 @@ from ._options import digest, for_message, shorten
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
 MAX_NAME = 64
+LONGEST_MONTH = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}  # of those that never have 31 days
 MAX_INLINE = 32_000  # characters of arguments that a schedule holds itself
 
 # The options that mean the same for every run.
@@ -139,6 +141,8 @@ def cron_of(crontab: Any) -> str:
     minute, hour = field_of(crontab.minute, 0, 59), field_of(crontab.hour, 0, 23)
     day, month = field_of(crontab.day_of_month, 1, 31), field_of(crontab.month_of_year, 1, 12)
     weekday = field_of(crontab.day_of_week, 0, 6)
+    if all(min(crontab.day_of_month) > LONGEST_MONTH.get(number, 31) for number in crontab.month_of_year):
+        raise Unsupported("its crontab is never due")
     if day != "*" and weekday != "*":
         weekday = "&" + weekday  # Celery wants both days to fit, but cron only one
     return " ".join((minute, hour, day, month, weekday))
@@ -189,12 +193,8 @@ def report(app: Any) -> List[str]:
 
 
 def has_own_scheduler(app: Any) -> bool:
-    import sys
-
     # A project that has django_celery_beat among its applications often names it only in `celery beat --scheduler`.
-    return "celery.beat" not in re.findall(r"[\w.]+(?=[:.]\w+)", str(app.conf.beat_scheduler)) or (
-        "django_celery_beat.models" in sys.modules
-    )
+    return not re.search(r"\bcelery\.beat\b", str(app.conf.beat_scheduler)) or "django_celery_beat.models" in sys.modules
 
 
 def leave_entries_to_cluster(scheduler: Any) -> None:

@@ -51,9 +51,7 @@ def install() -> None:
     @functools.wraps(purge)
     def purge_cluster(control: Any, connection: Any = None) -> Any:
         if _client.uses_pytasks(control.app):
-            from ._routing import known_queues
-
-            return sum(purge_queue(queue, control.app) for queue in sorted(known_queues(control.app)))
+            return purge_queue(None, control.app)
         return purge(control, connection)
 
     setattr(ask_cluster, "asks_cluster", True)
@@ -170,12 +168,12 @@ def set_rate_limit(app: Any, name: str, rate_limit: Any) -> str:
     return "new rate limit set successfully" if text else "rate limit disabled successfully"
 
 
-def purge_queue(queue: str, app: Any = current_app) -> int:
-    """Revokes the application's tasks in a queue that wait for a node, and returns their number. Those with a later eta
-    stay, as they do in Celery's workers."""
+def purge_queue(queue: Optional[str], app: Any = current_app) -> int:
+    """Revokes the application's tasks that wait for a node, and returns their number. None means all queues. Tasks with
+    a later eta stay, as they do in Celery's workers."""
     count = 0
-    for pattern in _inspect.patterns_of(app):
-        query = {"type": pattern, "tag": queue_tag(queue), "status": "PENDING", "running": "finish"}
+    for type, _ in _client.types_for(app, fresh=True).values():  # the pack's other tasks record outcomes
+        query = {"type": type, "status": "PENDING", "running": "finish", **({"tag": queue_tag(queue)} if queue else {})}
         while True:
             page = _client.nodes_for(app).request("POST", "/tasks/cancel?" + urlencode(query))
             count += page["cancelled"]
