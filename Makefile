@@ -15,17 +15,6 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 .NOTPARALLEL:
 .PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate generate-proto clean
 
-# each_fuzz_target runs every fuzz test for the duration $(1). It does not call make again, because `make -n` would run that.
-# Before Go 1.27, a fuzz test that finds nothing sometimes fails when its time is over (go.dev/issue/75804). Then the only message is
-# "context deadline exceeded".
-each_fuzz_target = set -e; for file in $$(grep -rl --include='*_test.go' '^func Fuzz' . | sort); do \
-	for target in $$(grep -o '^func Fuzz[A-Za-z]*' $$file | cut -c6-); do \
-		echo "fuzz $$(dirname $$file) $$target"; \
-		go test ./$$(dirname $$file) -run '^$$' -fuzz "^$$target\$$" -fuzztime $(1) > $(BUILD)/fuzz.log || \
-			grep -q '^ *context deadline exceeded$$' $(BUILD)/fuzz.log || { cat $(BUILD)/fuzz.log; exit 1; }; \
-	done; \
-done
-
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
@@ -55,7 +44,8 @@ test-rest: lint vuln ## after make test: the tests that it skipped or shortened,
 	@.ci/install all
 	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"
 	@python3 -B .ci/pythons.py quick
-	@$(call each_fuzz_target,2s)
+	@python3 -B .ci/pythons.py libraries
+	@.ci/fuzz 2s
 
 test-deps: ## install the Debian packages that make test needs; without root, list them
 	@.ci/install
@@ -99,7 +89,7 @@ vuln: ## look for known vulnerabilities in the dependencies
 # Inputs that fail are saved in testdata. From then on, `make test` runs them, too.
 FUZZTIME ?= 10m
 fuzz: ## run each fuzz test for FUZZTIME=10m
-	@mkdir -p $(BUILD); $(call each_fuzz_target,$(FUZZTIME))
+	@.ci/fuzz $(FUZZTIME)
 
 # Runs each fault in node/test/chaos RUNS times. To select faults: make chaos ROWS=rolling, or ROWS=SIGSTOP.*/5
 RUNS ?= 1

@@ -82,10 +82,11 @@ class Apt:
         names = self.call("apt-cache", "pkgnames", "python3.")
         return sorted(map(int, re.findall(r"^python3\.(\d+)-venv$", names, re.MULTILINE)))
 
-    def unpack(self, packages: List[str], root: Path) -> None:
-        """Unpacks packages and what they depend on."""
+    def unpack(self, packages: List[str], root: Path, suite: str = "") -> None:
+        """Unpacks packages and what they depend on. suite replaces the one from which they come by default."""
         self.call("apt-get", "clean")
-        self.call("apt-get", "install", "-y", "--download-only", "--no-install-recommends", "-t", self.suite, *packages)
+        options = "-y", "--download-only", "--no-install-recommends", "-t", suite or self.suite
+        self.call("apt-get", "install", *options, *packages)
         for package in (self.folder / "archives").glob("*.deb"):
             call("dpkg-deb", "--extract", package, root)
 
@@ -160,3 +161,31 @@ def get(cache: Path, is_missing: Callable[[int], bool]) -> Tuple[List[Path], Lis
             if not problems:
                 looked.touch()
         return cached(cache), problems
+
+
+def with_libraries(cache: Path, packages: List[str]) -> Path:
+    """Returns an interpreter that has the newest versions of packages in Debian, such as python3-celery."""
+    root, problems = cache / "libraries", []
+    complete, wanted = root / "complete", " ".join(packages)
+    cache.mkdir(parents=True, exist_ok=True)
+    with (cache / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for suite in reversed(SUITES):
+            if complete.exists() and complete.read_text() == wanted:
+                break
+            shutil.rmtree(root, ignore_errors=True)
+            with tempfile.TemporaryDirectory(prefix="apt-") as folder:
+                try:
+                    names = [name + "/" + suite if name == "python3-django" else name for name in packages]
+                    apt = Apt(Path(folder), mirror(), suite)
+                    default = "unstable" if suite == "experimental" else suite  # which may have an unreleased Python
+                    apt.unpack([*names, "python3-venv", "patchelf"], root, default)
+                    python = (root / "usr/bin/python3").resolve()
+                    relocate(root, python)
+                    subprocess.run([python, "-I", "-m", "compileall", "-qq", root / "usr/lib/python3/dist-packages"])
+                    complete.write_text(wanted)
+                except (Unavailable, OSError) as err:
+                    problems.append("Debian %s: %s" % (suite, err))
+    if not complete.exists():
+        raise Unavailable("; ".join(problems))
+    return (root / "usr/bin/python3").resolve()

@@ -1,9 +1,10 @@
 """Runs the tests of the Python client and the runner on each Python from 3.8 on.
 
-    list    prints the Pythons
-    ends    runs a selection of the tests on the oldest and the newest release
-    quick   runs that selection on each, and calls between the oldest and the newest
-    all     runs all tests of the client and the runner on each
+    list       prints the Pythons
+    ends       runs a selection of the tests on the oldest and the newest release
+    quick      runs that selection on each, and calls between the oldest and the newest
+    all        runs all tests of the client and the runner on each
+    libraries  runs the tests of the adapters with the newest Celery, Django and Sentry that Debian has
 
 Versions such as 3.8 3.14 after the command select some of them. The Pythons are those on the PATH, those of pyenv and
 uv, and the other versions that Debian has: see debian_pythons.py. The end of the output says what ran and what did not.
@@ -14,7 +15,9 @@ import re
 import shlex
 import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence
 
@@ -35,6 +38,9 @@ QUICK = [
 ALL = [[*GO_TEST, RUNNER, CLIENT]]
 # A program with the Python in PYTASKS_TEST_CALLER calls a node that has the python3 on the PATH.
 MIXED = [*GO_TEST, "./node/test/packs", "./node/test/executor", "-run", "^TestCallerWithAnotherPython$"]
+# The nodes and the programs of these tests use the Python in PYTASKS_TEST_PYTHON.
+ADAPTERS = [*GO_TEST, "./node/test/celery", "./node/test/celerycore", "./node/test/djangotasks"]
+LIBRARIES = ["python3-" + name for name in ("celery", "django", "msgpack", "psycopg2", "pytest", "sentry-sdk")]
 
 
 class Python(NamedTuple):
@@ -81,7 +87,7 @@ def passes(python: Python, command: List[str], caller: Optional[Python] = None) 
     """Runs tests with a Python as the python3 on the PATH. It prints their output only if they fail."""
     folder = CACHE / "path" / python.version
     folder.mkdir(parents=True, exist_ok=True)
-    new = folder / str(os.getpid())
+    new = folder / ("%d-%d" % (os.getpid(), threading.get_ident()))
     new.write_text('#!/bin/sh\nexec %s "$@"\n' % shlex.quote(python.path))  # venv would take a link for the real one
     new.chmod(0o755)
     new.replace(folder / "python3")
@@ -106,7 +112,20 @@ def run(title: str, python: Python, commands: List[List[str]], caller: Optional[
     return passed or not counts
 
 
+def run_with_libraries() -> int:
+    try:
+        python = debian_pythons.with_libraries(CACHE, LIBRARIES)
+    except debian_pythons.Unavailable as err:
+        print("not run: the newest Celery and Django:", err)
+        return 0
+    code = "import celery, django; print('Celery', celery.__version__, 'and Django', django.__version__)"
+    print(subprocess.check_output([str(python), "-I", "-c", code], text=True), end="", flush=True)
+    return subprocess.call(ADAPTERS, cwd=ROOT, env={**os.environ, "PYTASKS_TEST_PYTHON": str(python)})
+
+
 def main(arguments: List[str]) -> int:
+    if arguments == ["libraries"]:
+        return run_with_libraries()
     command, *versions = arguments or [""]
     if command not in ("list", "ends", "quick", "all") or not all(re.fullmatch(r"3\.\d+", v) for v in versions):
         sys.exit(__doc__)
@@ -120,16 +139,18 @@ def main(arguments: List[str]) -> int:
     if command == "ends":
         pythons = released[:1] + released[1:][-1:]
 
-    results = []
-    for python in pythons:
-        if command == "list":
-            print(python.version, python.path)
-        else:
-            results.append(run("Python " + python.version, python, ALL if command == "all" else QUICK))
-    if command in ("quick", "all") and len(released) > 1:
-        for caller, node in (released[0], released[-1]), (released[-1], released[0]):
-            title = "Python %s calls a node with %s" % (caller.version, node.version)
-            results.append(run(title, node, [MIXED], caller))
+    runs = []
+    with ThreadPoolExecutor(1 if command == "all" else 2) as pool:  # the selection keeps only one CPU busy
+        for python in pythons:
+            if command == "list":
+                print(python.version, python.path)
+            else:
+                runs.append(pool.submit(run, "Python " + python.version, python, ALL if command == "all" else QUICK))
+        if command in ("quick", "all") and len(released) > 1:
+            for caller, node in (released[0], released[-1]), (released[-1], released[0]):
+                title = "Python %s calls a node with %s" % (caller.version, node.version)
+                runs.append(pool.submit(run, title, node, [MIXED], caller))
+    results = [done.result() for done in runs]
 
     for minor in wanted:
         if minor not in found:
