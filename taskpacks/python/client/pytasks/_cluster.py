@@ -68,6 +68,8 @@ class Cluster(Tasks):
 
     def _chosen(self):
         """Returns the Cluster that gets the calls of this one right now. Maps and workflows stay with it."""
+        if Nodes.eager is not None:
+            return Nodes.eager.cluster
         local = self._local()
         return self if local is None else local._stands_for
 
@@ -86,9 +88,9 @@ class Cluster(Tasks):
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
             self._connected = settings, Queue(nodes)
         queue = self._connected[1]
-        if queue.nodes.login is None:
-            queue.nodes.token = self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN")
-        return queue
+        if queue.nodes.login is not None:
+            return queue.for_call(None)
+        return queue.for_call(self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN"))
 
     def _submit(self, request, look_again=None):
         """Queues a task, which is JSON as for POST /task. Returns a TaskFuture. If the cluster refuses the
@@ -98,6 +100,8 @@ class Cluster(Tasks):
                 "the cluster imports this file, so it must not call tasks outside of functions:"
                 ' put such calls below `if __name__ == "__main__":`'
             )
+        if Nodes.eager is not None:
+            return Nodes.eager.submit(request, look_again)
         future = TaskFuture(self._queue, request, look_again=look_again)
         future.queue.submitter.add(future)
         return future
@@ -136,16 +140,19 @@ class Cluster(Tasks):
 
         return Schedules(self)
 
-    def tasks(self, *, tag: str = "", type: str = "", status: str = "", failed: bool = True) -> Iterator[TaskFuture]:
+    def tasks(
+        self, *, tag: str = "", type: str = "", status: str = "", parent: str = "", failed: bool = True
+    ) -> Iterator[TaskFuture]:
         """Finds tasks, newest first, no matter which program has submitted them. Without arguments, it finds
-        all tasks. failed=False leaves out those that have failed or were cancelled.
+        all tasks. failed=False leaves out those that have failed or were cancelled. parent is the id of the task
+        that has submitted them.
 
             for run in cluster.tasks(tag="night", failed=False):
                 print(run.args["seed"], run.result())
         """
         from ._listing import find
 
-        return find(self._queue, {"tag": tag, "type": type, "status": status}, failed)
+        return find(self._queue, {"tag": tag, "type": type, "status": status, "parent": parent}, failed)
 
     def events(
         self, *, status: Union[str, Sequence[str]] = "", type: str = "", tag: str = "", owner: str = "",

@@ -170,7 +170,7 @@ def failure_of(task, url):
     # Inside a task, leave out the address: it may only work on this machine, and people read the error
     # elsewhere. The node of `pytasks dev FILE` is gone by then.
     temporary = url.startswith(os.environ.get("_PYTASKS_TEMPORARY", "-") + "/")
-    if hasattr(Exception, "add_note") and not _runtime.current().id and not temporary:
+    if hasattr(Exception, "add_note") and not _runtime.current().id and url and not temporary:
         notes = vars(error).get("__notes__")  # add_note would call the __getattr__ of an own class
         error.__notes__ = [*(notes if isinstance(notes, list) else ()), "See " + url]
     return error

@@ -6,13 +6,16 @@ import json
 import math
 
 from . import _runtime
+from ._failures import ClusterError
+from ._http import Nodes
 from ._json import loads
-from ._options import MAP_OPTIONS, STEP_OPTIONS, merge, takes
+from ._options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
 from ._passing.arguments import Parameters, shrink
 from ._passing.converted import has_tags
 from ._passing.undecided import Guess, MustAsk, guess, warn, write_call
 from ._script import _located as located, _scripts as scripts, locate, settings_for
 from ._signature import signature as signature_of
+from ._tracing import current_traceparent
 from ._values import encode
 
 # The Workflow whose block the current code is in, or None.
@@ -23,6 +26,7 @@ class RemoteTask:
     """A task type of a cluster, with the options for its next calls."""
 
     task = None  # the pytasks._task.Task, if its code is on this machine
+    release = None  # where of_task has found that code
     settings = None  # the JSON of settings_for, if all calls get the same
 
     def __init__(self, cluster, type, signature, options=None, parameters=None):
@@ -64,8 +68,7 @@ class RemoteTask:
         # An asyncio task that was started in the block may continue after it. Then the workflow is no longer open.
         if workflow is not None and workflow.is_open:
             return workflow
-        if self.step_options:
-            option = next(iter(self.step_options))
+        for option in (option for option in self.step_options if option != "after"):
             raise TypeError(
                 "the option %s is only for the steps of a workflow: call it inside `with workflow(...)`" % option
             )
@@ -74,8 +77,24 @@ class RemoteTask:
     def start(self, args, kwargs):
         """Starts a task."""
         is_map = self.settings is not None  # it would wait for the cluster again for each call
-        request = write_call(self.type, lambda: self.describe(args, kwargs), self.cluster._queue.nodes, is_map)
+        nodes = self.cluster._queue.nodes
+        request = write_call(self.type, lambda: self.with_context(self.describe(args, kwargs), nodes), nodes, is_map)
         return self.cluster._submit(request, self.look_again if len(request) > 2000 else None)
+
+    def with_context(self, request, nodes):
+        """Adds what only a call that starts now has, unlike a step or a schedule: the tasks before it, and the trace."""
+        more = ""
+        for option in ("after", "on_abort") if self._options else ():
+            if option in self._options and not nodes.takes_tags():  # nodes of earlier releases would ignore it
+                raise ClusterError("The option %s needs the new release on all nodes." % option, "upgrade_needed", 409)
+        if "after" in self._options:
+            more = ',"after":' + json.dumps(ids_of(self._options["after"]))
+        traceparent = "" if "traceparent" in self._options else current_traceparent()
+        if traceparent and traceparent != _runtime.current().traceparent:  # a child inherits that of its parent
+            # Nodes of earlier releases, which take no tags, would warn about the option.
+            if nodes.has_tags or guess.get() is not None and nodes.takes_tags():
+                more += ',"traceparent":%s' % json.dumps(traceparent)
+        return "%s%s}" % (request[:-1], more) if more else request
 
     def look_again(self, request, err):
         """Returns what to send instead of a request that the cluster has refused."""
@@ -83,7 +102,7 @@ class RemoteTask:
 
     def current_settings(self):
         """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
-        if self.task is None:
+        if self.task is None or Nodes.eager is not None:
             return ""
         queue = self.cluster._queue
         if queue.nodes.has_tags:
@@ -210,12 +229,17 @@ def refuse_nan(arguments, signature):
 def of_task(task, cluster, known=None):
     """Returns the RemoteTask of a pytasks._task.Task. known is the result of the last call. If the code has not
     changed since, this returns the same."""
-    type, release = locate(task)
+    eager = Nodes.eager
+    type, release = locate(task) if eager is None else eager.locate(task)
     if known is not None and (known.type, known.release) == (type, release):
         return known
-    pack = scripts[release].exact if release in scripts else getattr(_runtime.runtime, "is_exact", False)
+    if eager is not None:
+        pack = eager.is_exact(task)
+    else:
+        pack = scripts[release].exact if release in scripts else getattr(_runtime.runtime, "is_exact", False)
     signature = signature_of(task.fn)
     parameters = Parameters.of_function(type, signature, task.is_exact(pack))
-    remote = RemoteTask(cluster, type, signature, {"release": release} if release else None, parameters)
+    follows = task.type and task.spec().get("release") == "latest" and not release.startswith("script+")
+    remote = RemoteTask(cluster, type, signature, {"release": release} if release and not follows else None, parameters)
     remote.release, remote.task = release, task
     return remote

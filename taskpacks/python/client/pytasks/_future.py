@@ -29,12 +29,12 @@ def status_of(task):
 
 
 class Progress:
-    """What a running task has reported: fraction is from 0 to 1."""
+    """What a running task has reported: fraction is from 0 to 1. data is a JSON value that came with it, or None."""
 
-    __slots__ = ("fraction", "text")
+    __slots__ = ("fraction", "text", "data")
 
-    def __init__(self, fraction: float, text: str):
-        self.fraction, self.text = fraction, text
+    def __init__(self, fraction: float, text: str, data: object = None):
+        self.fraction, self.text, self.data = fraction, text, data
 
     def __repr__(self):
         return "Progress(%r, %r)" % (self.fraction, self.text)
@@ -189,7 +189,12 @@ class TaskFuture(concurrent.futures.Future):
     def progress(self) -> Optional[Progress]:
         """What the running task last reported, or None."""
         progress = self.info().get("progress")
-        return progress and Progress(progress["fraction"], progress.get("text", ""))
+        return progress and Progress(progress["fraction"], progress.get("text", ""), progress.get("data"))
+
+    @property
+    def parent(self) -> Optional[str]:
+        """The id of the task that has submitted this one, or None."""
+        return self._describe().get("parent") or None
 
     @property
     def args(self) -> dict:

@@ -124,11 +124,17 @@ def start(hook: Any, running: list[Running]) -> None:
 
 def worker_stopping() -> None:
     """Runs the rest of the start hooks, and sends what the libraries have collected."""
+    stop_hooks()
+    if "sentry_sdk" in sys.modules:
+        from ._sentry import flush
+
+        flush()
+
+
+def stop_hooks() -> None:
     global started
     running, started = started or [], None
     stop(running)
-    if "pytasks._sentry" in sys.modules:
-        sys.modules["pytasks._sentry"].flush()
 
 
 def stop(running: list[Running]) -> None:

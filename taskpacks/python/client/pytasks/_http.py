@@ -9,6 +9,7 @@ import ssl
 import stat
 import threading
 import time
+from typing import Any
 from urllib.parse import urlsplit
 
 from ._backoff import Backoff, Stopwatch
@@ -20,6 +21,7 @@ from ._lost import log
 from ._passing.undecided import MustAsk, guess
 from ._settings import proxy_hint, read_proxy, read_token
 from ._text import read_text
+from ._tracing import current_traceparent
 from ._values import Tagged, decode_answer
 
 SLOWEST_UPLOAD = 50_000  # bytes per second
@@ -36,6 +38,8 @@ WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was
 class Nodes:
     """The nodes of a cluster. Each request goes to the node that answered last, and then to the others in
     turn. All requests here can be repeated without harm."""
+
+    eager: Any = None  # while pytasks.testing runs tasks in this process: what takes the place of every cluster
 
     def __init__(self, addresses, wait=None):
         """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
@@ -91,6 +95,8 @@ class Nodes:
     def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
         """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
         in seconds."""
+        if path == "/workflows" and method == "POST" and current_traceparent():
+            headers = {**(headers or {}), "traceparent": current_traceparent()}
         try:
             return self.request_once(method, path, body, headers, wait, divisible)
         except ClusterError as err:
@@ -160,6 +166,8 @@ class Nodes:
 
         divisible says that the caller can send the request in parts. Then a full queue is an error, because the whole
         may never fit."""
+        if Nodes.eager is not None:
+            Nodes.eager.refuse(method, path)
         patience = self.patience if patience is None else patience
         backoff, logged_in_again, announced = Backoff(), False, False
         may_be_done = False  # whether an attempt has ended without a clear refusal

@@ -101,11 +101,13 @@ class InstalledTask(RemoteTask):
         """Starts a task. If the cluster refuses the arguments, the pack may have a new release with other parameters.
         Then the task is sent again as that release expects it."""
         known = self.description()
-        request = self.describe(args, kwargs, known)
+        plain = self.describe(args, kwargs, known)
+        request = self.with_context(plain, self.cluster._queue.nodes)
+        context = request[len(plain) - 1:]  # look_again runs in another thread, which has another trace
 
         def look_again(refused, err):
             if isinstance(err, TypeError):
-                return self.request(self.description(known), args, kwargs)
+                return self.request(self.description(known), args, kwargs)[:-1] + context
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
         return self.cluster._submit(request, look_again)
@@ -129,7 +131,11 @@ class Pack:
 
     def __init__(self, answer):
         self.name, self.read_at = answer["name"], time.monotonic()
+        self.is_application = bool(answer.get("application"))
         self.tasks = {task["type"]: Description(self, task) for task in answer["tasks"]}
+
+    def has(self, type):
+        return type in self.tasks
 
     def below(self, name):
         """Returns the names of the modules and tasks in a module."""

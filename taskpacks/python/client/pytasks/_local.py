@@ -155,6 +155,8 @@ def local(**options: object) -> LocalCluster:
             "the node imports this file, so it must not call pytasks.local() outside of functions:"
             ' put the call below `if __name__ == "__main__":`'
         )
+    if Nodes.eager is not None:
+        raise RuntimeError("pytasks.testing starts no node: call pytasks.local() in a test that does not use eager mode")
     program = _binary.find()
     if program is None:
         raise ClusterError("pytasks.local() needs the program pytasks. " + _binary.missing())

@@ -13,9 +13,10 @@ from typing import Any, Callable, Mapping, Sequence
 from ._errors import REASONS, failure_names
 from ._failures import InvalidCall
 from ._forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
+from ._future import TaskFuture
 from ._option_table import KINDS, PATHS
 
-STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows
+STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows, except after
 MAP_OPTIONS = ("ordered", "errors", "unpack", "window", "progress")  # only for map
 FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
     "bind": "remove it, and call current() for the task's id and attempt",
@@ -57,7 +58,7 @@ def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any
 
 def read(given: Mapping[str, Any]) -> dict[str, Any]:
     """Checks options, and converts them to the fields of POST /task."""
-    known = tuple(KINDS) + STEP_OPTIONS + MAP_OPTIONS
+    known = tuple(dict.fromkeys((*KINDS, *STEP_OPTIONS, *MAP_OPTIONS)))
     for name in given:
         if name not in known:
             raise TypeError("there is no option %s: %s" % (name, replacement(name, known)))
@@ -154,6 +155,26 @@ def read_failures(failures: Any) -> Any:
     return [failure if isinstance(failure, str) else read_retry_on(failure)[0] for failure in failures]
 
 
+def read_handler(handler: Any) -> str:
+    """Converts the option on_abort: a type, a function with @task, or a task of the cluster."""
+    if isinstance(handler, str):
+        return handler
+    if not callable(getattr(handler, "options", None)):
+        raise ValueError('%.80r is not a task, or a type such as "shop.main.clean_up"' % (handler,))
+    return str(handler.options().type)
+
+
+def ids_of(after: Any) -> list[str]:
+    """Converts the option after outside of a workflow. It waits until the cluster has the tasks of futures."""
+    tasks = list(after) if isinstance(after, (list, tuple, set, frozenset)) else [after]
+    if not all(isinstance(task, (str, TaskFuture)) for task in tasks):
+        raise TypeError(
+            "after=%.80r: use a TaskFuture, the id of a task, or a list of them. Steps work only inside their"
+            " `with workflow(...)`" % (after,)
+        )
+    return [task if isinstance(task, str) else task.id for task in tasks]
+
+
 KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "age": read_cache,
     "cpu": parse_cpu,
@@ -164,8 +185,10 @@ KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "size": parse_size,
 }
 CONVERTERS: dict[str, Callable[[Any], Any]] = {  # for what differs from its kind, or has none
+    "after": lambda tasks: tasks,  # what it means depends on where the call is: see ids_of
     "delay": read_delay,
     "eta": read_eta,
+    "on_abort": read_handler,
     "retry.initial": parse_duration,
     "retry.max": parse_duration,
     "retry.on": read_failures,

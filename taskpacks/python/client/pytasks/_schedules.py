@@ -1,6 +1,7 @@
 """Schedules: tasks that the cluster runs at certain times."""
 
 import json
+from types import FunctionType
 from typing import Any, Dict, Iterator, Optional
 from urllib.parse import quote
 
@@ -34,6 +35,8 @@ class Schedules:
         overlap says what to do if the previous task is unfinished: start another one ("allow"), do nothing ("forbid"),
         or start another one and cancel the previous one ("replace").
         """
+        if isinstance(task, FunctionType) and hasattr(task, "options"):  # it may be from an application
+            task = task.options()
         task = getattr(task, "_task", task)
         if not isinstance(task, InstalledTask):
             raise TypeError("a schedule needs a task that is installed in the cluster, such as cluster.shop.main.cleanup")

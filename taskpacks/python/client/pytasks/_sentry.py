@@ -61,7 +61,7 @@ def in_scope(call: Any) -> Iterator[None]:
         except BaseException as err:
             transaction.set_status("internal_error" if is_failure(err) else "aborted")
             if is_failure(err):
-                report(err)
+                report(err)  # not raised here, where the transaction would count a Retry as an error, too
         else:
             transaction.set_status("ok")
 

@@ -68,7 +68,7 @@ class Task:
                 converted = (READERS.get(option) or READERS[kind])(value)
             except ValueError as err:
                 raise ValueError("task %s: %s=%r: %s" % (fn.__name__, option, value, err)) from None
-            if converted or kind == "failures" or option == "exact":  # for the others, an empty value means the default
+            if converted or kind == "failures" or option in ("exact", "priority"):  # otherwise, empty means the default
                 self._spec[option] = converted
         self.name = self._spec.pop("name", None)
         if self._spec.get("retry_on"):
@@ -76,7 +76,10 @@ class Task:
 
     def spec(self):
         """Returns the options that the node needs to know, as JSON values."""
-        return dict(self._spec)
+        spec = dict(self._spec)
+        if isinstance(spec.get("on_abort"), Task):  # only the node's runner knows its type
+            spec["on_abort"] = spec["on_abort"].type or spec["on_abort"].fn.__name__
+        return spec
 
     def is_exact(self, default):
         """Reports whether all values of the task are exact. default is the setting of its pack or script."""
@@ -100,8 +103,9 @@ class Task:
         """The pytasks._function.RemoteTask, which calls the task on the cluster."""
         from ._cluster import cluster
         from ._function import of_task
+        from ._imported import of_application
 
-        self._client = of_task(self, cluster, self._client)
+        self._client = of_application(self, cluster, self._client) or of_task(self, cluster, self._client)
         return self._client
 
     def remote(self, /, *args, **kwargs):
@@ -200,6 +204,26 @@ def is_schedule(schedule):
     return isinstance(schedule, str) or isinstance(schedule, dict) and "cron" in schedule and set(schedule) <= fields
 
 
+def is_limit(limit):
+    """Reports whether limit is a dict with the right keys. The node checks what is in it."""
+    return isinstance(limit, dict) and "key" in limit and set(limit) <= {"key", "running", "rate"}
+
+
+def task_of(function):
+    """Returns the Task of a function with @task, or None."""
+    task = getattr(getattr(function, "__dict__", {}).get("submit"), "__self__", None)
+    return task if isinstance(task, Task) else None
+
+
+def handler(on_abort):
+    """Converts the option on_abort to a Task, or to the text of a type."""
+    if isinstance(on_abort, str) and "." in on_abort:
+        return on_abort
+    if task_of(on_abort) is None:
+        raise ValueError('use a function with @task from the same pack, or its type, such as "shop.main.clean_up"')
+    return task_of(on_abort)
+
+
 def failures(retry_on):
     names = failure_names(retry_on)
     if names is None:
@@ -218,10 +242,14 @@ def checked(is_valid, use, convert=lambda value: value):
 
 
 READERS = {  # by the name of an option, or else by its kind
+    "concurrency": checked(lambda n: type(n) is int and 1 <= n <= 10_000, "a whole number from 1 to 10,000"),
     "exact": checked(lambda value: type(value) is bool, "True or False"),
     "gpu": checked(lambda n: type(n) is int and 0 <= n <= 1000, "a whole number"),
     "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
     "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),
+    "on_abort": handler,
+    "priority": checked(lambda n: type(n) is int and 0 <= n <= 9, "a whole number from 0 to 9"),
+    "release": checked(lambda release: release == "latest", '"latest", or leave it out'),
 
     "age": cache_age,
     "bool": is_true,
@@ -230,6 +258,7 @@ READERS = {  # by the name of an option, or else by its kind
     "failures": failures,
     "int": checked(lambda n: type(n) is int, "a whole number"),
     "labels": checked(is_labels, 'a dict of at most 8 labels, such as {"zone": "eu"}'),
+    "limit": checked(is_limit, 'a dict such as {"key": "mail", "running": 3, "rate": "10/m"}', dict),
     "list": checked(
         lambda names: isinstance(names, (list, tuple)) and all(isinstance(name, str) for name in names),
         'a list of names, such as ["API_KEY"]', list,
