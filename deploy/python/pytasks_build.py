@@ -75,7 +75,8 @@ def metadata() -> bytes:
 def client_files() -> dict[str, bytes]:
     """Returns the files that client.go puts into the binary."""
     paths = [path for pattern in ("*.py", "*/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
-    return {path.relative_to(CLIENT).as_posix(): path.read_bytes() for path in sorted(paths)}
+    runner = {"pytasks/_runner/" + path.name: path.read_bytes() for path in sorted(CLIENT.parent.glob("runner/[a-z]*.py"))}
+    return {**{path.relative_to(CLIENT).as_posix(): path.read_bytes() for path in sorted(paths)}, **runner}
 
 
 def zip_of(files: dict[str, bytes], compression: int) -> bytes:
@@ -98,10 +99,11 @@ def write_wheel(folder: str, binary: pytasks_binary.Binary | None, why_not: str 
         files[SPARE + ".zip"] = zip_of(files, zipfile.ZIP_STORED)
         files[SPARE + ".pth"] = SPARE.encode() + b".zip\n"
     info = stem() + ".dist-info/"
+    files[info + "entry_points.txt"] = b"[pytest11]\npytasks.testing.plugin = pytasks.testing.plugin\n"
     if binary:
         files[stem() + ".data/scripts/pytasks"] = binary.content
     else:
-        files[info + "entry_points.txt"] = b"[console_scripts]\npytasks = pytasks._binary:main\n"
+        files[info + "entry_points.txt"] += b"[console_scripts]\npytasks = pytasks._binary:main\n"
         files[info + "no_node.txt"] = why_not.encode()
     tags = binary.tags if binary else ["any"]
     head = "Wheel-Version: 1.0\nGenerator: pytasks_build\nRoot-Is-Purelib: %s\n" % ("false" if binary else "true")

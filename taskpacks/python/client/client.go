@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"pytasks/taskpacks/python/runner"
 )
 
 const folder = "pytasks"
@@ -28,6 +30,18 @@ func Files() map[string][]byte {
 	})
 	if err != nil {
 		panic(err) // the files are part of the program
+	}
+	return withRunner(files)
+}
+
+// withRunner adds the modules of the worker, which pytasks.testing uses.
+func withRunner(files map[string][]byte) map[string][]byte {
+	modules, err := fs.Glob(runner.Source, "[a-z]*.py")
+	for i := 0; i < len(modules) && err == nil; i++ {
+		files[folder+"/_runner/"+modules[i]], err = runner.Source.ReadFile(modules[i])
+	}
+	if err != nil {
+		panic(err)
 	}
 	return files
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -36,8 +37,11 @@ func TestClient(t *testing.T) {
 		t.Fatalf("found the tests %q, %v", files, err)
 	}
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, embedded); err != nil {
-		t.Fatal(err)
+	for path, content := range Files() {
+		path = filepath.Join(dir, path)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, 0o600)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for _, python := range pythons(t) {
 		// The tests start many programs, and each would compile the package again.

@@ -30,6 +30,10 @@ const spare = "_pytasks_spare"
 // wheelTags is the file WHEEL in a wheel's metadata.
 const wheelTags = "Wheel-Version: 1.0\nGenerator: pytasks\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 
+// entryPoints registers the plugin for pytest. It has the name of its module, so that pytest accepts a
+// conftest.py that names it, too.
+const entryPoints = "[pytest11]\npytasks.testing.plugin = pytasks.testing.plugin\n"
+
 // PlainWheel returns a wheel with only the package, for the installers of a node. name is one of the
 // names of the package's distributions.
 func PlainWheel(name string) (file string, content []byte, err error) {
@@ -73,6 +77,7 @@ func NewWheelAs(version string, stubs []byte, changed uint64) (*Wheel, error) {
 	files[info+"METADATA"] = []byte("Metadata-Version: 2.1\nName: pytasks\nVersion: " + version +
 		"\nSummary: Run Python functions on a pytasks cluster\nRequires-Python: " + Requires + "\n")
 	files[info+"WHEEL"] = []byte(tags)
+	files[info+"entry_points.txt"] = []byte(entryPoints)
 	content, err := archive(files, info+"RECORD")
 	if err != nil {
 		return nil, fmt.Errorf("write the wheel: %w", err)

@@ -53,7 +53,10 @@ class ImportsTest(unittest.TestCase):
         self.assertEqual(find_cycle(read_imports()), [])
 
     def test_client_does_not_import_the_runner(self):
+        """Only pytasks.testing does, by the name pytasks._runner, and nothing imports that package."""
         imports = read_imports()
+        testers = [name for name in imports if any(other.startswith("pytasks.testing") for other in imports[name])]
+        self.assertEqual([name for name in testers if not name.startswith("pytasks.testing")], [])
         users = {name.partition(".")[0] for name in imports if any("_runner" in other for other in imports[name])}
         self.assertEqual(users, {"_pytasks_runner"})
 
