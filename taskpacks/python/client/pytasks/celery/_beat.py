@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Turns beat_schedule into schedules of the pack, and keeps `celery beat` from sending the same entries."""
 
 import datetime
@@ -8,10 +9,12 @@ from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
 
 from celery import Task, schedules, signals
 
-from . import _routing
+from . import _routing, _url
 from ._options import digest, for_message, shorten
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
+CLEANUP = "celery.backend_cleanup"
+NOT_TASKS = ("celery.chain", "celery.chunks")  # they are registered, but no worker can run them
 MAX_NAME = 64
 LONGEST_MONTH = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}  # of those that never have 31 days
 MAX_INLINE = 32_000  # characters of arguments that a schedule holds itself
@@ -26,13 +29,18 @@ class Unsupported(Exception):
     """The cluster cannot keep the times of an entry. The message says why."""
 
 
+def table_of(app: Any) -> Dict[Any, Any]:
+    """Returns beat_schedule, which includes the entries of add_periodic_task, with the entry that beat adds itself."""
+    table, url = dict(app.conf.beat_schedule or {}), app.backend_cls or app.conf.result_backend
+    if url and not _url.is_ours(url) and app.conf.result_expires and not app.backend.supports_autoexpire:
+        table.setdefault(CLEANUP, {"task": CLEANUP, "schedule": schedules.crontab(0, 4), "options": {"expires": 43200}})
+    return table
+
+
 def entries(app: Any) -> Iterator[Any]:
-    """Yields the entries of beat_schedule, which include those of add_periodic_task."""
-    if not app.conf.beat_schedule:
-        return
     from celery.beat import ScheduleEntry
 
-    for name, fields in app.conf.beat_schedule.items():
+    for name, fields in table_of(app).items():
         try:
             entry = ScheduleEntry(**dict(fields, name=name, app=app))
         except (AttributeError, TypeError, ValueError) as err:
@@ -44,7 +52,7 @@ def entries(app: Any) -> Iterator[Any]:
 
 def add_sender(app: Any) -> None:
     """Registers SENDER. It also exists if no entry needs it, because a run of the previous release may be waiting."""
-    if not app.conf.beat_schedule or SENDER in app.tasks:
+    if not table_of(app) or SENDER in app.tasks:
         return
 
     def send_periodic(name: str) -> Optional[str]:
@@ -63,10 +71,13 @@ def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict
     """Returns the schedules that submit a task, by the digests of the names of their entries."""
     from ._messages import arguments_for
 
-    if task.name != SENDER and not any(fields.get("task") == task.name for fields in app.conf.beat_schedule.values()):
+    table = table_of(app)
+    if task.name != SENDER and all(
+        isinstance(one, dict) and one.get("task") != task.name for one in table.values()
+    ):
         return {}
     found = {}
-    names = schedule_names([str(name) for name in app.conf.beat_schedule])
+    names = schedule_names([str(name) for name in table])
     for entry in entries(app):
         name, is_direct = str(entry.name), is_fixed(app, entry)
         if task.name != (entry.task if is_direct else SENDER):
@@ -78,7 +89,7 @@ def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict
         args, kwargs, options = (entry.args or (), entry.kwargs, entry.options) if is_direct else ((name,), {}, {})
         try:
             routed = _routing.route(app, task, options)
-            schedule["args"] = arguments_for(app, task.name, args, kwargs, {**options, "expires": None})
+            schedule["args"] = arguments_for(app, task.name, args, kwargs, options)
             schedule["options"] = for_message(meta, {"timelimit": [routed["time_limit"]]}, routed, routed["queue"])
         except Exception as err:  # serializers raise what they like
             raise ValueError("beat_schedule[%r] cannot be sent: %s" % (name, err)) from None
@@ -93,7 +104,7 @@ def is_fixed(app: Any, entry: Any) -> bool:
     from celery.beat import BeatLazyFunc
 
     task = app.tasks.get(entry.task)
-    if task is None or type(task).apply_async is not Task.apply_async:
+    if task is None or task.name in NOT_TASKS or type(task).apply_async is not Task.apply_async:
         return False
     expires = entry.options.get("expires", task.expires)
     values = list(entry.args or ()) + list(entry.kwargs.values())
@@ -183,18 +194,19 @@ def report(app: Any) -> List[str]:
         except Unsupported as err:
             lines.append("the cluster does not run the periodic task %r, because %s; keep `celery beat` running, "
                          "which sends only such entries" % (entry.name, err))
-        if entry.task not in app.tasks:
+        if entry.task not in app.tasks or entry.task in NOT_TASKS:
             lines.append("the periodic task %r names %s, which is not a task of this application"
                          % (entry.name, entry.task))
     if has_own_scheduler(app):
-        lines.append("the cluster runs only the entries of beat_schedule, even those that are disabled elsewhere; for "
-                     "those in the database of django_celery_beat or another beat_scheduler, keep `celery beat` running")
+        lines.append("the cluster runs the entries of beat_schedule as they are in the code; for others in the "
+                     "database of django_celery_beat or in another beat_scheduler, keep `celery beat` running")
     return lines
 
 
 def has_own_scheduler(app: Any) -> bool:
     # A project that has django_celery_beat among its applications often names it only in `celery beat --scheduler`.
-    return not re.search(r"\bcelery\.beat\b", str(app.conf.beat_scheduler)) or "django_celery_beat.models" in sys.modules
+    is_standard = re.search(r"\bcelery\.beat\b", str(app.conf.beat_scheduler))
+    return not is_standard or "django_celery_beat.models" in sys.modules
 
 
 def leave_entries_to_cluster(scheduler: Any) -> None:

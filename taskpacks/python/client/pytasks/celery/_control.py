@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Answers Celery's remote control commands from the cluster's API, because there are no workers to ask."""
 
 import functools
@@ -9,8 +10,6 @@ from celery import current_app, signals
 from celery.app.control import Control
 from celery.utils.time import rate
 
-from .._failures import ClusterError
-from .._values import to_json
 from . import _client, _inspect
 from ._options import EARLIEST, queue_tag
 
@@ -90,7 +89,8 @@ def answer(
         replies = _inspect.COMMANDS[command](app, given)
     elif command in ("revoke", "terminate", "rate_limit"):
         if command != "rate_limit":
-            outcome = revoke(app, given["task_id"], command == "terminate" or given.get("terminate"), given.get("signal"))
+            terminate = command == "terminate" or given.get("terminate")
+            outcome = revoke(app, given["task_id"], terminate, given.get("signal"))
         elif destination or pattern:
             raise ValueError("a rate limit applies to the whole cluster: leave out destination and pattern")
         else:
@@ -123,15 +123,15 @@ def revoke(app: Any, task_ids: Any, terminate: Any, signal: Any) -> str:
         if not cancel(app, id, terminate):
             reserve(app, id)
             if not cancel(app, id, terminate):
-                raise ClusterError("The task %s belongs to another user, so you cannot revoke it." % id, "not_found", 404)
+                raise _client.Refused("the task %s belongs to another user, so you cannot revoke it" % id)
     return "tasks %s flagged as revoked" % ", ".join(ids)
 
 
 def cancel(app: Any, id: str, terminate: Any) -> bool:
     """Cancels a task unless it has finished, and reports whether it exists."""
     try:
-        _client.nodes_for(app).request("POST", "/task/%s/cancel%s" % (id, "" if terminate else "?running=finish"))
-    except ClusterError as err:
+        _client.broker_of(app).request("POST", "/task/%s/cancel%s" % (id, "" if terminate else "?running=finish"))
+    except _client.Refused as err:
         if err.code not in ("finished", "not_found"):
             raise
         return bool(err.code == "finished")
@@ -145,12 +145,12 @@ def reserve(app: Any, id: str) -> None:
 
     name = "celery.accumulate"  # every application has it
     task = {
-        "type": _inspect.type_of(app, name)[0], "id": id, "args": arguments_for(app, name, (), {}, {"task_id": id}),
+        "type": _client.broker_of(app).find(name, app).name, "id": id, "args": arguments_for(app, name, (), {}, {}),
         "expires": EARLIEST.isoformat(), "tags": ["revoked"], "on_abort": "none",
     }
     try:
-        _client.nodes_for(app).request("POST", "/task", to_json(task))
-    except ClusterError as err:
+        _client.broker_of(app).request("POST", "/task", task)
+    except _client.Refused as err:
         if err.code != "id_taken":  # the real task has arrived meanwhile
             raise
 
@@ -159,12 +159,12 @@ def set_rate_limit(app: Any, name: str, rate_limit: Any) -> str:
     """Sets the limit of a task type. It applies in addition to the rate_limit in the code."""
     from ._describe import rate_of
 
-    type, meta = _inspect.type_of(app, name)
+    type, _, meta = _client.broker_of(app).find(name, app)
     text = rate_of(rate_limit)
     if "rate" in meta and (text is None or rate(rate_limit) > meta["rate"]):
         raise ValueError("%s has a lower rate_limit in its code, which cannot be raised at run time: change it there, "
                          "and install the application again" % name)
-    _client.nodes_for(app).request("PUT", "/limits/" + quote(type, safe=""), to_json({"rate": text}))
+    _client.broker_of(app).request("PUT", "/limits/" + quote(type, safe=""), {"rate": text})
     return "new rate limit set successfully" if text else "rate limit disabled successfully"
 
 
@@ -172,10 +172,10 @@ def purge_queue(queue: Optional[str], app: Any = current_app) -> int:
     """Revokes the application's tasks that wait for a node, and returns their number. None means all queues. Tasks with
     a later eta stay, as they do in Celery's workers."""
     count = 0
-    for type, _ in _client.types_for(app, fresh=True).values():  # the pack's other tasks record outcomes
+    for type in _inspect.names_of(app):  # the pack's other tasks record outcomes
         query = {"type": type, "status": "PENDING", "running": "finish", **({"tag": queue_tag(queue)} if queue else {})}
         while True:
-            page = _client.nodes_for(app).request("POST", "/tasks/cancel?" + urlencode(query))
+            page = _client.broker_of(app).request("POST", "/tasks/cancel?" + urlencode(query))
             count += page["cancelled"]
             if not page.get("next_cursor"):
                 break

@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Turns the settings of a Celery task into those of a task type."""
 
 import os
@@ -48,7 +49,7 @@ def spec_options(app: Any, task: Any, pack: Any) -> Dict[str, Any]:
         spec["where"] = labels[routed["queue"]]
     if concurrency > 1:
         spec["concurrency"] = concurrency
-    schedules = _beat.schedules_of(app, task, meta)
+    schedules = _beat.schedules_of(app, task, meta) if pack.describing else {}
     if schedules:
         spec["schedules"] = list(schedules.values())
         meta["beat"] = list(schedules)
@@ -58,8 +59,7 @@ def spec_options(app: Any, task: Any, pack: Any) -> Dict[str, Any]:
 def retry_policy(task: Any, concurrency: int) -> Dict[str, Any]:
     """Returns after which failures a broker would deliver the task again. Retries that the task asks for do not
     depend on this."""
-    # No message stands behind a chord in Celery's Redis backend, so a lost worker cannot lose it there either.
-    is_unlock = task.name == "celery.chord_unlock"
+    is_unlock = task.name == "celery.chord_unlock"  # it runs no code of the application, and a chord depends on it
     if not task.acks_late and not is_unlock:
         return {"retry_on": []}
     reasons = []

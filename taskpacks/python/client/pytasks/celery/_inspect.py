@@ -3,9 +3,6 @@
 from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Tuple
 from urllib.parse import urlencode
 
-from celery.exceptions import NotRegistered
-
-from .._failures import ClusterError
 from . import _client
 from ._options import read_time
 
@@ -16,23 +13,20 @@ Record = Dict[str, Any]
 Replies = Dict[str, Any]  # by the name of the worker
 
 
-def type_of(app: Any, name: str) -> Tuple[str, Any]:
-    """Returns the task type and its meta for the name of a Celery task."""
-    found = _client.types_for(app, fresh=True).get(name)
-    if found is None:
-        raise NotRegistered(name)
-    return found[0], found[1]
+def pack_of(app: Any) -> str:
+    return _client.broker_of(app).find("celery.accumulate", app).pack  # every application has that task
 
 
-def patterns_of(app: Any) -> List[str]:
-    """Returns the patterns that match the types of the application's packs."""
-    return sorted({type.partition(".")[0] + ".*" for type, _ in _client.types_for(app, fresh=True).values()})
+def names_of(app: Any) -> Dict[str, str]:
+    """Returns the names in Celery of the application's task types."""
+    types, pack = _client.broker_of(app).types(fresh=True), pack_of(app)
+    return {type.name: name for name, found in types.items() for type in found if type.pack == pack}
 
 
 def live_nodes(app: Any) -> Dict[str, Record]:
     return {
         "celery@" + node["name"]: node
-        for node in _client.nodes_for(app).request("GET", "/nodes")["nodes"] if node["status"] == "alive"
+        for node in _client.broker_of(app).request("GET", "/nodes")["nodes"] if node["status"] == "alive"
     }
 
 
@@ -40,21 +34,20 @@ def worker_names(app: Any) -> List[str]:
     """Returns at least one name: a caller who may not list the nodes sees the cluster as one worker."""
     try:
         return sorted(live_nodes(app)) or ["celery@cluster"]
-    except ClusterError as err:
+    except _client.Refused as err:
         if err.status != 403 and err.code != "token_missing":
             raise
         return ["celery@cluster"]
 
 
 def records(app: Any, statuses: List[str], only_newest: bool = False) -> Iterator[Record]:
-    for pattern in patterns_of(app):
-        query = {"type": pattern, "status": statuses, "fields": "args", "limit": PAGE}
-        while True:
-            page = _client.nodes_for(app).request("GET", "/task?" + urlencode(query, doseq=True))
-            yield from page["tasks"]
-            if only_newest or not page.get("next_cursor"):
-                break
-            query["cursor"] = page["next_cursor"]
+    query = {"type": pack_of(app) + ".*", "status": statuses, "fields": "args", "limit": PAGE}
+    while True:
+        page = _client.broker_of(app).request("GET", "/task?" + urlencode(query, doseq=True))
+        yield from page["tasks"]
+        if only_newest or not page.get("next_cursor"):
+            return
+        query["cursor"] = page["next_cursor"]
 
 
 def requests(app: Any, found: Iterator[Record], safe: Any = False) -> Dict[str, List[Tuple[Record, Record]]]:
@@ -64,18 +57,20 @@ def requests(app: Any, found: Iterator[Record], safe: Any = False) -> Dict[str, 
 
     replies: Dict[str, List[Tuple[Record, Record]]] = {name: [] for name in worker_names(app)}
     first = next(iter(replies))
-    names = {type: name for name, (type, _) in _client.types_for(app, fresh=True).items()}
+    names = names_of(app)
     for record in found:
         if record["type"] not in names:
             continue
         is_running = record["status"] == "STARTED"
         worker = "celery@" + record["node"] if is_running else first
         id, args, kwargs = call_of(app, record)
+        if safe and not isinstance(args, str):
+            args, kwargs = repr(tuple(args)), repr(kwargs)
         queue = next((tag[len("queue:"):] for tag in record.get("tags") or () if tag.startswith("queue:")), None)
         started = read_time("started_at", record.get("started_at") or record.get("assigned_at")) if is_running else None
         replies.setdefault(worker, []).append((record, {
             "id": id, "name": names[record["type"]], "type": names[record["type"]], "hostname": worker,
-            "args": repr(tuple(args)) if safe else list(args), "kwargs": repr(kwargs) if safe else kwargs,
+            "args": args, "kwargs": kwargs,
             "time_start": started and started.timestamp(), "acknowledged": is_running, "worker_pid": None,
             "delivery_info": {"exchange": "", "routing_key": queue, "priority": None, "redelivered": False},
         }))
@@ -109,13 +104,8 @@ def query_task(app: Any, given: Mapping[str, Any]) -> Replies:
 
     def unfinished() -> Iterator[Record]:
         for id in given.get("ids") or ():
-            try:
-                record = _client.nodes_for(app).request("GET", "/task/" + cluster_id(id))
-            except ClusterError as err:
-                if err.code != "not_found":
-                    raise
-                continue
-            if record["status"] in STATES:
+            record = _client.broker_of(app).record(cluster_id(id), with_args=True)
+            if record and record["status"] in STATES:
                 yield record
 
     return {
@@ -128,7 +118,7 @@ def registered(app: Any, given: Mapping[str, Any]) -> Replies:
     if given.get("taskinfoitems"):
         raise NotImplementedError("pytasks knows only the names of the registered tasks: call registered() without "
                                   "arguments")
-    names = sorted(name for name in _client.types_for(app, fresh=True) if not name.startswith("celery."))
+    names = sorted(name for name in names_of(app).values() if not name.startswith("celery."))
     return {worker: list(names) for worker in worker_names(app)}
 
 

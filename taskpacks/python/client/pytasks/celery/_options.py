@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Turns the options of a Celery message into those of a task of the cluster."""
 
 import bisect

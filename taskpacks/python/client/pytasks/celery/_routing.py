@@ -1,5 +1,6 @@
 """Finds out how an application uses queues and priorities."""
 
+import re
 from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Set
 
 from ._options import HIGHEST
@@ -41,8 +42,6 @@ def queue_labels(options: Mapping[str, Any]) -> Dict[str, Dict[str, str]]:
 
 
 def are_labels(labels: Any) -> bool:
-    import re
-
     return isinstance(labels, dict) and len(labels) <= 8 and all(
         isinstance(text, str) and re.fullmatch(r"[A-Za-z0-9._/-]{1,63}", text)
         for label in labels.items() for text in label

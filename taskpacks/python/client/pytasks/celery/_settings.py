@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Tells the user at the install which settings of the application have no effect, or another one."""
 
 import re
@@ -6,13 +7,14 @@ from typing import Any, Dict, List, Mapping
 from celery import Task, signals
 from celery.app.defaults import DEFAULTS
 
-from . import _routing
+from . import _routing, _url
 
 # The settings that have no effect, and what to use instead. The first pattern that matches a name counts, and None
 # means that the setting works. So settings of workers and brokers that a later Celery adds are also reported.
 SETTINGS = [
-    (r"broker_((read_|write_)?url|transport|transport_options|pool_limit)|result_backend", None),
-    (r"worker_(disable_rate_limits|hijack_root_logger|(task_)?log_format|log_color|redirect_stdouts.*)", None),
+    (r"broker_((read_|write_)?url|transport|transport_options|pool_limit|use_ssl)|result_backend", None),
+    (r"worker_(disable_rate_limits|hijack_root_logger|(task_)?log_format)", None),
+    (r"worker_(log_color|redirect_stdouts.*)", "what a task prints is its log"),
     (r"worker_concurrency|worker_autoscaler", "a node runs a task for each of its --cpus; for tasks that wait, "
                                               "set concurrency in [tool.pytasks]"),
     (r"worker_pool", "each task has a process, unless you set concurrency in [tool.pytasks]"),
@@ -22,7 +24,6 @@ SETTINGS = [
     (r"worker_send_task_events|task_send_sent_event|event_.*", "use the dashboard or `pytasks events`"),
     (r"worker_.*shutdown.*", "use `pytasks node drain`"),
     (r"worker_.*|control_.*", "there are no Celery workers"),
-    (r"broker_use_ssl", "use pytasks+https://"),
     (r"broker_connection_.*|task_publish_retry.*", 'set broker_transport_options = {"wait": SECONDS}'),
     (r"broker_.*|task_default_(delivery_mode|queue_type)|task_create_missing_queue_.*", "there is no broker"),
 ]
@@ -43,30 +44,20 @@ SILENT_SIGNALS = ("heartbeat_sent", "eventlet_pool_started", "eventlet_pool_appl
 
 def report(app: Any, options: Mapping[str, Any], has_shared_pool: bool) -> List[str]:
     """Returns lines for the install. They name settings, but not their values, which may be secret."""
-    return addresses(app) + without_effect(app, options, has_shared_pool) + worker_parts(app) + routing(app, options)
+    return backend(app) + without_effect(app, options, has_shared_pool) + worker_parts(app) + routing(app, options)
 
 
-def addresses(app: Any) -> List[str]:
-    lines = []
-    if not is_cluster(app.conf.broker_write_url):
-        lines.append("broker_url is not pytasks://, so delay() does not reach this cluster")
-    if not backend_of(app):
-        lines.append("there is no result_backend, so get() and chords do not work; to use them, set it to pytasks://")
-    elif not is_cluster(backend_of(app)):
-        lines.append("result_backend is not pytasks://, so results go to that backend, which must keep running")
-    return lines
-
-
-def backend_of(app: Any) -> Any:
-    return app.backend_cls or app.conf.result_backend
-
-
-def is_cluster(url: Any) -> bool:
-    return isinstance(url, str) and re.match(r"pytasks(\+\w+)?(://|$)", url) is not None
+def backend(app: Any) -> List[str]:
+    url = app.backend_cls or app.conf.result_backend
+    if not url:
+        return ["there is no result_backend, so get() and chords do not work; to use them, set it to pytasks://"]
+    if not _url.is_ours(url):
+        return ["result_backend is not pytasks://, so results go to that backend, which must keep running"]
+    return []
 
 
 def without_effect(app: Any, options: Mapping[str, Any], has_shared_pool: bool) -> List[str]:
-    rules = SETTINGS + (BACKEND_SETTINGS if is_cluster(backend_of(app)) else [])
+    rules = SETTINGS + ([] if backend(app) else BACKEND_SETTINGS)
     if has_shared_pool:
         is_replaced = options.get("concurrency") is not None
         rules = [("worker_(pool|concurrency)", "concurrency of the pack replaces it" if is_replaced else None), *rules]
@@ -89,31 +80,21 @@ def is_same(value: Any, default: Any) -> bool:
 def worker_parts(app: Any) -> List[str]:
     """Reports code of the application that only Celery's own worker would run, or would run at other times."""
     lines = []
-    if app.steps["worker"] or app.steps["consumer"]:
-        steps = [step for step in [*app.steps["worker"], *app.steps["consumer"]] if is_own(step)]
-        if steps:
-            lines.append("bootsteps (app.steps) have no effect: use the signal worker_process_init")
+    if any(not step.__module__.startswith("celery.") for step in [*app.steps["worker"], *app.steps["consumer"]]):
+        lines.append("bootsteps (app.steps) have no effect: use the signal worker_process_init")
     own_strategy = sorted(task.name for task in app.tasks.values() if task.Strategy != Task.Strategy)
     if own_strategy:
         lines.append("the Strategy of %s has no effect" % some(own_strategy))
-    silent = [name for name in SILENT_SIGNALS if has_own_receivers(name)]
+    silent = [name for name in SILENT_SIGNALS if has_receivers(name)]
     if silent:
         lines.append("the cluster never sends the signal %s" % ", ".join(silent))
-    if has_own_receivers("worker_ready"):
+    if has_receivers("worker_ready"):
         lines.append("worker_ready is sent in every worker process, before its first task, and not once for a machine")
     return lines
 
 
-def has_own_receivers(name: str) -> bool:
-    import weakref
-
-    receivers = [receiver for _, receiver in getattr(getattr(signals, name, None), "receivers", ())]
-    return any(is_own(receiver() if isinstance(receiver, weakref.ref) else receiver) for receiver in receivers)
-
-
-def is_own(code: Any) -> bool:
-    """Reports whether a function or class belongs to the application."""
-    return code is not None and str(getattr(code, "__module__", "")).partition(".")[0] not in ("celery", "pytasks")
+def has_receivers(name: str) -> bool:
+    return hasattr(signals, name) and getattr(signals, name).has_listeners()
 
 
 def routing(app: Any, options: Mapping[str, Any]) -> List[str]:

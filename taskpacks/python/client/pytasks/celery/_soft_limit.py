@@ -1,3 +1,4 @@
+# mypy: disable-error-code="import"
 """Raises SoftTimeLimitExceeded in a task that takes too long."""
 
 import contextlib
