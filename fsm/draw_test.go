@@ -331,6 +331,9 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 	n.Priority = rapid.Uint32Range(0, MaxPriority+1).Draw(rt, "priority")
 	n.Where = rapid.SampledFrom([]string{"", "", "", "", "zone=eu", "", "gpu=yes,zone=eu", "zone=us", "", "", "", "zone=,x", "", "b=1,a=1"}).Draw(rt, "where")
 	n.Tagged = m.level >= Level3 && rapid.Bool().Draw(rt, "tagged")
+	if m.level >= Level3 {
+		n.Parent = rapid.SampledFrom([]string{"", "a"}).Draw(rt, "parent")
+	}
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")
 	n.EtaMs = rapid.SampledFrom([]int64{0, 0, 0, m.clock() + 700, m.clock() - 100}).Draw(rt, "eta")

@@ -9141,16 +9141,19 @@ func (x *AssignmentNotice) GetEnvIndex() uint64 {
 
 // Heartbeat is the message that each node sends to the leader every second.
 type Heartbeat struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeBoot      *NodeBoot              `protobuf:"bytes,1,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`
-	Busy          uint32                 `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`                                    // attempts that run, without those that wait for other tasks
-	Queued        uint32                 `protobuf:"varint,3,opt,name=queued,proto3" json:"queued,omitempty"`                                // attempts that wait until there is room for them
-	DiskLow       bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`               // free disk space is below the configured minimum
-	ClockMs       int64                  `protobuf:"varint,5,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`               // the node's clock
-	Progress      []*TaskProgress        `protobuf:"bytes,6,rep,name=progress,proto3" json:"progress,omitempty"`                             // of the running attempts
-	TimeMs        int64                  `protobuf:"varint,7,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`                  // the cluster's time as this process counts it, 0 if it cannot know it
-	Lending       *Resources             `protobuf:"bytes,8,opt,name=lending,proto3" json:"lending,omitempty"`                               // of attempts that wait for other tasks; others may use their CPUs, but not their memory and GPUs
-	LendingTypes  []string               `protobuf:"bytes,9,rep,name=lending_types,json=lendingTypes,proto3" json:"lending_types,omitempty"` // the types of the tasks that wait
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	NodeBoot     *NodeBoot              `protobuf:"bytes,1,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`
+	Busy         uint32                 `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`                                    // attempts that run, without those that wait for other tasks
+	Queued       uint32                 `protobuf:"varint,3,opt,name=queued,proto3" json:"queued,omitempty"`                                // attempts that wait until there is room for them
+	DiskLow      bool                   `protobuf:"varint,4,opt,name=disk_low,json=diskLow,proto3" json:"disk_low,omitempty"`               // free disk space is below the configured minimum
+	ClockMs      int64                  `protobuf:"varint,5,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`               // the node's clock
+	Progress     []*TaskProgress        `protobuf:"bytes,6,rep,name=progress,proto3" json:"progress,omitempty"`                             // of the running attempts
+	TimeMs       int64                  `protobuf:"varint,7,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`                  // the cluster's time as this process counts it, 0 if it cannot know it
+	Lending      *Resources             `protobuf:"bytes,8,opt,name=lending,proto3" json:"lending,omitempty"`                               // of attempts that wait for other tasks; others may use their CPUs, but not their memory and GPUs
+	LendingTypes []string               `protobuf:"bytes,9,rep,name=lending_types,json=lendingTypes,proto3" json:"lending_types,omitempty"` // the types of the tasks that wait
+	// Groups that hold several reservations on the node. Calls do not move between reservations, so these can be
+	// more than their number needs.
+	Groups        []*HeldGroup `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9248,6 +9251,74 @@ func (x *Heartbeat) GetLendingTypes() []string {
 	return nil
 }
 
+func (x *Heartbeat) GetGroups() []*HeldGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
+type HeldGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pack          string                 `protobuf:"bytes,1,opt,name=pack,proto3" json:"pack,omitempty"`           // PackKey
+	Resources     *Resources             `protobuf:"bytes,2,opt,name=resources,proto3" json:"resources,omitempty"` // as in the tasks
+	Reservations  uint32                 `protobuf:"varint,3,opt,name=reservations,proto3" json:"reservations,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldGroup) Reset() {
+	*x = HeldGroup{}
+	mi := &file_fsm_fsm_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldGroup) ProtoMessage() {}
+
+func (x *HeldGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
+func (*HeldGroup) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *HeldGroup) GetPack() string {
+	if x != nil {
+		return x.Pack
+	}
+	return ""
+}
+
+func (x *HeldGroup) GetResources() *Resources {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+func (x *HeldGroup) GetReservations() uint32 {
+	if x != nil {
+		return x.Reservations
+	}
+	return 0
+}
+
 // TaskProgress is the progress of one attempt.
 type TaskProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9255,14 +9326,13 @@ type TaskProgress struct {
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Fraction      float64                `protobuf:"fixed64,3,opt,name=fraction,proto3" json:"fraction,omitempty"` // 0 to 1
 	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`           // the first 256 bytes are kept
-	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`           // JSON
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9274,7 +9344,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9287,7 +9357,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -9316,13 +9386,6 @@ func (x *TaskProgress) GetText() string {
 		return x.Text
 	}
 	return ""
-}
-
-func (x *TaskProgress) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
 }
 
 var file_fsm_fsm_proto_extTypes = []protoimpl.ExtensionInfo{
@@ -10120,7 +10183,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xc8\x02\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xf8\x02\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -10130,13 +10193,18 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bprogress\x18\x06 \x03(\v2\x19.pytasks.fsm.TaskProgressR\bprogress\x12\x17\n" +
 	"\atime_ms\x18\a \x01(\x03R\x06timeMs\x120\n" +
 	"\alending\x18\b \x01(\v2\x16.pytasks.fsm.ResourcesR\alending\x12#\n" +
-	"\rlending_types\x18\t \x03(\tR\flendingTypes\"~\n" +
+	"\rlending_types\x18\t \x03(\tR\flendingTypes\x12.\n" +
+	"\x06groups\x18\n" +
+	" \x03(\v2\x16.pytasks.fsm.HeldGroupR\x06groups\"y\n" +
+	"\tHeldGroup\x12\x12\n" +
+	"\x04pack\x18\x01 \x01(\tR\x04pack\x124\n" +
+	"\tresources\x18\x02 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\"\n" +
+	"\freservations\x18\x03 \x01(\rR\freservations\"j\n" +
 	"\fTaskProgress\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x1a\n" +
 	"\bfraction\x18\x03 \x01(\x01R\bfraction\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\x12\x12\n" +
-	"\x04data\x18\x05 \x01(\fR\x04data*p\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text*p\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\r\n" +
 	"\tSCHEDULED\x10\x01\x12\v\n" +
@@ -10186,7 +10254,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -10294,8 +10362,9 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*IdempotencyRecord)(nil),         // 103: pytasks.fsm.IdempotencyRecord
 	(*AssignmentNotice)(nil),          // 104: pytasks.fsm.AssignmentNotice
 	(*Heartbeat)(nil),                 // 105: pytasks.fsm.Heartbeat
-	(*TaskProgress)(nil),              // 106: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 107: google.protobuf.FieldOptions
+	(*HeldGroup)(nil),                 // 106: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 107: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 108: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -10445,14 +10514,16 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	1,   // 144: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
 	76,  // 145: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
 	19,  // 146: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	106, // 147: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	107, // 147: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
 	14,  // 148: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	107, // 149: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	150, // [150:150] is the sub-list for method output_type
-	150, // [150:150] is the sub-list for method input_type
-	150, // [150:150] is the sub-list for extension type_name
-	149, // [149:150] is the sub-list for extension extendee
-	0,   // [0:149] is the sub-list for field type_name
+	106, // 149: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	14,  // 150: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	108, // 151: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	152, // [152:152] is the sub-list for method output_type
+	152, // [152:152] is the sub-list for method input_type
+	152, // [152:152] is the sub-list for extension type_name
+	151, // [151:152] is the sub-list for extension extendee
+	0,   // [0:151] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -10511,7 +10582,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   105,
+			NumMessages:   106,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -28,11 +28,14 @@ func goldenCommands() []*Command {
 		Retry: &Retry{MaxAttempts: 5, InitialMs: 100, Factor: 2.5, MaxMs: 10000, Jitter: 0.25, On: &RetryOn{Failures: []string{ReasonTimeout, "ValueError"}}},
 		Tags:  []string{"a", "b"}, NodeBoot: at, Release: "1.0+3fa9c1e2b4d5",
 		ArgsBlob: &Blob{Digest: bytes.Repeat([]byte{0xa7}, 32), Size: 70000}, Where: "gpu=yes,zone=eu",
-		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1}, Files: []*File{plot},
+		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1, Concurrency: 200, Group: "g"}, Files: []*File{plot},
 		Limit:   &Limit{Key: "customer-42", Running: 3, Rate: &Rate{Tasks: 10, PerMs: 60000}},
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
+		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true,
+		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"},
 	}
+	task.OnAbort = &OnAbort{Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources}
 	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
 	return []*Command{
@@ -40,15 +43,19 @@ func goldenCommands() []*Command {
 			Tasks:          []*NewTask{task},
 			IdempotencyKey: "once", BodyHash: []byte{0xde, 0xad}, KeepKeyMs: 86400000,
 		}}},
-		{Kind: &Command_Assign{&Assign{Key: key[:], Attempt: 2, NodeBoot: at}}},
+		{Kind: &Command_Assign{&Assign{Key: key[:], Attempt: 2, NodeBoot: at, Pack: "test@1.0", Unconfirmed: true}}},
+		{Kind: &Command_Begin{&Begin{Key: key[:], Attempt: 2}}},
 		{Kind: &Command_Finish{&Finish{
 			Key: key[:], Attempt: 2, Result: []byte(`3`), Error: failure,
 			Reason: ReasonError, RunUs: 1234, Permanent: true, RetryInMs: 250, Log: []byte("step 1\n"),
 			ResultBlob: &Blob{Digest: bytes.Repeat([]byte{0x7a}, 32), Size: 80000}, WantsRetry: true, RetryAfterMs: 30000,
-			Files: []*File{plot},
+			Files: []*File{plot}, Aborted: true, Again: &Again{
+				DelayMs: 1500, Args: []byte(`{"a":2}`), ArgsBlob: plot.Blob, After: []string{"order-8"},
+				SetPriority: true, Priority: 3, SetWhere: true, Where: "zone=us", TimeoutMs: 9000,
+			},
 		}}},
 		{Kind: &Command_Requeue{&Requeue{Key: key[:], Attempt: 2, Reason: ReasonDrain}}},
-		{Kind: &Command_Cancel{&Cancel{Id: "nightly"}}},
+		{Kind: &Command_Cancel{&Cancel{Id: "nightly", LetFinish: true}}},
 		{Actor: root, Kind: &Command_TaskDelete{&TaskDelete{Id: "nightly"}}},
 		{Kind: &Command_Tick{&Tick{Limit: 100}}},
 		{Kind: &Command_Purge{&Purge{
@@ -60,7 +67,7 @@ func goldenCommands() []*Command {
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
-			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2},
+			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{&NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
 		{Kind: &Command_NodeDrain{&NodeDrain{NodeBoot: at, Draining: true, UntilResumed: true, TimeoutMs: 30000, Force: true}}},
@@ -196,14 +203,22 @@ func TestGoldenCommands(t *testing.T) {
 // TestGoldenBefore checks that commands from older versions, which lack some fields, can still be read.
 // They must decode to commands without these fields, and encode to the same bytes.
 func TestGoldenBefore(t *testing.T) {
+	unlink := func(n *NewTask) {
+		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
+		n.Resources.Concurrency, n.Resources.Group = 0, ""
+	}
 	fields := map[string]func(*Command){
+		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
+		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
+			unlink(n)
 			n.Release, n.ArgsBlob, n.Where, n.Resources, n.Files = "", nil, "", nil, nil
 			n.Expires, n.Deadline, n.Limit, n.Cache, n.Retry.On, n.Tagged = nil, nil, nil, nil, nil, false
 		},
 		"finish": func(c *Command) {
 			f := c.GetFinish()
+			f.Again, f.Aborted = nil, false
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
 			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
 		},
@@ -212,6 +227,7 @@ func TestGoldenBefore(t *testing.T) {
 			s.Step.Cache, s.Step.Reuse = nil, nil
 			s.Task = proto.CloneOf(goldenCommands()[0].GetSubmit().Tasks[0]) // "submit" has changed the shared one
 			s.Task.Cache.SameOptions, s.Task.Tagged = false, false
+			unlink(s.Task)
 		},
 		"step_run": func(c *Command) {
 			r := c.GetStepRun()

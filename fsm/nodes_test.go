@@ -232,7 +232,7 @@ func TestAssignedInOrder(t *testing.T) {
 	if want := []Key{k(3), k(1), k(2)}; !slices.Equal(got, want) {
 		t.Errorf("node 1 has %v, want %v", got, want)
 	}
-	if got := m.Load(); len(got) != 1 && len(got[2]) != 0 || got[1][Work{"p.f", ready.OneCPU}] != 3 {
+	if got := m.Load(); len(got) != 1 && len(got[2]) != 0 || got[1][Work{Type: "p.f", Needs: ready.OneCPU}] != 3 {
 		t.Errorf("Load = %v, want 3 p.f at node 1", got)
 	}
 	if a, status, ok := m.CurrentAttempt(k(2)); !ok || status != Status_STARTED || !a.NodeBoot.Is(&NodeBoot{Node: 1, Boot: 1}) {

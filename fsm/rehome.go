@@ -76,6 +76,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 		}
 	}
 	err := a.continueWorkflows()
+	a.queueHandlers()
 	if err = cmp.Or(err, a.err); err != nil {
 		return err
 	}
