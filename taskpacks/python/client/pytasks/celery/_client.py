@@ -1,0 +1,171 @@
+# mypy: disable-error-code="import,misc"
+"""The connection to a cluster, and the task types that stand for the tasks of Celery."""
+
+import functools
+import json
+import logging
+import time
+from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
+
+from celery import current_app
+from celery.exceptions import NotRegistered
+from kombu.exceptions import OperationalError
+
+from .. import _cluster, _runtime
+from .._failures import ClusterError
+from .._http import PATIENCE, VALUES
+from . import _url
+
+KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
+PLAIN = {VALUES: "plain"}  # Celery has its own ways to write values that JSON lacks
+
+Record = Dict[str, Any]  # a task, as the API sends it
+
+log = logging.getLogger("pytasks.celery")
+own_cluster = _cluster.Cluster()  # of the running task, whatever the application has passed to pytasks.connect
+
+
+class TaskType(NamedTuple):
+    name: str  # in the cluster
+    release: str
+    meta: Dict[str, Any]
+
+    @property
+    def pack(self) -> str:
+        return self.name.partition(".")[0]
+
+
+class Refused(OperationalError):
+    """The cluster has refused a request, or no node has answered. code and status are those of ClusterError."""
+
+    code, status = "", 0
+
+
+class NotInstalled(NotRegistered):
+    """No pack of the cluster has a task."""
+
+    __str__ = Exception.__str__  # KeyError would show the message in quotes
+    __repr__ = Exception.__repr__
+
+
+def refused(err: ClusterError) -> Refused:
+    error = Refused(str(err))
+    error.code, error.status = err.code, err.status
+    return error
+
+
+class Client:
+    """A cluster. All threads may share it, and it keeps working after a fork."""
+
+    def __init__(self, target: _url.Target, wait: Any) -> None:
+        self.pack = target.pack
+        self.cluster = _cluster.cluster
+        if target[:-1] != _url.Target()[:-1] or wait is not None:
+            wait = PATIENCE if wait is None else wait
+            self.cluster = _cluster.Cluster(target.address, target.token, target.user, target.password, wait)
+        self.known: Dict[str, List[TaskType]] = {}  # by their names in Celery
+        self.known_until = 0.0
+        self.warned: Set[str] = set()
+
+    @property
+    def nodes(self) -> Any:
+        """The pytasks._http.Nodes for the next request. In a worker, each task has its own token."""
+        if _runtime.runtime.importing:
+            raise Refused(
+                "the cluster imports this application, so it cannot send tasks or read results yet: move the call into"
+                " a task, or into a receiver of the signal worker_ready"
+            )
+        return (own_cluster if _runtime.runtime.current() else self.cluster)._queue.nodes
+
+    def request(self, method: str, path: str, body: Any = None, patience: Optional[float] = None) -> Any:
+        data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
+        try:
+            return json.loads(self.nodes.read(method, path, data, PLAIN, patience=patience))
+        except ClusterError as err:
+            raise refused(err) from None
+
+    def record(self, id: str, with_args: bool = False, is_latest: bool = False) -> Optional[Record]:
+        """Returns a task, or None. Without is_latest, it may be a moment old."""
+        query = "omit_args=%d%s" % (not with_args, "&consistency=linearizable" if is_latest else "")
+        try:
+            record: Record = self.request("GET", "/task/%s?%s" % (id, query))
+        except Refused as err:
+            if err.code != "not_found":
+                raise
+            return None
+        return record
+
+    def submit(self, task: Dict[str, Any], known: TaskType) -> None:
+        """Returns when a task is on disk. It has an id, so the cluster recognises a repeated request."""
+        answer = self.request("POST", "/task", task)
+        if answer.get("release", known.release) != known.release:
+            self.known_until = 0.0
+        for warning in set(answer.get("warnings", ())) - self.warned:
+            self.warned.add(warning)
+            log.warning("%s: %s", task["type"], warning)
+
+    def types(self, fresh: bool = False, patience: Optional[float] = None) -> Dict[str, List[TaskType]]:
+        if fresh or time.monotonic() > self.known_until:
+            known: Dict[str, List[TaskType]] = {}
+            for name, fields in self.request("GET", "/tasks?fields=meta", patience=patience).items():
+                meta = fields.get("meta")
+                if isinstance(meta, dict) and "call" in meta and "name" in meta:
+                    known.setdefault(meta["name"], []).append(TaskType(name, fields.get("release", ""), meta))
+            self.known, self.known_until = known, time.monotonic() + KEEP_TYPES
+        return self.known
+
+    def find(self, name: str, app: Any = None) -> TaskType:
+        """Returns the type for the name of a task."""
+        found = self.choose(self.types().get(name, []), app) or self.choose(self.types(True).get(name, []), app)
+        if len(found) == 1:
+            return found[0]
+        if found:
+            raise Refused(
+                "the packs %s have a Celery task %s: name one in the URL, as in pytasks:///%s"
+                % (" and ".join(other.pack for other in found), name, found[0].pack)
+            )
+        raise NotInstalled(
+            "%s has no Celery task %s that you may submit: install the application with `pytasks pack install"
+            " . --celery MODULE:app`, or check the permissions of your login"
+            % ("the pack " + self.pack if self.pack and not _runtime.runtime.current() else "the cluster", name)
+        )
+
+    def choose(self, found: List[TaskType], app: Any) -> List[TaskType]:
+        """Narrows down the types with one name. Every pack has the tasks that are built into Celery."""
+        call = _runtime.runtime.current()
+        if call:
+            own = [one for one in found if one.pack == call.type.partition(".")[0]]
+            if own:
+                return own
+        elif self.pack:
+            return [one for one in found if one.pack == self.pack]
+        if len(found) < 2:
+            return found
+        main = (app or current_app).main
+        return [one for one in found if one.meta.get("app") == main] or found
+
+
+@functools.lru_cache(maxsize=None)
+def client_of(url: str, needs_tls: bool = False, wait: Any = None) -> Client:
+    return Client(_url.parse(url, needs_tls), wait)
+
+
+def broker_of(app: Any) -> Client:
+    url, conf = app.conf.broker_write_url, app.conf
+    text = url if isinstance(url, str) else ";".join(url)
+    return client_of(text, bool(conf.broker_use_ssl), (conf.broker_transport_options or {}).get("wait"))
+
+
+def uses_pytasks(app: Any) -> bool:
+    return _url.is_ours(app.conf.broker_write_url)
+
+
+def nodes_for(app: Any) -> Any:
+    return broker_of(app).nodes
+
+
+def types_for(app: Any, fresh: bool = False) -> Dict[str, Tuple[str, Dict[str, Any]]]:
+    """Returns the type and its meta for each task that the application can send, by the name in Celery."""
+    client = broker_of(app)
+    chosen = {name: client.choose(found, app) for name, found in client.types(fresh).items()}
+    return {name: (found[0].name, found[0].meta) for name, found in chosen.items() if len(found) == 1}

@@ -1,0 +1,256 @@
+# mypy: disable-error-code="import"
+"""Turns a message of Celery into the arguments of a task, and back.
+
+The arguments have the names of the function's parameters. The one named $celery, the envelope, has the rest:
+
+    positional, rest    the arguments that the caller has passed by position, and the name of *args
+    args, kwargs        the arguments, if they do not fit the parameters
+    body                the whole message as a payload, if it is not plain JSON
+    embed               callbacks, errbacks, chain and chord
+    options             headers, properties and delivery_info, without the usual values
+    key                 differs for each message, so that a repeated request differs from a reused id
+    id                  the id in Celery, if the task has another one
+    aliases             the ids in the cluster for tasks that others have replaced themselves with
+
+_attempt.py adds what a task keeps between its attempts. A call without an envelope is not from Celery."""
+
+import inspect
+import json
+from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple
+
+import kombu
+from celery.exceptions import InvalidTaskError
+from celery.utils.saferepr import saferepr
+from kombu import compression, serialization
+from kombu.utils import json as kombu_json
+
+from . import _payload
+from ._payload import JSON, KEY, Payload
+
+ELSEWHERE = "(in $celery)"  # stands for a required argument that only the envelope has
+MAX_DECOMPRESSED = 16 << 10  # a compressed message up to this size, in bytes, is stored readable
+NO_EMBED = dict.fromkeys(("callbacks", "errbacks", "chain", "chord"))
+USUAL_HEADERS = {
+    "lang": "py", "retries": 0, "timelimit": [None, None], "ignore_result": False, "replaced_task_nesting": 0,
+    "stamps": {}, "stamped_headers": None,
+    **dict.fromkeys(("shadow", "eta", "expires", "group", "group_index", "parent_id")),
+}
+USUAL_PROPERTIES = {"delivery_mode": 2, "priority": 0}
+USUAL_DELIVERY = {"exchange": "", "routing_key": "celery"}
+
+Call = Mapping[str, Any]  # the parameters of a task, see describe_call
+
+
+class Message(NamedTuple):
+    """What Celery publishes."""
+
+    body: _payload.Data
+    content_type: str
+    encoding: str
+    headers: Dict[str, Any]
+    properties: Dict[str, Any]
+    delivery: Dict[str, Any]  # exchange and routing_key
+    queue: Optional[str] = None
+
+
+def describe_call(task: Any) -> Dict[str, Any]:
+    """Returns the parameters of a task. Decorators may pass other arguments than they get. Then the names still help
+    a reader, but none is required, and any keyword is accepted."""
+    run = getattr(task, "_orig_run", task.run)  # without the wrapper of autoretry_for
+    try:
+        inner, outer = (inspect.signature(run, follow_wrapped=follow) for follow in (True, False))
+    except (TypeError, ValueError):
+        return {"positional": [], "named": [], "required": [], "rest": None, "any": True}
+    params = list(inner.parameters.values())
+    is_exact = list(inner.parameters) == list(outer.parameters) and task.typing and hasattr(task, "__header__")
+    named = [p for p in params if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+    return {
+        "positional": [p.name for p in named if p.kind != p.KEYWORD_ONLY],
+        "named": [p.name for p in named],
+        "required": [p.name for p in named if is_exact and p.default is p.empty],
+        "rest": next((p.name for p in params if p.kind == p.VAR_POSITIONAL), None),
+        "any": not is_exact or any(p.kind == p.VAR_KEYWORD for p in params),
+    }
+
+
+def to_arguments(message: Message, call: Call) -> Dict[str, Any]:
+    """Returns the arguments of the task for a message."""
+    headers, body = dict(message.headers), message.body
+    if "compression" in headers and message.content_type == JSON and len(body) <= MAX_DECOMPRESSED:
+        body = compression.decompress(body, headers.pop("compression"))
+    # Applications set argsrepr to keep secrets off the screen.
+    is_secret = any(message.properties.get(name) is not None for name in ("argsrepr", "kwargsrepr"))
+    if is_secret or "compression" in headers:
+        payload = _payload.opaque(message.content_type, message.encoding, as_bytes(body))
+    else:
+        payload = _payload.pack(message.content_type, message.encoding, body)
+    arguments: Optional[Dict[str, Any]] = None
+    if "value" in payload:
+        args, kwargs, embed = payload["value"]
+        envelope: Dict[str, Any] = {}
+        arguments = bind(call, args, kwargs, envelope)
+        if arguments is None:
+            envelope.update(args=args, kwargs=kwargs)
+        if embed != NO_EMBED:
+            envelope["embed"] = without(embed, NO_EMBED)
+        headers.pop("argsrepr", None)
+        headers.pop("kwargsrepr", None)
+    else:
+        envelope = {"body": payload}
+    options = unusual_options(message, headers)
+    if options:
+        envelope["options"] = options
+    if arguments is None:
+        arguments = dict.fromkeys(call["required"], ELSEWHERE)
+    arguments[KEY] = envelope
+    return arguments
+
+
+def as_bytes(data: _payload.Data) -> bytes:
+    return data.encode() if isinstance(data, str) else data
+
+
+def without(values: Mapping[str, Any], usual: Mapping[str, Any]) -> Dict[str, Any]:
+    return {name: value for name, value in values.items() if name not in usual or usual[name] != value}
+
+
+def bind(call: Call, args: List[Any], kwargs: Dict[str, Any], envelope: Dict[str, Any]) -> Optional[Dict[str, Any]]:
+    """Returns the arguments by name, or None if they do not fit. Then the task raises the TypeError, as in Celery."""
+    names, rest = call["positional"][:len(args)], args[len(call["positional"]):]
+    arguments = dict(zip(names, args))
+    if rest and not call["rest"] or any(name in arguments or name == call["rest"] for name in kwargs):
+        return None
+    if not call["any"] and any(name not in call["named"] for name in kwargs):
+        return None
+    arguments.update(kwargs)
+    if any(name not in arguments for name in call["required"]):
+        return None
+    if names:
+        envelope["positional"] = names
+    if rest:
+        arguments[call["rest"]], envelope["rest"] = rest, call["rest"]
+    return arguments
+
+
+def unusual_options(message: Message, headers: Dict[str, Any]) -> Any:
+    """Returns the field options of the envelope: an object, or its text if the cluster cannot take that as it is."""
+    id = headers.pop("id")
+    del headers["task"]
+    properties = without(message.properties, USUAL_PROPERTIES)
+    properties.pop("reply_to", None)  # only the backend rpc:// reads it
+    if properties.get("correlation_id") == id:
+        del properties["correlation_id"]
+    if headers.get("root_id") == id:
+        del headers["root_id"]
+    parts = {
+        "headers": without(headers, USUAL_HEADERS), "properties": properties,
+        "delivery": without(message.delivery, USUAL_DELIVERY),
+    }
+    text = kombu_json.dumps({name: part for name, part in parts.items() if part})  # as Redis gets them
+    try:
+        return _payload.plain(text)
+    except ValueError:
+        return text
+
+
+def arguments_for(
+    app: Any, name: str, args: Sequence[Any], kwargs: Optional[Mapping[str, Any]], options: Mapping[str, Any]
+) -> Dict[str, Any]:
+    """Returns the arguments for a schedule. options are those of apply_async. Each run gets its id from the cluster."""
+    task = app.tasks[name]
+    limits = {limit: options.get(limit) or getattr(task, limit) for limit in ("time_limit", "soft_time_limit")}
+    links = {
+        field: [links] if isinstance(links, dict) else links
+        for field, links in (("callbacks", options.get("link")), ("errbacks", options.get("link_error")))
+    }
+    headers, _, body, _ = app.amqp.as_task_v2(
+        "", name, tuple(args), dict(kwargs or {}), shadow=options.get("shadow"), origin="beat",
+        ignore_result=options.get("ignore_result", task.ignore_result), **limits, **links,
+    )
+    content_type, encoding, data = serialization.dumps(body, options.get("serializer") or task.serializer)
+    queue, priority = route(app, task, options)
+    message = Message(
+        data, content_type, encoding, {**headers, **(options.get("headers") or {})}, {"priority": priority},
+        {"exchange": "", "routing_key": queue},
+    )
+    return to_arguments(message, describe_call(task))
+
+
+def route(app: Any, task: Any, options: Mapping[str, Any]) -> Tuple[str, Any]:
+    from ._routing import route
+
+    routed = route(app, task, options)
+    return routed["queue"], routed["priority"] or 0
+
+
+def envelope_of_plain_call(app: Any, task: Any, call: Call, arguments: Mapping[str, Any]) -> Dict[str, Any]:
+    """Returns the envelope for a call from the command line, the API or a workflow."""
+    queue, priority = route(app, task, {})
+    envelope: Dict[str, Any] = {"plain": True}
+    parameters = inspect.signature(task.run).parameters.values() if call["positional"] else ()
+    names = [p.name for p in parameters if p.kind == p.POSITIONAL_ONLY and p.name in arguments]
+    if call["rest"] in arguments:
+        names, envelope["rest"] = call["positional"], call["rest"]
+    envelope["positional"] = names
+    envelope["options"] = {
+        "headers": {"ignore_result": bool(task.ignore_result)}, "properties": {"priority": priority},
+        "delivery": {"routing_key": queue},
+    }
+    return envelope
+
+
+def body_of(arguments: Mapping[str, Any], envelope: Mapping[str, Any]) -> Payload:
+    if "body" in envelope:
+        return dict(envelope["body"])
+    if "args" in envelope:
+        args, kwargs = envelope["args"], envelope["kwargs"]
+    else:
+        kwargs = {name: value for name, value in arguments.items() if name != KEY}
+        names = envelope.get("positional", ())
+        while names and names[-1] not in kwargs and "rest" not in envelope:  # somebody has edited the arguments
+            names = names[:-1]
+        try:
+            args = [kwargs.pop(name) for name in names] + (kwargs.pop(envelope["rest"]) if "rest" in envelope else [])
+        except KeyError as err:
+            raise InvalidTaskError("the argument %s is missing, but later ones have to follow it" % err) from None
+    return {"value": [args, kwargs, {**NO_EMBED, **envelope.get("embed", {})}]}
+
+
+def to_message(
+    app: Any, name: str, id: str, arguments: Mapping[str, Any], envelope: Mapping[str, Any], accept: Any
+) -> Any:
+    """Returns the kombu.Message that a worker of Celery would get. It has decoded its payload, or raised an error if
+    accept does not allow that."""
+    options = envelope.get("options", {})
+    options = kombu_json.loads(options if isinstance(options, str) else json.dumps(options))
+    body = body_of(arguments, envelope)
+    headers = app.amqp.as_task_v2(id, name, origin="pytasks", argsrepr="", kwargsrepr="").headers
+    headers.update(options.get("headers", ()), id=id, task=name)
+    delivery = {**USUAL_DELIVERY, **options.get("delivery", {})}
+    properties = {**USUAL_PROPERTIES, "correlation_id": id, "reply_to": "", **options.get("properties", {})}
+    message = kombu.Message(
+        _payload.data_of(body), content_type=body.get("type", JSON), content_encoding=body.get("encoding", "utf-8"),
+        headers=headers, properties=properties, delivery_info=delivery, accept=accept,
+    )
+    if message.errors:
+        raise message.errors[0][1]
+    args, kwargs, _ = message.payload
+    if "value" in body:
+        headers["argsrepr"] = saferepr(tuple(args), app.amqp.argsrepr_maxsize)
+        headers["kwargsrepr"] = saferepr(kwargs, app.amqp.kwargsrepr_maxsize)
+    return message
+
+
+def call_of(app: Any, record: Mapping[str, Any]) -> Tuple[str, Any, Any]:
+    """Returns the id, args and kwargs of a task of the cluster. Only JSON is decoded: anybody may have submitted the
+    task. Other arguments are texts that describe them."""
+    arguments = record.get("args") or {}
+    envelope = arguments.get(KEY) or {}
+    id = envelope.get("id", record["id"])
+    try:
+        args, kwargs, _ = to_message(app, "", id, arguments, envelope, {JSON}).payload
+    except Exception:
+        options = envelope.get("options") if isinstance(envelope, dict) else None
+        headers = options.get("headers", {}) if isinstance(options, dict) else {}
+        args, kwargs = headers.get("argsrepr", "(...)"), headers.get("kwargsrepr", "{...}")
+    return id, args, kwargs

@@ -1,0 +1,162 @@
+# mypy: disable-error-code="import"
+"""Submits the messages of Celery as tasks, and the results that are stored for an id from outside of its task."""
+
+from typing import Any, Dict, Optional
+
+from celery import states
+
+from .. import _runtime
+from . import _attempt, _ids, _messages, _options, _outcomes
+from ._client import Client, Record, Refused, TaskType, log
+from ._outcomes import FINISHED, Outcome
+from ._payload import KEY
+
+# The types that every pack has beside the tasks of its application, without the name of the pack.
+STORE, JOIN, ABORT = "celery.store_result", "celery.join_chord", "celery.handle_abort"
+MAX_TRIES = 5  # for an id that others take again and again
+
+
+def publish(client: Client, message: _messages.Message) -> None:
+    """Returns when the task for a message is on disk."""
+    name, id = message.headers["task"], str(message.headers["id"])
+    attempt = _attempt.current()
+    if attempt and id == attempt.id and not attempt.replacement and attempt.task_id == attempt.call_id:
+        if attempt.next_message is None and client.find(name).name == _runtime.current().type:
+            attempt.next_message = message
+            return
+    key = _attempt.new_key(id)
+    known = client.find(name)
+    try:
+        submit(client, to_task(message, known, id, key), known, id)
+    except Refused as err:
+        if err.code not in ("invalid_task", "unknown_type") or known in client.types(fresh=True).get(name, ()):
+            raise
+        known = client.find(name)  # a new release has other parameters
+        submit(client, to_task(message, known, id, key), known, id)
+
+
+def to_task(message: _messages.Message, known: TaskType, id: str, key: str) -> Dict[str, Any]:
+    task = _options.for_message(known.meta, message.headers, message.properties, message.queue)
+    arguments = _messages.to_arguments(message, known.meta["call"])
+    task.update(type=known.name, id=_attempt.target_of(id), args=arguments)
+    add_context(arguments[KEY], id, key)
+    if task["id"] != id:
+        arguments[KEY]["id"] = id
+    attempt = _attempt.current()
+    # Errbacks and the tasks that on_success sends may read the result, which exists only when the attempt has ended.
+    if attempt and attempt.outcome and _outcomes.is_ready(attempt.outcome) and not attempt.replacement:
+        task["after"] = [attempt.task_id]
+    return task
+
+
+def add_context(envelope: Dict[str, Any], id: str, key: str) -> None:
+    envelope["key"] = key
+    aliases = _attempt.inherited_aliases(id)
+    if aliases:
+        envelope["aliases"] = aliases
+
+
+def try_submit(client: Client, task: Dict[str, Any], known: TaskType) -> Optional[Record]:
+    """Submits a task. If another one has its id, it returns that instead."""
+    for _ in range(MAX_TRIES):
+        try:
+            client.submit(task, known)
+            return None
+        except Refused as err:
+            if err.code != "id_taken":
+                raise
+        other = client.record(task["id"], with_args=True, is_latest=True)
+        if other is not None:
+            envelope = other["args"].get(KEY)
+            is_same = isinstance(envelope, dict) and envelope.get("key") == task["args"][KEY]["key"]
+            return None if is_same else other
+    raise Refused("a task of another user has the id %s: choose another task_id" % task["id"])
+
+
+def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str) -> None:
+    """Submits a task whose id may be in use. As with Redis, it runs again unless it was revoked, and its result
+    replaces any other than a success."""
+    other = try_submit(client, task, known)
+    if other is not None and (other["status"] == "REVOKED" or "revoked" in other["tags"]):  # see _control.reserve
+        log.warning("discarding %s[%s], because that id was revoked", known.meta["name"], celery_id)
+        return
+    if other is not None and is_replaceable(other) and remove(client, other):
+        other = try_submit(client, task, known)
+    if other is not None:
+        envelope = task["args"][KEY]
+        envelope["id"] = celery_id
+        try_submit(client, {**task, "id": _ids.beside(task["id"], envelope["key"])}, known)
+
+
+def is_stored(record: Record) -> bool:
+    """Reports whether a task only holds a result."""
+    return str(record["type"]).partition(".")[2] == STORE
+
+
+def outcome_of(record: Record) -> Outcome:
+    """Is _outcomes.of_record for a record with its args."""
+    return dict(record["args"][KEY]["outcome"]) if is_stored(record) else _outcomes.of_record(record)
+
+
+def is_replaceable(record: Record) -> bool:
+    if record["status"] not in FINISHED and not is_stored(record):
+        return False
+    outcome = outcome_of(record)
+    return outcome["state"] != states.SUCCESS or not _outcomes.is_ready(outcome)
+
+
+def remove(client: Client, record: Record) -> bool:
+    """Deletes a task that has finished, or that only holds a result. Returns False if another task needs it."""
+    steps = [("DELETE", "")] if record["status"] in FINISHED else [("POST", "/cancel"), ("DELETE", "")]
+    for method, action in steps:
+        try:
+            client.request(method, "/task/%s%s" % (record["id"], action))
+        except Refused as err:
+            if err.code in ("conflict", "unfinished"):
+                return False
+            if err.code not in ("not_found", "finished"):
+                raise
+    return True
+
+
+def internal_task(client: Client, app: Any, name: str) -> TaskType:
+    """Returns STORE or JOIN in the pack of an application."""
+    known = client.find("celery.accumulate", app)
+    return known._replace(name="%s.%s" % (known.pack, name))
+
+
+def store(client: Client, app: Any, celery_id: str, outcome: Outcome, error: Dict[str, str]) -> None:
+    """Stores an outcome for an id other than that of the running task. error describes it if it is an exception.
+
+    A result gets a task with that id, which those that wait for it notice. If the id belongs to a task that has no
+    result, or if this is no result yet, it goes to a task beside it."""
+    id = _attempt.target_of(celery_id)
+    if outcome["state"] in states.READY_STATES:
+        other = put(client, app, id, outcome, error, replace=False)
+        if other is None:
+            return
+        before = outcome_of(other)
+        if _outcomes.is_ready(before) and before["state"] in (states.SUCCESS, outcome["state"]):
+            if before["state"] == states.SUCCESS or not is_stored(other) or not remove(client, other):
+                return  # the record of a task that has failed itself says more
+        elif not is_stored(other) and not _outcomes.is_ready(before):
+            id = _ids.beside(id, "state")
+    else:
+        id = _ids.beside(id, "state")
+    if put(client, app, id, outcome, error, replace=True) is not None:
+        raise Refused("cannot store a result for %s, because other tasks wait for the one that it has" % celery_id)
+
+
+def put(
+    client: Client, app: Any, id: str, outcome: Outcome, error: Dict[str, str], replace: bool
+) -> Optional[Record]:
+    """Submits a task that holds an outcome. If another one keeps the id, it returns that."""
+    known = internal_task(client, app, STORE)
+    envelope = {"outcome": outcome, "error": error, "key": _attempt.new_key(id)}
+    task = {"type": known.name, "id": id, "args": {KEY: envelope}, "priority": _options.HIGHEST}
+    other = try_submit(client, task, known)
+    for _ in range(MAX_TRIES if replace else 0):
+        if other is None or not remove(client, other):
+            break
+        other = try_submit(client, task, known)
+    return other

@@ -1,0 +1,93 @@
+# mypy: disable-error-code="import,misc"
+"""The transport of kombu for pytasks://. It only publishes: the nodes run the tasks."""
+
+from typing import Any, Dict, NoReturn, Optional
+
+from celery import current_app
+from kombu.exceptions import OperationalError
+from kombu.transport import virtual
+
+from .. import _runtime, _version
+from . import _client, _control, _publish, _url
+from ._messages import Message
+
+
+class Unreachable(ConnectionError):
+    """No node has answered. kombu tries again after this error, as the settings of the application say."""
+
+
+class Channel(virtual.Channel):
+    def prepare_message(
+        self, body: Any, priority: Optional[int] = None, content_type: str = "", content_encoding: str = "",
+        headers: Optional[Dict[str, Any]] = None, properties: Optional[Dict[str, Any]] = None,
+    ) -> Message:
+        properties = {**(properties or {}), "priority": priority or 0}
+        return Message(body, content_type, content_encoding, headers or {}, properties, {})
+
+    def basic_publish(self, message: Message, exchange: str, routing_key: str, **options: Any) -> None:
+        if "task" not in message.headers or "id" not in message.headers:
+            if exchange == current_app.conf.event_exchange:
+                return  # the cluster has its own events, and nobody could receive these
+            raise OperationalError(
+                "pytasks:// carries only the tasks of Celery with task_protocol = 2: send other messages to a broker"
+            )
+        delivery = {"exchange": exchange or "", "routing_key": routing_key}
+        queue = self.queue_for(exchange, routing_key)
+        _publish.publish(self.connection.cluster, message._replace(delivery=delivery, queue=queue))
+
+    def queue_for(self, exchange: str, routing_key: str) -> str:
+        if not exchange:
+            return routing_key
+        if self.typeof(exchange).type == "fanout":
+            raise OperationalError("pytasks:// runs each task once, so it cannot broadcast one to %s" % exchange)
+        queues = sorted(self._lookup(exchange, routing_key))
+        if len(queues) > 1:
+            raise OperationalError(
+                "pytasks:// runs each task once, but the routing key %s leads to the queues %s"
+                % (routing_key, " and ".join(queues))
+            )
+        return str(queues[0]) if queues else routing_key
+
+    def _purge(self, queue: str) -> int:
+        return _control.purge_queue(queue)
+
+    def _delete(self, queue: str, *args: Any, **kwargs: Any) -> None:
+        """Queues are only names, so deleting one must not cancel tasks."""
+
+    def basic_consume(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise NotImplementedError("nothing can consume from pytasks://, because the nodes of the cluster run the tasks")
+
+    basic_get = basic_consume
+
+
+class Transport(virtual.Transport):
+    Channel = Channel
+    driver_type = driver_name = "pytasks"
+    can_parse_url = True
+    default_port = 8080
+    connection_errors = recoverable_connection_errors = (Unreachable,)
+
+    def __init__(self, client: Any, **kwargs: Any) -> None:
+        super().__init__(client, **kwargs)
+        url = ";".join(client.alt) if client.alt else client.hostname or ""
+        if "://" not in url:  # from the setting broker_transport
+            url = "pytasks://"
+        self.cluster = _client.client_of(url, bool(client.ssl), client.transport_options.get("wait"))
+
+    def establish_connection(self) -> Any:
+        """Asks the cluster for its types. Health checks rely on a connection failing if the broker is down."""
+        if not _runtime.runtime.current() and not _runtime.runtime.importing:
+            try:
+                self.cluster.types(fresh=True)
+            except _client.Refused as err:
+                if err.status:
+                    raise
+                raise Unreachable(str(err)) from None
+        return super().establish_connection()
+
+    def driver_version(self) -> str:
+        return _version.__version__
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        url = "pytasks+" + uri if uri.startswith("http") else uri
+        return url if include_password else _url.hide(url, mask)
