@@ -32,7 +32,8 @@ type Application struct {
 
 	Concurrency int               `json:"concurrency,omitempty"` // the default of its tasks; 0 means none
 	Env         map[string]string `json:"env,omitempty"`         // the pack's variables win over these
-	Queues      map[string]any    `json:"queues,omitempty"`      // for the Celery adapter
+	Queues      map[string]any    `json:"queues,omitempty"`      // for the Celery adapter, which checks it
+	Priorities  string            `json:"priorities,omitempty"`  // likewise
 }
 
 // readApplication returns the manifest of the application in dir, or nil if dir has another kind of pack.

@@ -17,7 +17,7 @@ import (
 
 func (c *cli) envCommand() *cobra.Command {
 	return group("env", "Set API keys and other environment variables for tasks",
-		c.envSetCommand(), c.envListCommand(), c.envRemoveCommand())
+		c.envSetCommand(), c.envImportCommand(), c.envListCommand(), c.envRemoveCommand())
 }
 
 func (c *cli) envSetCommand() *cobra.Command {
@@ -27,7 +27,7 @@ func (c *cli) envSetCommand() *cobra.Command {
 		Short: "Set an environment variable for the tasks of a pack",
 		Long: `Set an environment variable for the tasks of a pack. The command asks for the value, or
 reads it from standard input. Nobody can read the value back, except the tasks that declare the
-variable as a secret.
+variable as a secret, and all tasks of an application.
 
 The next attempt of a task gets the new value. You need not install the pack again.`,
 		Example: `  pytasks env set OPENAI_API_KEY --pack stats

@@ -5,13 +5,19 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
 )
 
@@ -50,4 +56,51 @@ func (c *cli) installApplication(
 	name = cmp.Or(name, packed.Name, packdir.NameOf(folderName(source)))
 	query := queryOf(map[string]string{"name": name, "sha256": sum})
 	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.Upload(source, body.Len()))
+}
+
+// stageApplication changes the source of an application to a copy in scratch with the files that nodes would get.
+func (c *cli) stageApplication(source *packSource, scratch string, o *packdir.ApplicationOptions, envFile string) error {
+	var body bytes.Buffer
+	packed, err := packdir.PackApplication(&body, source.dir, *o)
+	if packed == nil && err == nil && envFile != "" {
+		return usagef("--env-file is for applications; other packs take their secrets from your environment")
+	}
+	if packed == nil {
+		return err
+	}
+	c.printWarnings(packed.Warnings)
+	source.name = cmp.Or(packed.Name, packdir.NameOf(filepath.Base(source.dir)))
+	if source.variables, err = c.testVariables(envFile); err != nil {
+		return err
+	}
+	if source.dir, err = os.MkdirTemp(scratch, "application-"); err != nil {
+		return fmt.Errorf("create a temporary folder: %w", err)
+	}
+	limits := archive.Limits{Files: archive.MaxApplicationFiles}
+	_, err = archive.Unpack(bytes.NewReader(body.Bytes()), int64(body.Len()), source.dir, limits)
+	return err
+}
+
+// testVariables returns the variables of this process that tasks may have, and those in a .env file, which win.
+func (c *cli) testVariables(envFile string) (env []string, err error) {
+	values := map[string]string{}
+	for _, entry := range os.Environ() {
+		// Those that begin with an underscore belong to the shell and to the runner.
+		if name, value, _ := strings.Cut(entry, "="); taskpacks.CheckEnvName(name) == nil && name[0] != '_' {
+			values[name] = value
+		}
+	}
+	if envFile != "" {
+		variables, err := c.readDotenv(envFile)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range variables {
+			values[v.name] = v.value
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		env = append(env, name+"="+values[name])
+	}
+	return env, nil
 }

@@ -28,6 +28,9 @@ func (c *cli) packTestCommand() *cobra.Command {
 		Long: `Load the pack in a folder as a node would, and run its tests. With a task type, run
 that task instead. The secrets of the tasks come from your environment variables.
 
+An application gets all your environment variables, and those in --env-file. The command imports it and lists its tasks,
+but leaves its tests to its own test runner.
+
 The Python environments of packs with requirements are kept in pytasks/envs in your cache folder.`,
 		Example: `  pytasks pack test ./hello
   pytasks pack test ./hello hello.main.greet name=World`,
@@ -40,6 +43,8 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
 	}
 	config.Bind(cmd.Flags(), &cfg, "python", "task-timeout", "task-max-memory", "isolation", "task-read", "task-write",
 		"task-env")
+	app := applicationFlags(cmd)
+	envFile := cmd.Flags().String("env-file", "", "a .env file with variables for an application")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
 			return err
@@ -53,7 +58,11 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
 			return fmt.Errorf("create a temporary folder: %w", err)
 		}
 		defer os.RemoveAll(scratch)
-		return c.withPack(cmd.Context(), cfg, dir, scratch, func(p *packdir.Opened) error {
+		source := packSource{dir: dir}
+		if err := c.stageApplication(&source, scratch, app, *envFile); err != nil {
+			return err
+		}
+		return c.withPack(cmd.Context(), cfg, source, scratch, func(p *packdir.Opened) error {
 			if len(args) > 1 {
 				ctx, cancel := context.WithTimeoutCause(cmd.Context(), cfg.TaskTimeout,
 					fmt.Errorf("the task took longer than --task-timeout %s", config.ShortDuration(cfg.TaskTimeout)))
@@ -89,10 +98,17 @@ func packFolder(path string) (string, error) {
 	return "", usagef("%s is not in a pack: pass a folder that has a main.py", path)
 }
 
-// withPack opens the pack in dir, calls do, and closes the pack. scratch is a folder for temporary
+// packSource is a pack to test.
+type packSource struct {
+	dir       string
+	name      string   // "" takes it from the manifest or the folder
+	variables []string // of an application, as "KEY=value"
+}
+
+// withPack opens a pack, calls do, and closes the pack. scratch is a folder for temporary
 // files.
 func (c *cli) withPack(
-	ctx context.Context, cfg config.Config, dir, scratch string, do func(*packdir.Opened) error,
+	ctx context.Context, cfg config.Config, source packSource, scratch string, do func(*packdir.Opened) error,
 ) (err error) {
 	env, _ := cfg.TaskEnv.Resolve()
 	var box *sandbox.Sandbox
@@ -113,7 +129,8 @@ func (c *cli) withPack(
 		return err
 	}
 	defer func() { err = errors.Join(err, runtime.Close()) }()
-	p, err := runtime.Open(ctx, dir, "", nil)
+	runtime.SetVariables(func(string) ([]string, error) { return source.variables, nil })
+	p, err := runtime.Open(ctx, source.dir, source.name, nil)
 	if err != nil {
 		return withTraceback(err)
 	}
@@ -154,6 +171,8 @@ func (c *cli) runPackTests(ctx context.Context, p *packdir.Opened, dir string) e
 	switch {
 	case len(funcs) == 0:
 		return fmt.Errorf("pack %s has no tasks", p.Manifest.Name)
+	case m.Application != nil:
+		text += "The application can be installed. To run its tests, use its own test runner.\n"
 	case p.Test == nil:
 		text += "The pack has no tests, but can be installed. "
 		text += fmt.Sprintf("To run a task: pytasks pack test %s %s NAME=VALUE\n", dir, funcs[0].Name)
@@ -231,7 +250,7 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 			return &usageError{err}
 		}
 		env, missing := c.secretsOf(&f.Spec)
-		if missing != nil {
+		if missing != nil && p.Manifest.Application == nil { // an application may have it from --env-file
 			return fmt.Errorf("%s needs the environment variable %s: set it in your shell", taskType, missing[0])
 		}
 		call := taskpacks.Call{ID: "test", Attempt: 1, Node: "here", Log: c.err, Env: env}

@@ -123,8 +123,13 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 // never lists a release that no node can run, or whose archive could be lost with one node. If a
 // step fails, only the archive stays on disk, until the next removal of unused blobs.
 func (i *Installer) install(ctx context.Context, job *installation) (httpapi.PackView, error) {
-	digest, size := job.digest, job.size
-	if i.cfg.Level() < fsm.Level3 { // a node that has just joined does not know the level yet
+	u, err := i.unpackNew(ctx, job.packArchive)
+	if err != nil {
+		return httpapi.PackView{}, packError(err)
+	}
+	defer u.discard()
+	// A node that has just joined does not know the level yet. An application needs the latest variables.
+	if i.cfg.Level() < fsm.Level3 || isPackedApplication(u.dir) {
 		catchUp, cancel := context.WithTimeout(ctx, commitTimeout)
 		err := i.cfg.CatchUp(catchUp)
 		cancel()
@@ -132,15 +137,16 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 			return httpapi.PackView{}, err
 		}
 	}
-	r, info, err := i.openNew(ctx, digest, size, job.name)
+	r, info, err := i.openNew(ctx, u)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)
 	}
 	defer i.loader.endInstall(r)
+	digest, size := u.digest, u.size
 	if slices.ContainsFunc(info.Specs, (*taskpacks.Spec).NeedsLevel3) && i.cfg.Level() < fsm.Level3 {
 		return httpapi.PackView{}, errCallsNeedUpgrade
 	}
-	warnings := i.loader.warningsOf(r)
+	warnings := slices.Concat(u.warnings, i.loader.warningsOf(r))
 	infoJSON, err := encodeInfo(info)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)
@@ -178,15 +184,8 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 }
 
 // openNew opens a new release on this node. If it succeeds, the caller must call endInstall.
-func (i *Installer) openNew(
-	ctx context.Context, d blob.Digest, size int64, name string,
-) (*release, *taskpacks.PackInfo, error) {
-	u, err := i.loader.unpack(ctx, d, size)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer u.discard()
-	m, err := taskpacks.ReadManifest(u.dir, name, packdir.NameOf(u.root))
+func (i *Installer) openNew(ctx context.Context, u *upload) (*release, *taskpacks.PackInfo, error) {
+	m, err := taskpacks.ReadManifest(u.dir, u.name, packdir.NameOf(u.root))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -196,8 +195,8 @@ func (i *Installer) openNew(
 	if m.Calls && i.cfg.Level() < fsm.Level3 {
 		return nil, nil, errCallsNeedUpgrade
 	}
-	r := i.loader.beginInstall(m.Name, releaseOf(m, d), d, size)
-	if err := i.loader.prepare(taskpacks.WithCall(ctx, taskpacks.Call{Node: i.cfg.Node}), r, u); err != nil {
+	r := i.loader.beginInstall(m.Name, releaseOf(m, u.digest), u.digest, u.size)
+	if err := i.loader.prepare(taskpacks.WithCall(ctx, taskpacks.Call{Node: i.cfg.Node}), r, u.unpacked); err != nil {
 		i.loader.endInstall(r)
 		return nil, nil, err
 	}

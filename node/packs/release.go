@@ -179,6 +179,19 @@ func (u *unpacked) discard() { _ = os.RemoveAll(u.dir) }
 // unpack unpacks an archive. It fetches the archive if this node does not have it, or has a damaged
 // copy.
 func (l *Loader) unpack(ctx context.Context, d blob.Digest, size int64) (*unpacked, error) {
+	u, err := l.unpackWith(ctx, d, size, archive.Limits{})
+	if refused, ok := errors.AsType[*archive.Error](err); ok && refused.Entry == "" { // perhaps it has too many files
+		if large, _ := l.unpackWith(ctx, d, size, archive.Limits{Files: archive.MaxApplicationFiles}); large != nil {
+			if isPackedApplication(large.dir) {
+				return large, nil
+			}
+			large.discard()
+		}
+	}
+	return u, err
+}
+
+func (l *Loader) unpackWith(ctx context.Context, d blob.Digest, size int64, limits archive.Limits) (*unpacked, error) {
 	f, err := l.cfg.Blobs.Open(ctx, d, size)
 	if err != nil {
 		return nil, err
@@ -189,7 +202,7 @@ func (l *Loader) unpack(ctx context.Context, d blob.Digest, size int64) (*unpack
 		return nil, fmt.Errorf("unpack: %w", err)
 	}
 	u := &unpacked{dir: dir}
-	if u.root, err = archive.Unpack(f, size, dir, archive.Limits{}); err != nil {
+	if u.root, err = archive.Unpack(f, size, dir, limits); err != nil {
 		u.discard()
 		return nil, err
 	}

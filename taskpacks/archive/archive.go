@@ -80,6 +80,14 @@ func (e *Error) Unwrap() error { return e.Err }
 // or whose path leads out of dir or is not valid on all systems. After any error, dir is empty.
 func Unpack(r io.ReaderAt, size int64, dir string, l Limits) (root string, err error) {
 	l = l.withDefaults()
+	src, err := open(r, size, l)
+	if err != nil {
+		return "", err
+	}
+	return unpackSource(src, size, dir, l)
+}
+
+func unpackSource(src source, size int64, dir string, l Limits) (root string, err error) {
 	target, err := os.OpenRoot(dir)
 	if err != nil {
 		return "", fmt.Errorf("unpack to %s: %w", dir, err)
@@ -91,10 +99,6 @@ func Unpack(r io.ReaderAt, size int64, dir string, l Limits) (root string, err e
 		return "", fmt.Errorf("unpack to %s: the folder must be empty, but it contains %s", dir, entries[0].Name())
 	}
 
-	src, err := open(r, size, l)
-	if err != nil {
-		return "", err
-	}
 	plan := newPlan(l, l.bytes(size))
 	if err := src(func(h header, _ opener) error { return plan.add(h) }); err != nil {
 		return "", err

@@ -17,6 +17,7 @@ type header struct {
 	mode    fs.FileMode // permissions only
 	size    int64
 	problem string // why the entry is refused, as the rest of a sentence; "" for files and folders
+	link    string // where a link in a tar file leads, from the link's folder
 }
 
 // entry is an entry that passed all checks.

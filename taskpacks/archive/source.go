@@ -8,6 +8,8 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"path"
+	"path/filepath"
 )
 
 // source is an open archive. It calls visit for each entry in order, until visit returns an error. It
@@ -141,8 +143,11 @@ func headerOf(t *tar.Header) header {
 	case tar.TypeReg:
 	case tar.TypeDir:
 		h.dir, h.size = true, 0
-	case tar.TypeSymlink, tar.TypeLink:
+	case tar.TypeSymlink:
+		h.problem, h.link = linkProblem, t.Linkname
+	case tar.TypeLink:
 		h.problem = linkProblem
+		h.link, _ = filepath.Rel(path.Dir(t.Name), t.Linkname)
 	default:
 		h.problem = deviceProblem
 	}

@@ -24,3 +24,6 @@ func PackApplication(w io.Writer, dir string, o ApplicationOptions) (*PackedAppl
 	}
 	return project.Pack(w, dir, o)
 }
+
+// IsApplication reports whether PackApplication packs a folder even without options.
+func IsApplication(dir string) (bool, error) { return project.IsApplication(dir) }

@@ -16,6 +16,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
 	"pytasks/taskpacks/cron"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python"
 	"pytasks/taskpacks/sandbox"
@@ -97,6 +98,13 @@ func (r *Runtime) Open(ctx context.Context, dir, name string, packages []string)
 // checkSchedules returns an error if a task of the pack cannot run by itself, although it should.
 func checkSchedules(p taskpacks.Pack) error {
 	for _, f := range p.Funcs {
+		for _, named := range f.Spec.Schedules {
+			times := named.Times()
+			cron.Normalize(times)
+			if field, err := cron.Check(times); err != nil {
+				return fmt.Errorf("the schedule %s of %s: %s: %w", named.Name, f.Spec.Name, field, err)
+			}
+		}
 		s := f.Spec.Schedule
 		if s == nil {
 			continue
@@ -123,7 +131,10 @@ func (r *Runtime) openPython(ctx context.Context, dir string, packages []string,
 	}
 	opened.Pack, opened.Packages, opened.Warnings = p.Pack, p.Packages, p.Warnings
 	opened.Close, opened.Workers = p.Close, p.Workers
-	opened.Test = func(ctx context.Context, out io.Writer) error { return p.Test(ctx, out) }
+	if opened.Manifest.Application == nil { // an application has its own test runner
+		opened.Test = func(ctx context.Context, out io.Writer) error { return p.Test(ctx, out) }
+		opened.Warnings = append(opened.Warnings, project.IgnoredOptions(dir)...)
+	}
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/python/internal/pep440"
@@ -55,7 +56,7 @@ func newApplication(o *Options, base interpreter) (*application, error) {
 	return a, nil
 }
 
-// startEnv returns the variables that a process has before it imports the application. Later ones win. a may be nil.
+// startEnv returns the variables that a process has before it imports the application. a may be nil.
 func (a *application) startEnv() ([]string, error) {
 	if a == nil {
 		return nil, nil
@@ -67,7 +68,12 @@ func (a *application) startEnv() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	env, size := slices.Concat(a.defaults, variables), 0
+	env := slices.DeleteFunc(slices.Clone(a.defaults), func(variable string) bool {
+		start := variable[:strings.IndexByte(variable, '=')+1]
+		return slices.ContainsFunc(variables, func(other string) bool { return strings.HasPrefix(other, start) })
+	})
+	env = append(env, variables...)
+	size := 0
 	for _, variable := range env {
 		size += len(variable)
 	}

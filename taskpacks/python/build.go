@@ -103,7 +103,7 @@ func (b *builder) prepare() error {
 	copies, err := b.settings.write(b.input)
 	err = errors.Join(err,
 		writePublic(filepath.Join(b.input, installerFile), installerSource),
-		writePublic(filepath.Join(b.input, constraintsFile), []byte(strings.Join(b.packages, "\n"))))
+		writePublic(filepath.Join(b.input, constraintsFile), []byte(strings.Join(slices.Concat(b.constraints, b.packages), "\n"))))
 	if err != nil {
 		return fmt.Errorf("write the settings of the installer: %w", err)
 	}
@@ -148,7 +148,7 @@ func (b *builder) installRequirements(ctx context.Context) error {
 		create, install = b.pipCommands(constraints)
 	}
 	install = append(install,
-		"-r", filepath.Join(dir, requirementsFile), "-c", fileURL(filepath.Join(b.input, constraintsFile)))
+		"-r", filepath.Join(dir, b.file), "-c", fileURL(filepath.Join(b.input, constraintsFile)))
 	if b.hasWheels() {
 		install = append(install, "--no-index", "--find-links", fileURL(filepath.Join(b.dir, wheelsDir)))
 	}

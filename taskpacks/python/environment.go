@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
 )
 
@@ -65,6 +65,10 @@ type recipe struct {
 	packages []string // the versions to install; nil means the newest that the requirements allow
 	local    bool     // the requirements name files of the pack, such as ./lib
 
+	file        string   // the requirements file in dir
+	constraints []string // of an application
+	lacking     string   // why the node's own Python is not enough for an application
+
 	requirements packRequirements // set by key
 }
 
@@ -76,12 +80,15 @@ type recipe struct {
 func openEnvironment(ctx context.Context, base interpreter, o *Options) (environment, error) {
 	r := recipe{pack: o.Manifest.Name, host: o.Host, base: base, dir: o.Dir}
 	r.packages = slices.DeleteFunc(slices.Clone(o.Packages), isClient) // old releases took it from an index
-	r.required = requirementsFile
+	r.file, r.required = requirementsFile, requirementsFile
 	if o.Manifest.Script != "" {
 		r.required = "the dependencies of " + o.Manifest.Script
 	}
 	if o.Manifest.Application != nil {
-		return environment{}, nil
+		r.file, r.required = taskpacks.ApplicationRequirements, "the dependencies of the project"
+		if env, ok, err := r.openApplication(ctx); ok || err != nil {
+			return env, err
+		}
 	}
 	key, err := r.key()
 	if err != nil || key == "" {
@@ -92,7 +99,7 @@ func openEnvironment(ctx context.Context, base interpreter, o *Options) (environ
 		return environment{}, err
 	}
 	for _, required := range r.requirements.client {
-		required.source = cmp.Or(o.Manifest.Script, required.source)
+		required.source = cmp.Or(o.Manifest.Script, r.shownSource(required.source))
 		env.client = append(env.client, required)
 	}
 	if hasColon(env.path) {
@@ -270,17 +277,20 @@ func exists(path string) bool {
 // key identifies an environment by everything that affects its contents, except for the chosen
 // versions. It is "" if the pack has no requirements.
 func (r *recipe) key() (string, error) {
-	required, err := requirements(filepath.Join(r.dir, requirementsFile))
+	required, err := requirements(filepath.Join(r.dir, r.file))
 	if err != nil || len(required) == 0 {
 		return "", err
 	}
-	if r.requirements, err = readRequirements(r.dir); err != nil {
+	if r.requirements, err = readRequirements(r.dir, r.file); err != nil {
 		return "", err
 	}
 	sum := sha256.New()
 	fmt.Fprintf(sum, "%s %s %s\n%s\n", r.base.Executable, r.base.Version, r.base.Platform, strings.Join(required, "\n"))
-	if r.local = slices.ContainsFunc(r.requirements.others, namesFile); r.local {
-		if err := archive.Pack(sum, r.dir); err != nil {
+	for _, line := range r.constraints {
+		fmt.Fprintf(sum, "-c %s\n", line)
+	}
+	if r.local = slices.ContainsFunc(r.requirements.others, r.namesFile); r.local {
+		if err := r.hashPack(sum); err != nil {
 			return "", err
 		}
 		return hex.EncodeToString(sum.Sum(nil)[:16]), nil

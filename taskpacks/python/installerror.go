@@ -125,6 +125,9 @@ func (b *builder) installError(argv []string, err error, output []byte) error {
 	if hint := b.hint(output); hint != "" {
 		text += ".\n" + hint
 	}
+	if b.lacking != "" {
+		text += ".\nNothing would need to be installed if the node's Python had all dependencies, but " + b.lacking
+	}
 	if b.packages != nil {
 		text += ".\nEvery node installs the versions that were chosen when the pack was installed"
 	}

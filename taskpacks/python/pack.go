@@ -3,6 +3,7 @@ package python
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -305,6 +306,9 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 		if err := answer.Specs[i].Validate(); err != nil {
 			return nil, err
 		}
+		if err := taskpacks.CheckTypeName(answer.Specs[i].Name); err != nil && p.app != nil {
+			return nil, err
+		}
 	}
 	p.Warnings = answer.Warnings
 	return answer.Specs, nil
@@ -320,10 +324,19 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		if err := check(args, nil); err != nil { // they may have been checked against another release
 			return nil, taskpacks.Permanent(err)
 		}
-		result, err := p.pool.CallFor(ctx, workerGroup(spec, call.Owner, args), process.Request{
+		startEnv, err := p.app.startEnv()
+		if err != nil {
+			return nil, err
+		}
+		group := workerGroup(spec, call.Owner, args)
+		if spec.Settings && call.Concurrency > 1 {
+			group += settingsDigest(args)
+		}
+		result, err := p.pool.CallFor(ctx, group, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
 			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
-			MaxResult: call.MaxResult,
+			MaxResult: call.MaxResult, StartEnv: startEnv,
+			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
 		})
 		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {
 			failed.Message += " (" + p.where(call.Node) + ")"
@@ -350,4 +363,15 @@ func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) strin
 		break
 	}
 	return owner + " " + string(name)
+}
+
+// settingsDigest returns a text that differs if calls of a script set other global variables. Such calls cannot run
+// in one process at the same time.
+func settingsDigest(args json.RawMessage) string {
+	for key, value := range rawjson.Members(args) {
+		if string(key) == taskpacks.SettingsKey {
+			return fmt.Sprintf(" %x", sha256.Sum256(value))
+		}
+	}
+	return ""
 }

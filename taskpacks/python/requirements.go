@@ -17,48 +17,12 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/pep508"
 	"pytasks/taskpacks/python/internal/pep440"
 	"pytasks/taskpacks/textfile"
 )
 
-// requirementLine is a line of a requirements file, joined with the lines that continue it.
-type requirementLine struct {
-	number int    // of its first line, from 1
-	text   string // without a comment; not empty
-	above  string // the comment in the line above it
-}
-
-var (
-	lineEnds       = strings.NewReplacer("\r\n", "\n", "\r", "\n")
-	commentPattern = regexp.MustCompile(`(^|\s)#.*`)
-	// includePattern matches -r FILE and -c FILE in all their forms.
-	includePattern = regexp.MustCompile(
-		`^(?:-[rc]\s*|--(?:requirement|constraint)s?(?:\s*=\s*|\s+))(?:"([^"]+)"|'([^']+)'|(.+))$`)
-)
-
-// splitRequirements splits a requirements file into lines as pip does.
-func splitRequirements(data []byte) (lines []requirementLine) {
-	physical := strings.Split(lineEnds.Replace(string(textfile.DecodeASCII(data))), "\n")
-	for i := 0; i < len(physical); i++ {
-		line := requirementLine{number: i + 1}
-		if i > 0 && isComment(physical[i-1]) {
-			line.above = physical[i-1]
-		}
-		var joined strings.Builder
-		for ; i+1 < len(physical) && strings.HasSuffix(physical[i], `\`) && !isComment(physical[i]); i++ {
-			joined.WriteString(strings.TrimRight(physical[i], `\`))
-		}
-		if !isComment(physical[i]) {
-			joined.WriteString(strings.TrimRight(physical[i], `\`))
-		}
-		if line.text = strings.TrimSpace(commentPattern.ReplaceAllString(joined.String(), "")); line.text != "" {
-			lines = append(lines, line)
-		}
-	}
-	return lines
-}
-
-func isComment(line string) bool { return strings.HasPrefix(strings.TrimSpace(line), "#") }
+var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // packRequirements are the requirements file of a pack, and the files of the pack that it includes.
 type packRequirements struct {
@@ -70,10 +34,10 @@ type packRequirements struct {
 	cleaned map[string]string
 }
 
-// readRequirements reads the requirements of the pack in dir. It may have none.
-func readRequirements(dir string) (packRequirements, error) {
+// readRequirements reads the requirements of the pack in dir, which are in file. It may have none.
+func readRequirements(dir, file string) (packRequirements, error) {
 	p := packRequirements{cleaned: map[string]string{}}
-	files := []string{requirementsFile}
+	files := []string{file}
 	for i := 0; i < len(files); i++ {
 		data, err := os.ReadFile(filepath.Join(dir, files[i]))
 		if errors.Is(err, fs.ErrNotExist) || err != nil && i > 0 { // the installer reports an included file
@@ -82,12 +46,12 @@ func readRequirements(dir string) (packRequirements, error) {
 		if err != nil {
 			return p, fmt.Errorf("read the requirements: %w", err)
 		}
-		lines := splitRequirements(data)
+		lines := pep508.SplitFile(data)
 		if others := p.add(files[i], data, lines); i == 0 {
 			p.others = others
 		}
 		for _, line := range lines {
-			if file := includedFile(files[i], line.text); file != "" && !slices.Contains(files, file) {
+			if file := includedFile(files[i], line.Text); file != "" && !slices.Contains(files, file) {
 				files = append(files, file)
 			}
 		}
@@ -96,17 +60,17 @@ func readRequirements(dir string) (packRequirements, error) {
 }
 
 // add fills p.client and p.cleaned for one file. It returns the lines that are left in it.
-func (p *packRequirements) add(file string, data []byte, lines []requirementLine) (others []string) {
+func (p *packRequirements) add(file string, data []byte, lines []pep508.Line) (others []string) {
 	var text strings.Builder
 	at := 1
 	for _, line := range lines {
-		if required, ok := parseClientRequirement(line.text, line.above); ok {
+		if required, ok := parseClientRequirement(line.Text, line.Above); ok {
 			required.source = file
 			p.client = append(p.client, required)
 			continue
 		}
-		text.WriteString(strings.Repeat("\n", line.number-at) + line.text)
-		at, others = line.number, append(others, line.text)
+		text.WriteString(strings.Repeat("\n", line.Number-at) + line.Text)
+		at, others = line.Number, append(others, line.Text)
 	}
 	// Editors and shells save files in encodings that pip or uv refuse.
 	plain := utf8.Valid(data) && !textfile.IsWide(data) && !strings.Contains(string(data), textfile.Mark)
@@ -118,11 +82,10 @@ func (p *packRequirements) add(file string, data []byte, lines []requirementLine
 
 // includedFile returns the path in the pack of the file that a line of another file includes, or "".
 func includedFile(from, line string) string {
-	m := includePattern.FindStringSubmatch(line)
-	if m == nil {
+	name, _ := pep508.Included(line)
+	if name == "" {
 		return ""
 	}
-	name := m[1] + m[2] + m[3]
 	path := filepath.Join(filepath.Dir(from), name)
 	if filepath.IsAbs(name) || strings.Contains(name, "://") || !filepath.IsLocal(path) {
 		return ""

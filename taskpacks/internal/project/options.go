@@ -116,7 +116,7 @@ func textsOf(value any) (texts []string, ok bool) {
 
 // settings are the keys under [tool.pytasks]. A list is nil if its key is missing.
 type settings struct {
-	name, celery, django                string
+	name, celery, django, priorities    string
 	noDjango, noLock                    bool
 	concurrency                         int
 	modules, path, extras, requirements []string
@@ -171,6 +171,10 @@ func (s *settings) keys() map[string]key {
 		"requirements": {`files in the project, such as ["requirements/prod.txt"]`, list(&s.requirements, isInside)},
 		"extras":       {`names of extras, such as ["postgres"]`, list(&s.extras, func(name string) bool { return name != "" })},
 		"env":          {`a table of strings, such as {TZ = "UTC", DEBUG = "0"}`, s.setEnv},
+		"priorities": {`"redis" or "rabbitmq"`, func(value any) bool {
+			s.priorities = at[string](value)
+			return s.priorities != ""
+		}},
 		"queues": {`a table, such as {video = {gpu = "yes"}}`, func(value any) bool {
 			s.queues = at[map[string]any](value)
 			return s.queues != nil

@@ -5,15 +5,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
-	"pytasks/taskpacks/textfile"
 )
 
 // Options configure Pack. Those with the names of keys under [tool.pytasks] win over these keys, unless they are zero.
@@ -47,71 +43,6 @@ type project struct {
 	file     *pyproject
 	settings settings
 	app      taskpacks.Application
-}
-
-// IsApplication reports whether a folder is an application. pytasks/_application.py has the same rule:
-//
-//  1. The key application under [tool.pytasks] decides. Any other key there, except exact, means yes.
-//  2. Otherwise, a folder with the marks of other packs is none; see isPlainPack.
-//  3. Otherwise, it is one if its pyproject.toml describes a project, or if it has a manage.py.
-func IsApplication(dir string) (bool, error) {
-	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
-	file, err := parsePyproject(text)
-	isPlain := isPlainPack(dir)
-	if err != nil && isPlain {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	if is, ok := file.Tool.Pytasks["application"].(bool); ok {
-		return is, nil
-	}
-	for key := range file.Tool.Pytasks {
-		if key != "exact" {
-			return true, nil
-		}
-	}
-	if isPlain {
-		return false, nil
-	}
-	return file.Project != nil || file.Tool.Poetry != nil || hasManage(dir), nil
-}
-
-var (
-	importsPytasks = regexp.MustCompile(`(?m)^\s*(from|import)\s+pytasks\b`)
-	ownManifest    = regexp.MustCompile(`"kind"\s*:\s*"(python|command|wasm)"|"script"\s*:\s*"[^"]*\.py"`)
-)
-
-// isPlainPack reports whether the top of a folder has a main.py, an __init__.py, a module that imports pytasks, or a
-// package.json that only we can mean.
-func isPlainPack(dir string) bool {
-	entries, _ := os.ReadDir(dir) // packing reports an error
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		name, mark := e.Name(), importsPytasks
-		switch {
-		case name == "main.py" || name == "__init__.py":
-			return true
-		case name == taskpacks.ManifestFile:
-			mark = ownManifest
-		case !strings.HasSuffix(name, ".py") || name[0] == '.' || isTool(name):
-			return false
-		}
-		text, _ := readRegular(filepath.Join(dir, name))
-		return mark.Match(textfile.DecodeASCII(text))
-	})
-}
-
-// hasManage reports whether a folder, or one directly in it, has a manage.py.
-func hasManage(dir string) bool {
-	entries, _ := os.ReadDir(dir)
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		if !e.IsDir() {
-			return e.Name() == manageFile
-		}
-		_, err := os.Lstat(filepath.Join(dir, e.Name(), manageFile))
-		return err == nil && !isOtherCode(e.Name())
-	})
 }
 
 // Pack writes the project in dir to w as a tar.gz file. The same files and options always give the same bytes.
@@ -164,7 +95,7 @@ func (p *project) describe() {
 	p.app = taskpacks.Application{
 		Name: cmp.Or(s.name, name), Version: notInVersion.ReplaceAllString(about.Version, "_"),
 		Description: about.Description, RequiresPython: about.RequiresPython,
-		Celery: s.celery, Concurrency: s.concurrency, Env: s.env, Queues: s.queues,
+		Celery: s.celery, Concurrency: s.concurrency, Env: s.env, Queues: s.queues, Priorities: s.priorities,
 	}
 	if name != "" { // projects ask importlib.metadata for their own version
 		version := cmp.Or(p.app.Version, "0")

@@ -4,6 +4,9 @@ taskpacks/internal/project has the same rule, and its tests compare the two."""
 from __future__ import annotations
 
 import os
+import re
+
+from ._discovery import IMPORTS_PYTASKS, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -11,7 +14,9 @@ if TYPE_CHECKING:
 
 FOLDER = ".pytasks-application"  # in the archive; see taskpacks.ApplicationDir
 PROJECT = "pyproject.toml"
-NOT_TASKS = ("conftest.py", "manage.py", "setup.py")
+TOOLS = ("conftest.py", "tests.py", "setup.py", "manage.py", "__main__.py")
+OTHER_CODE = ("tests", "test", "docs", "examples", "scripts", "build")
+OTHER_KIND = rb'"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"'
 
 
 class Project:
@@ -38,26 +43,33 @@ def find(file: str) -> Optional[Project]:
     django = None  # the folder of manage.py, which counts unless a pyproject.toml is above it
     while os.path.basename(folder) not in ("site-packages", "dist-packages"):
         if os.path.isfile(os.path.join(folder, PROJECT)):
-            return project_in(folder, django is not None) or (project_in(django, True) if django else None)
+            return project_in(folder) or (project_in(django) if django else None)
         if django is None and os.path.isfile(os.path.join(folder, "manage.py")):
             django = folder
         if folder == os.path.dirname(folder) or os.path.exists(os.path.join(folder, ".git")):
             break
         folder = os.path.dirname(folder)
-    return project_in(django, True) if django else None
+    return project_in(django) if django else None
 
 
-def project_in(folder: str, has_manage: bool) -> Optional[Project]:
+def project_in(folder: str) -> Optional[Project]:
     document = read_project(os.path.join(folder, PROJECT))
-    options, poetry = table(document, "tool", "pytasks"), table(document, "tool", "poetry")
-    declared = options.get("application", True if options.keys() - {"exact"} else None)
-    if declared is None:
-        is_project = "project" in document or poetry or has_manage or os.path.isfile(os.path.join(folder, "manage.py"))
-        declared = is_project and not is_plain_pack(folder)
-    if not declared:
+    options = table(document, "tool", "pytasks")
+    if not is_application(folder, document):
         return None
-    name = options.get("name") or table(document, "project").get("name") or poetry.get("name")
+    about = table(document, "project") or table(document, "tool", "poetry")
+    name = options.get("name") or about.get("name")
     return Project(pack_name(str(name or without_branch(os.path.basename(folder)))), folder, options)
+
+
+def is_application(folder: str, document: Dict[str, Any]) -> bool:
+    options = table(document, "tool", "pytasks")
+    if contains(folder, "package.json", OTHER_KIND):
+        return False
+    if options.keys() & {"application", "celery", "django", "modules"}:
+        return options.get("application") is not False
+    is_project = options.keys() - {"exact"} or "project" in document or "poetry" in table(document, "tool")
+    return bool(is_project or has_manage(folder)) and not is_plain_pack(folder)
 
 
 def read_project(path: str) -> Dict[str, Any]:
@@ -82,23 +94,24 @@ def table(document: Any, *keys: str) -> Dict[str, Any]:
     return document if isinstance(document, dict) else {}
 
 
+def has_manage(folder: str) -> bool:
+    inside = [name for name in os.listdir(folder) if name not in OTHER_CODE and not name.startswith(".")]
+    return any(os.path.isfile(os.path.join(folder, name, "manage.py")) for name in ["", *inside])
+
+
 def is_plain_pack(folder: str) -> bool:
     """Reports whether a folder has what marks the packs that are not applications."""
-    import re
+    return any(
+        name in ("main.py", "__init__.py") or contains(folder, name, IMPORTS_PYTASKS) for name in os.listdir(folder)
+        if name.endswith(".py") and not (name.startswith(("test_", ".")) or name.endswith("_test.py") or name in TOOLS)
+    )
 
-    from ._discovery import IMPORTS_PYTASKS, read
 
-    for name in os.listdir(folder):
-        if name in ("main.py", "__init__.py"):
-            return True
-        if name.startswith(("test_", ".")) or name in NOT_TASKS or not os.path.isfile(os.path.join(folder, name)):
-            continue
-        if name.endswith(".py") and re.search(IMPORTS_PYTASKS, read(folder, name)):
-            return True
-        if name == "package.json" and re.search(rb'"kind"\s*:\s*"(python|command|wasm)"|"script"\s*:\s*"[^"]*\.py"',
-                                                read(folder, name)):
-            return True
-    return False
+def contains(folder: str, name: str, pattern: bytes) -> bool:
+    try:
+        return bool(re.search(pattern, read(folder, name)))
+    except OSError:
+        return False
 
 
 def without_branch(name: str) -> str:

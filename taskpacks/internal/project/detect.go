@@ -1,0 +1,91 @@
+package project
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/textfile"
+)
+
+var (
+	importsPytasks = regexp.MustCompile(`(?m)^\s*(from|import)\s+pytasks\b`)
+	otherKind      = regexp.MustCompile(`"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"`)
+	// declares matches a pyproject.toml that is meant for an application, even if it is not valid.
+	declares = regexp.MustCompile(`(?s)\[tool\.pytasks\].*\n\s*(application|celery|django|modules)\s*=`)
+)
+
+// IsApplication reports whether a folder is an application. pytasks/_application.py has the same rule, of which the
+// first part that applies decides:
+//
+//  1. No, if package.json describes a script, a command or a WebAssembly module.
+//  2. What the key application under [tool.pytasks] says. Yes, if celery, django or modules is there.
+//  3. No, if the folder has the marks of other Python packs; see isPlainPack.
+//  4. Yes, if it has a manage.py, or its pyproject.toml describes a project or has other options than exact.
+func IsApplication(dir string) (bool, error) {
+	if manifest, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile)); otherKind.Match(textfile.DecodeASCII(manifest)) {
+		return false, nil
+	}
+	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
+	file, err := parsePyproject(text)
+	if err != nil {
+		if isPlainPack(dir) && !declares.Match(text) {
+			return false, nil
+		}
+		return false, err
+	}
+	options := file.Tool.Pytasks
+	if options["application"] != nil || options["celery"] != nil || options["django"] != nil || options["modules"] != nil {
+		return options["application"] != false, nil
+	}
+	delete(options, "exact")
+	return (len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)) && !isPlainPack(dir), nil
+}
+
+// IgnoredOptions returns warnings about what has no effect in the pyproject.toml of a pack that is no application.
+func IgnoredOptions(dir string) (warnings []string) {
+	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
+	file, err := parsePyproject(text)
+	if err != nil || file.Tool.Pytasks["application"] == false {
+		return nil
+	}
+	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
+	if delete(file.Tool.Pytasks, "exact"); len(file.Tool.Pytasks) > 0 {
+		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
+		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
+	}
+	if len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) {
+		warnings = append(warnings, fmt.Sprintf("%s: nodes do not install its dependencies, %s", pyprojectFile, fix))
+	}
+	return warnings
+}
+
+// isPlainPack reports whether the top of a folder has a main.py, an __init__.py, or a module that imports pytasks.
+func isPlainPack(dir string) bool {
+	entries, _ := os.ReadDir(dir) // packing reports an error
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		name := e.Name()
+		if !strings.HasSuffix(name, ".py") || name[0] == '.' || isTool(name) {
+			return false
+		}
+		text, _ := readRegular(filepath.Join(dir, name))
+		return name == "main.py" || name == "__init__.py" || importsPytasks.Match(textfile.DecodeASCII(text))
+	})
+}
+
+// hasManage reports whether a folder, or one directly in it, has a manage.py.
+func hasManage(dir string) bool {
+	entries, _ := os.ReadDir(dir)
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		if !e.IsDir() {
+			return e.Name() == manageFile
+		}
+		_, err := os.Lstat(filepath.Join(dir, e.Name(), manageFile))
+		return err == nil && !isOtherCode(e.Name())
+	})
+}
