@@ -63,7 +63,7 @@ def route(app: Any, task: Any, options: Mapping[str, Any]) -> Dict[str, Any]:
     merged = {name: getattr(task, name, None) for name in ("queue", "priority", "expires", "time_limit")}
     merged.update(options)
     if has_fixed_routes(app):
-        merged = app.amqp.router.route(merged, task.name, task_type=task)
+        merged.update(app.amqp.router.route(dict(merged), task.name, task_type=task))  # which leaves out None
     merged["queue"] = name_of(merged.get("queue")) or app.conf.task_default_queue
     return merged
 
