@@ -180,7 +180,7 @@ def route(app: Any, task: Any, options: Mapping[str, Any]) -> Tuple[str, Any]:
     from ._routing import route
 
     routed = route(app, task, options)
-    return routed["queue"], routed["priority"] or 0
+    return routed["queue"], routed.get("priority") or 0
 
 
 def envelope_of_plain_call(app: Any, task: Any, call: Call, arguments: Mapping[str, Any]) -> Dict[str, Any]:
