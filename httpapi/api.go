@@ -154,18 +154,18 @@ func New(o Options) http.Handler {
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
-		Streams: s.Metrics.Streams,
+		Streams: s.Metrics.Streams, Do: o.Do,
 		Rules: &admit.Rules{
 			Catalog: o.Catalog, Files: o.Files, State: o.State, CatchUp: o.Cluster.CatchUp, CatchUpEnv: o.CatchUpEnv,
 			MaxArgs: o.MaxArgs, Timeout: o.WriteTimeout,
 		},
 	}
-	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State, Do: o.Do}
+	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State}
 	s.Add(
 		w, t,
 		&schedules.API{API: w, Schedules: o.Schedules, Planner: o.Planner},
 		&feed.API{Events: o.Events, Webhooks: o.Webhooks, Tasks: o.Tasks, Streams: s.Metrics.EventStreams},
-		&packs.API{Packs: o.Packs, Env: o.Env, MaxPack: o.MaxPack},
+		&packs.API{Packs: o.Packs, Env: o.Env, MaxPack: o.MaxPack, Planner: o.Planner},
 		&accounts.API{Users: o.Users, Keys: o.Keys, Secrets: o.Secrets, Audit: o.Audit, Cluster: o.Cluster},
 		&nodes.API{
 			Cluster: o.Cluster, Snapshots: o.Snapshots, Stats: o.Stats, Tasks: o.Tasks, Schedules: o.Schedules,

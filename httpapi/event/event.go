@@ -4,6 +4,7 @@ package event
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -169,18 +170,19 @@ func History(t *fsm.Task, from Records) []Event {
 		list = append(list, v)
 	}
 	ready := t.CreatedMs // when the task first became PENDING
-	if t.Failures == 0 { // otherwise, DueMs belongs to a later attempt
+	isAgain := func(p *fsm.PastAttempt) bool { return p.Reason == fsm.ReasonAgain }
+	if t.Failures == 0 && !slices.ContainsFunc(t.PastAttempts, isAgain) { // otherwise, DueMs belongs to a later attempt
 		ready = max(ready, t.DueMs)
 	}
 	isStep := t.Step.GetPart() == 0 && t.Step != nil
-	if t.Status == fsm.Status_SCHEDULED || isStep || ready > t.CreatedMs {
+	if t.Status == fsm.Status_SCHEDULED || isStep || ready > t.CreatedMs || len(t.After) > 0 && t.Attempt == 0 {
 		add(fsm.Status_SCHEDULED, 0, t.CreatedMs)
 	}
 	started := t.AssignedMs
 	if len(t.PastAttempts) > 0 {
 		started = t.PastAttempts[0].StartMs
 	}
-	endedEarly := t.Status.Final() && t.Attempt == 0 && (isStep && t.DueMs == 0 || t.FinishedMs < ready)
+	endedEarly := t.Status.Final() && t.Attempt == 0 && ((isStep || len(t.After) > 0) && t.DueMs == 0 || t.FinishedMs < ready)
 	neverReady := t.Status == fsm.Status_SCHEDULED || endedEarly
 	if !neverReady && started != ready {
 		add(fsm.Status_PENDING, 0, ready)

@@ -68,13 +68,14 @@ type Task struct {
 	Retry      *TaskRetry        `json:"retry,omitempty"`
 	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
 	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
-	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet."`
+	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet, or which tasks of after it waits for."`
 	Progress   *Progress         `json:"progress" optional:"true" doc:"What a running task has reported."`
 	Error      *TaskError        `json:"error" optional:"true"`
 	Attempts   []PastAttempt     `json:"attempts" optional:"true" doc:"The attempts before the last one."`
 	Warnings   []string          `json:"warnings" optional:"true" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
 
 	Latest      bool     `json:"latest,omitempty" doc:"Each attempt runs the release that is current when it starts."`
+	Cancelling  bool     `json:"cancelling,omitempty" doc:"The task was cancelled with ?running=finish, so this attempt is its last."`
 	Concurrency int      `json:"concurrency,omitempty" doc:"How many calls share one process, and the cpu, memory and gpu."`
 	Parent      string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
 	After       []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`

@@ -95,6 +95,7 @@ type Retried struct {
 // Cancelled is the answer to POST /tasks/cancel.
 type Cancelled struct {
 	Cancelled  int           `json:"cancelled"`
+	Running    int           `json:"running,omitempty" doc:"With ?running=finish: how many more tasks finish their attempt."`
 	Skipped    []SkippedTask `json:"skipped"`
 	NextCursor string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
 }

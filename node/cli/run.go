@@ -72,6 +72,11 @@ and null. You can also write:
 		if err != nil {
 			return err
 		}
+		for i, text := range task.After {
+			if task.After[i], err = findTask(cmd.Context(), api, text); err != nil {
+				return err
+			}
+		}
 		var schema json.RawMessage
 		if file, function, ok := scriptFile(args[0]); ok {
 			if task.Release != "" {
@@ -113,6 +118,9 @@ func (c *cli) readArgs(
 // schemaOf returns the JSON Schema of the args of a task type. An empty release means the current
 // one.
 func (c *cli) schemaOf(ctx context.Context, api *client.Client, taskType, release string) (json.RawMessage, error) {
+	if release == wire.ReleaseLatest || release == wire.ReleaseCurrent {
+		release = ""
+	}
 	p, err := api.Release(ctx, taskpacks.PackOf(taskType), release)
 	if err != nil && (!isNotFound(err) || release != "") {
 		return nil, err

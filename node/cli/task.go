@@ -63,6 +63,7 @@ func (c *cli) taskListCommand() *cobra.Command {
 		Use: "ls", Short: "List tasks, newest first", Args: exactly(),
 		Example: `  pytasks task ls --status FAILURE --retried false
   pytasks task ls --workflow nightly --step charge
+  pytasks task ls --parent 01a282cb
   pytasks task ls --tag sweep --all --output wide --json`,
 	})
 	want.flags(cmd)
@@ -116,7 +117,7 @@ func (c *cli) taskListCommand() *cobra.Command {
 // showTask prints the details of a task, one per line. It omits empty ones. page is the address of
 // the task's page.
 func (c *cli) showTask(t *client.Task, page string) error {
-	var reason, node, progress string
+	var reason, node, progress, data string
 	if why := cmp.Or(t.Reason, t.Pending); why != "" {
 		reason = " (" + why + ")"
 	}
@@ -125,11 +126,18 @@ func (c *cli) showTask(t *client.Task, page string) error {
 	}
 	if p := t.Progress; p != nil {
 		progress = fmt.Sprintf("%.0f%% %s", 100*p.Fraction, p.Text)
+		if p.Data != nil {
+			data = readable(*p.Data)
+		}
+	}
+	release := t.Release
+	if t.Latest {
+		release += " (latest)"
 	}
 	table := c.details(t.Status, [][2]string{
 		{"id", t.ID},
 		{"type", t.Type},
-		{"release", t.Release},
+		{"release", release},
 		{"args", readable(t.Args)},
 		{"status", t.Status + reason},
 		{"priority", string(t.Priority)},
@@ -138,6 +146,10 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"needs", needsOf(t)},
 		{"limit", taskLimitText(t.Limit)},
 		{"owner", t.Owner},
+		{"parent", t.Parent},
+		{"after", afterOf(t)},
+		{"on abort", t.OnAbort},
+		{"traceparent", t.Traceparent},
 		{"cached from", t.CachedFrom},
 		{"created", localTime(t.CreatedAt)},
 		{"due", localTime(t.DueAt)},
@@ -147,6 +159,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"step", t.Step},
 		{"attempt", countOrEmpty(t.Attempt) + node},
 		{"progress", progress},
+		{"progress data", data},
 		{"assigned", localTime(t.AssignedAt)},
 		{"started", localTime(t.StartedAt)},
 		{"finished", localTime(t.FinishedAt)},
@@ -275,5 +288,17 @@ func needsOf(t *client.Task) string {
 	if t.GPU > 0 {
 		parts = append(parts, strconv.Itoa(t.GPU)+" GPU")
 	}
+	if t.Concurrency > 1 {
+		parts = append(parts, "shared by up to "+strconv.Itoa(t.Concurrency)+" calls")
+	}
 	return strings.Join(parts, ", ")
+}
+
+// afterOf returns the first of the tasks that must finish before a task starts.
+func afterOf(t *client.Task) string {
+	const most = 3
+	if t.AfterCount <= most {
+		return strings.Join(t.After, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(t.After[:min(most, len(t.After))], ", "), t.AfterCount-most)
 }

@@ -66,8 +66,13 @@ func (f *taskFilter) flags(cmd *cobra.Command, except ...string) {
 	}
 }
 
-// resolve replaces the name of a workflow with its id.
+// resolve replaces the name of a workflow with its id, and completes the id of a parent.
 func (f *taskFilter) resolve(ctx context.Context, api *client.Client) (err error) {
+	if id := f.values["parent"]; *id != "" {
+		if *id, err = findTask(ctx, api, *id); err != nil {
+			return err
+		}
+	}
 	if name := f.values["workflow"]; *name != "" {
 		*name, err = resolveWorkflow(ctx, api, *name)
 	}

@@ -204,8 +204,12 @@ func stateLine(t *client.Task, colours bool) string {
 // failed: disk full; the next one starts in 2s.
 func failedAttempt(t *client.Task) string {
 	a := t.Attempts[len(t.Attempts)-1]
-	line := fmt.Sprintf("attempt %d on %s failed: %s",
-		a.Attempt, cmp.Or(a.Node, "a node"), term.Printable(cmp.Or(a.Message, a.Reason)))
+	how := "failed"
+	if a.Reason == "again" {
+		how = "asked to run again"
+	}
+	line := fmt.Sprintf("attempt %d on %s %s: %s",
+		a.Attempt, cmp.Or(a.Node, "a node"), how, term.Printable(cmp.Or(a.Message, a.Reason)))
 	if due, err := time.Parse(time.RFC3339, t.DueAt); err == nil {
 		line += fmt.Sprintf("; the next one starts in %s", max(0, time.Until(due)).Round(100*time.Millisecond))
 	}

@@ -119,6 +119,9 @@ func (c *Client) Follow(ctx context.Context, id string, changed func(*Task) erro
 			p = *t.Progress
 		}
 		state := fmt.Sprintf("%s %s %d %s %.2f %s", t.Status, withoutDigits(t.Pending), t.Attempt, t.Node, p.Fraction, p.Text)
+		if p.Data != nil {
+			state += string(*p.Data)
+		}
 		if state != last {
 			last = state
 			if err := changed(t); err != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/jsonbuf"
@@ -48,6 +49,40 @@ func (p *Planner) OfPacks() []*fsm.SchedulePut {
 		}
 	}
 	return puts
+}
+
+// WarningsFor returns what cannot work in the current release of a pack: defaults with which every call is refused,
+// and schedules that cannot start. Only admission knows the rules of options, so the installation has not checked them.
+func (p *Planner) WarningsFor(pack string, now time.Time) (warnings []string) {
+	hasSchedules := false
+	for _, spec := range p.Catalog.Specs() {
+		if taskpacks.PackOf(spec.Name) != pack {
+			continue
+		}
+		hasSchedules = hasSchedules || len(spec.Schedules) > 0
+		if faults := new(Request).readOptions(new(fsm.NewTask), spec); faults != nil {
+			warnings = append(warnings, "calls of "+spec.Name+" will be refused: "+faults[0].Message)
+		}
+		if _, _, exists := p.Catalog.Spec(spec.OnAbort); spec.OnAbort != "" && !exists {
+			warnings = append(warnings, "calls of "+spec.Name+" will be refused: its on_abort, "+spec.OnAbort+", does not exist")
+		}
+	}
+	if !hasSchedules {
+		return warnings
+	}
+	for _, put := range p.OfPacks() {
+		if put.Plan.Pack != pack {
+			continue
+		}
+		err := p.Start(&fsm.Schedule{Plan: put.Plan}, new(fsm.ScheduleFire), now)
+		if len(put.Plan.Task) > put.Plan.MaxSize() {
+			err = fmt.Errorf("its task has %d bytes, but the limit is %d", len(put.Plan.Task), put.Plan.MaxSize())
+		}
+		if err != nil {
+			warnings = append(warnings, "the schedule "+put.Name+" cannot run: "+err.Error())
+		}
+	}
+	return warnings
 }
 
 // packScheduleName returns the name in the cluster for one of Spec.Schedules. Applications choose any text. If

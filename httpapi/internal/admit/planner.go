@@ -130,6 +130,9 @@ func (s *Submitter) StartPlan(
 		return &problem.Problem{Code: wire.CodeInvalid,
 			Message: "A schedule cannot send files, because uploads are deleted after an hour. Put them into the pack."}
 	}
+	if cron.NeedsLevel3(plan.Cron) && !s.rules.hasLevel3() {
+		return needsUpgrade("A cron expression with & needs")
+	}
 	if len(plan.Workflow) > 0 {
 		if f.Workflow, p = s.NewWorkflow(ctx, plan.Workflow); p == nil {
 			key := fsm.NewKeyRange(now)

@@ -2,9 +2,6 @@
 package flows
 
 import (
-	"context"
-
-	"pytasks/fsm"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
@@ -17,7 +14,6 @@ type API struct {
 	*tasks.API // steps are tasks
 	Workflows  Workflows
 	State      admit.State // may be nil
-	Do         func(context.Context, *fsm.Command) (*fsm.Outcome, error)
 }
 
 // Routes returns the operations of this package.

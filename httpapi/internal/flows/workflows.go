@@ -136,8 +136,11 @@ func (a *API) cancelWorkflow(c *rest.Call) (any, error) {
 // changeableWorkflow returns the workflow of the request if the caller may change it. how is "cancel"
 // or "delete".
 func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Consistency) (*fsm.WorkflowState, error) {
-	if p := tasks.MayChangeAny(c, how); p != nil {
-		return nil, p
+	if c.TokenProblem != nil {
+		return nil, c.TokenProblem
+	}
+	if c.Task != nil {
+		return nil, problem.Forbidden("The token of a running task cannot " + how + " workflows.")
 	}
 	id := c.Param("id")
 	w, err := a.Workflows.ReadWorkflow(c.Context(), id, consistency)
@@ -181,15 +184,21 @@ func (a *API) deleteWorkflow(c *rest.Call) (any, error) {
 	if a.State == nil {
 		return nil, problem.OfWrite(fsm.ErrUpgradeNeeded)
 	}
+	isAwaited := false
 	// A large workflow needs many commands, and each has the time of a request.
 	err = a.State.DeleteWorkflow(c.Request.Context(), w.Workflow,
 		func(_ context.Context, command *fsm.Command) (*fsm.Outcome, error) {
 			c.ExtendDeadline(c.Server.WriteTimeout)
-			return a.Do(c.WriteContext(), command)
+			out, err := a.Do(c.WriteContext(), command)
+			isAwaited = errors.Is(err, fsm.ErrConflict) && len(out.GetIds()) > 0
+			return out, err
 		})
 	switch code := problem.CodeOf(err); {
 	case err == nil, code == wire.CodeNotFound: // another request or a purge was faster
 		return wire.Deleted{ID: id, Status: "DELETED"}, nil
+	case isAwaited:
+		return nil, problem.New("conflict", "An unfinished task has a task of this workflow in its option after. "+
+			"Wait for it, or cancel it, then delete the workflow again.")
 	case code == wire.CodeUnfinished, errors.Is(err, fsm.ErrConflict):
 		return nil, problem.New("conflict", "The workflow was run again during this request.")
 	default:

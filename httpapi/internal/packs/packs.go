@@ -175,6 +175,9 @@ func (a *API) installPack(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, a.failPack(err, from.Name, "")
 	}
+	if !p.Script {
+		p.Warnings = slices.Concat(p.Warnings, a.Planner.WarningsFor(p.Name, c.Server.Now()))
+	}
 	return packWithoutNulls(p), nil
 }
 

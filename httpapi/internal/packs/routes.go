@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/openapi"
 	"pytasks/httpapi/wire"
@@ -14,6 +15,7 @@ import (
 type API struct {
 	Packs   Packs
 	Env     Env
+	Planner *admit.Planner
 	MaxPack int64 // the largest archive, in bytes
 }
 

@@ -124,18 +124,20 @@ func TestExternalToken(t *testing.T) {
 	}
 }
 
-// TestTaskToken: with its own token, a running task may submit tasks and see those of its owner,
-// and nothing else, whatever the owner may do. The audit log names the owner and the task.
+// TestTaskToken: with its own token, a running task may submit tasks, see those of its owner, and cancel
+// these if they are of its pack, but nothing else, whatever the owner may do. The audit log names the owner and the task.
 func TestTaskToken(t *testing.T) {
 	const none, secret = `{"type":"test.main.none","args":{}}`, `{"type":"test.main.secret","args":{"x":1}}`
 	s := apitest.New(func(o *httpapi.Options) { o.Anonymous, o.Packs = access.AnonymousNone, &apitest.FakePacks{} })
 	s.Accounts.Add(t, "ann", []string{auth.Admin}, nil)
 	task := func(owner, id string, status fsm.Status) {
-		s.Tasks.Tasks[id] = &fsm.Task{Key: make([]byte, 16), CustomId: id, Type: "t", Args: []byte("{}"), Owner: owner, OwnerEpoch: 5, Status: status}
+		s.Tasks.Tasks[id] = &fsm.Task{Key: make([]byte, 16), CustomId: id, Type: "t.main.f", Args: []byte("{}"), Owner: owner, OwnerEpoch: 5, Status: status}
 	}
 	task("ann", "caller", fsm.Status_STARTED)
 	task("ann", "anns", fsm.Status_PENDING)
 	task("bob", "bobs", fsm.Status_PENDING)
+	task("ann", "other-pack", fsm.Status_PENDING)
+	s.Tasks.Tasks["other-pack"].Type = "u.main.f"
 	s.Tasks.OnList = func(fsm.Filter) (fsm.Page, error) { return fsm.Page{}, nil }
 	s.Tasks.OnCancel = func(context.Context, string) (*fsm.Outcome, error) { return &fsm.Outcome{}, nil }
 	var actor *fsm.Actor
@@ -154,9 +156,11 @@ func TestTaskToken(t *testing.T) {
 		want               int
 	}{
 		{"POST", "/task", none, 200}, {"POST", "/task", secret, 200}, {"GET", "/task", "", 200}, {"GET", "/tasks", "", 200},
-		{"GET", "/task/anns", "", 200}, {"POST", "/task/anns/cancel", "", 403}, {"GET", "/protected", "", 200},
+		{"GET", "/task/anns", "", 200}, {"POST", "/task/anns/cancel", "", 200}, {"GET", "/protected", "", 200},
+		{"POST", "/task/other-pack/cancel", "", 403}, {"POST", "/tasks/cancel?type=t.*", "", 200},
+		{"POST", "/tasks/cancel?type=t*", "", 403}, {"POST", "/tasks/delete?all=true", "", 403},
 		{"POST", "/schedules", `{"name":"new","cron":"@daily","task":` + none + `}`, 403}, {"DELETE", "/schedules/anns", "", 403},
-		{"GET", "/task/bobs", "", 404}, {"POST", "/task/bobs/cancel", "", 403}, {"GET", "/task/bobs/logs", "", 404},
+		{"GET", "/task/bobs", "", 404}, {"POST", "/task/bobs/cancel", "", 404}, {"GET", "/task/bobs/logs", "", 404},
 		{"POST", "/packs", `{"name":"hello"}`, 403}, {"DELETE", "/packs/hello", "", 403}, {"GET", "/cluster", "", 403},
 		{"GET", "/nodes", "", 403}, {"POST", "/nodes/n1/drain", "", 403}, {"GET", "/users", "", 403}, {"GET", "/keys", "", 403},
 		{"POST", "/users", `{"name":"eve"}`, 403}, {"GET", "/audit", "", 403}, {"GET", "/metrics", "", 403}, {"GET", "/snapshot", "", 403},

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -81,10 +83,18 @@ func (a *API) retryMany(c *rest.Call) (any, error) {
 
 // cancelMany is POST /tasks/cancel.
 func (a *API) cancelMany(c *rest.Call) (any, error) {
+	cancelOne, err := a.canceller(c)
+	if err != nil {
+		return nil, err
+	}
+	var running atomic.Int64
 	cancel := func(ctx context.Context, id string) error {
-		out, err := a.Tasks.Cancel(ctx, id)
-		if out.GetStatus() == fsm.Status_REVOKED {
+		out, err := cancelOne(ctx, id)
+		switch {
+		case out.GetStatus() == fsm.Status_REVOKED:
 			return nil
+		case err == nil && out.GetStatus() == fsm.Status_STARTED:
+			running.Add(1)
 		}
 		return err
 	}
@@ -92,7 +102,8 @@ func (a *API) cancelMany(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.Cancelled{Cancelled: r.changed, Skipped: r.skipped, NextCursor: r.next}, nil
+	n := int(running.Load())
+	return wire.Cancelled{Cancelled: r.changed - n, Running: n, Skipped: r.skipped, NextCursor: r.next}, nil
 }
 
 // changedTasks is the result of changeMany.
@@ -107,7 +118,9 @@ type changedTasks struct {
 func (a *API) changeMany(
 	c *rest.Call, how string, statuses []fsm.Status, change func(ctx context.Context, id string) error,
 ) (r changedTasks, err error) {
-	if p := MayChangeAny(c, how); p != nil {
+	if c.Task != nil && !strings.HasPrefix(c.Query.Get("type"), fsm.PackOf(c.Task.Type)+".") {
+		p := onlyOwnPack(c, how)
+		p.Message += " Send ?type=" + fsm.PackOf(c.Task.Type) + ".*"
 		return r, p
 	}
 	page, err := a.pageToChange(c, statuses, 0)

@@ -18,9 +18,11 @@ func (a *API) explain(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	v := wire.Explanation{ID: t.ID(), Status: wire.Status(t.Status.String()), Nodes: []wire.NodeReason{}}
-	switch {
+	switch awaited := a.explainAfter(c, t); {
 	case t.Status.Final():
 		v.Reason = "has ended"
+	case awaited != nil:
+		v.Reason, v.Advice = awaited.Reason, awaited.Advice
 	case (t.WaitsForSteps() || t.Parts != nil) && t.Explanation.GetAdvice() == "":
 		v.Reason = a.explainStep(c, t)
 	case t.Status == fsm.Status_STARTED && t.Parts == nil:
@@ -35,6 +37,25 @@ func (a *API) explain(c *rest.Call) (any, error) {
 		}
 	}
 	return v, nil
+}
+
+// afterExplainer is the part of fsm.State that knows which tasks a task waits for.
+type afterExplainer interface {
+	ExplainAfter(t *fsm.Task) *fsm.Explanation
+}
+
+// explainAfter says for which tasks of its option after a task still waits. It returns nil if there are none.
+func (a *API) explainAfter(c *rest.Call, t *fsm.Task) *fsm.Explanation {
+	if len(t.After) == 0 || t.Status != fsm.Status_SCHEDULED && t.Status != fsm.Status_RETRY {
+		return nil
+	}
+	if !seesLinks(c, t) {
+		return &fsm.Explanation{Reason: "waits for other tasks, or for its time"}
+	}
+	if state, ok := a.Rules.State.(afterExplainer); ok {
+		return state.ExplainAfter(t)
+	}
+	return nil
 }
 
 // explainStep says which steps a step of a workflow waits for, or how many of its parts have ended.

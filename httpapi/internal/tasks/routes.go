@@ -2,6 +2,7 @@
 package tasks
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -27,7 +28,8 @@ type API struct {
 	Cluster   interface {
 		WhyNoNode(where string, needs fsm.Amounts) string
 	}
-	Streams prometheus.Gauge // open requests for POST /tasks/wait
+	Do      func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) // see httpapi.Options
+	Streams prometheus.Gauge                                                // open requests for POST /tasks/wait
 
 	watched atomic.Int64 // how many tasks these requests wait for
 }
@@ -77,7 +79,8 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/task/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel,
 			ID: "cancelTask", Summary: "Cancel an unfinished task", Answer: wire.Revoked{},
-			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeFinished),
+			Params: []openapi.Param{runningParam},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeFinished, "upgrade_needed"),
 		},
 		{
 			Method: "POST", Pattern: "/task/:id/retry", Needs: rest.TokenOrSubmit, Handle: a.retry,
@@ -172,8 +175,8 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/tasks/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelMany,
 			ID: "cancelTasks", Summary: "Cancel all unfinished tasks that match a filter, newest first",
-			Doc: bulkDoc, Params: bulkParams, Answer: wire.Cancelled{},
-			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, "bad_cursor"),
+			Doc: bulkDoc, Params: append(slices.Clip(bulkParams), runningParam), Answer: wire.Cancelled{},
+			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, "bad_cursor", "upgrade_needed"),
 		},
 		{
 			Method: "POST", Pattern: "/tasks/delete", Needs: rest.TokenOrSubmit, Handle: a.deleteMany,
@@ -240,6 +243,10 @@ var (
 	missingParam = rest.InQuery("missing",
 		"With `wait`, also wait for tasks that do not exist yet, instead of reporting them.",
 		`{"type":"string","enum":["report","wait"],"default":"report"}`)
+	runningParam = rest.InQuery("running",
+		"With `finish`, an attempt that is running continues, and its outcome counts. The task stays `STARTED` "+
+			"until then, and gets no further attempt.",
+		`{"type":"string","enum":["stop","finish"],"default":"stop"}`)
 	typesParams = []openapi.Param{
 		rest.Text("type", "Only this type. `*` stands for any text."),
 		rest.Text("fields", "With `meta`, list only the types that you may submit, and add `release`, `runs_code` and `meta`."),

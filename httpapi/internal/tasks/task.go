@@ -87,11 +87,15 @@ func noSuchTask(id string) *problem.Problem {
 // answer can repeat the request.
 func (a *API) cancel(c *rest.Call) (any, error) {
 	id := c.Param("id")
+	cancel, err := a.canceller(c)
+	if err != nil {
+		return nil, err
+	}
 	if err := a.mayCancel(c, id); err != nil {
 		return nil, err
 	}
 	ctx := c.Context()
-	out, err := a.Tasks.Cancel(c.WithActor(ctx), id)
+	out, err := cancel(c.WithActor(ctx), id)
 	status := fsm.Status_REVOKED
 	switch code := problem.CodeOf(err); {
 	case code == wire.CodeFinished:
@@ -106,6 +110,8 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 		return nil, failTask(c, err, id)
 	case err != nil:
 		return nil, problem.OfWrite(err, id)
+	case out.GetStatus() == fsm.Status_STARTED: // with ?running=finish
+		return wire.Revoked{ID: id, Status: wire.Status(out.Status.String())}, nil
 	}
 	if status != fsm.Status_REVOKED {
 		return nil, problem.OfStatus(wire.CodeFinished, id, status, "The task has already finished.")
@@ -113,10 +119,25 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 	return wire.Revoked{ID: id, Status: wire.Status(status.String())}, nil
 }
 
+// canceller returns the function that cancels a task in the way that ?running= asks for.
+func (a *API) canceller(c *rest.Call) (func(ctx context.Context, id string) (*fsm.Outcome, error), error) {
+	switch running := c.Query.Get("running"); {
+	case running == "" || running == "stop":
+		return a.Tasks.Cancel, nil
+	case running != "finish":
+		return nil, problem.BadRequest("running must be stop or finish")
+	case a.Do == nil:
+		return nil, problem.OfWrite(fsm.ErrUpgradeNeeded)
+	}
+	return func(ctx context.Context, id string) (*fsm.Outcome, error) {
+		return a.Do(ctx, &fsm.Command{Kind: &fsm.Command_Cancel{Cancel: &fsm.Cancel{Id: id, LetFinish: true}}})
+	}, nil
+}
+
 // mayCancel returns nil if the caller may cancel a task, otherwise the reason.
 func (a *API) mayCancel(c *rest.Call, id string) error {
-	if p := MayChangeAny(c, "cancel"); p != nil {
-		return p
+	if c.TokenProblem != nil {
+		return c.TokenProblem
 	}
 	if c.Caller.May(auth.TasksWrite) {
 		return nil
@@ -128,21 +149,18 @@ func (a *API) mayCancel(c *rest.Call, id string) error {
 	return mayChangeTask(c, t, "cancel")
 }
 
-// MayChangeAny returns nil if the caller can cancel or delete tasks at all, otherwise the reason.
-// how is "cancel" or "delete".
-func MayChangeAny(c *rest.Call, how string) error {
-	if c.TokenProblem != nil {
-		return c.TokenProblem
-	}
-	if c.Task != nil {
-		return problem.Forbidden("The token of a running task cannot " + how + " tasks.")
-	}
-	return nil
+// onlyOwnPack refuses a change that a running task has asked for. how is "cancel" or "delete".
+func onlyOwnPack(c *rest.Call, how string) *problem.Problem {
+	return problem.Forbidden("The token of a running task can " + how + " only its owner's tasks of its own pack, " +
+		fsm.PackOf(c.Task.Type) + ".")
 }
 
 // mayChangeTask returns nil if the caller may cancel or delete this task: their own, or any with
-// the scope tasks:write.
+// the scope tasks:write. A running task may change only its owner's tasks of its own pack.
 func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
+	if c.Task != nil && (t.Owner != c.Task.Owner || fsm.PackOf(t.Type) != fsm.PackOf(c.Task.Type)) {
+		return onlyOwnPack(c, how)
+	}
 	if c.Caller.May(auth.TasksWrite) || c.Caller.Owns(t.Owner) {
 		return nil
 	}
@@ -153,8 +171,8 @@ func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.
 func (a *API) deleteTask(c *rest.Call) (any, error) {
 	id := c.Param("id")
-	if p := MayChangeAny(c, "delete"); p != nil {
-		return nil, p
+	if c.TokenProblem != nil {
+		return nil, c.TokenProblem
 	}
 	t, err := a.finishedTask(c, id, "deleted")
 	if err != nil {
@@ -173,6 +191,10 @@ func (a *API) deleteTask(c *rest.Call) (any, error) {
 var errOfWorkflow = fsm.ErrConflict.WithMessage("This task belongs to a workflow. Delete the whole workflow with " +
 	"DELETE /workflows/:id or `pytasks workflow rm`.")
 
+// errAwaited is why a task cannot be deleted while it is in the option after of an unfinished one.
+var errAwaited = fsm.ErrConflict.WithMessage("An unfinished task has this one in its option after, or is its " +
+	"on_abort task, and may need its record. Wait for that task, or cancel it.")
+
 // deleteOne deletes a task that existed a moment ago. It succeeds if the task is already gone:
 // another request has deleted it, or an earlier try of this one.
 func (a *API) deleteOne(ctx context.Context, id string) error {
@@ -182,6 +204,8 @@ func (a *API) deleteOne(ctx context.Context, id string) error {
 		return nil
 	case errors.Is(err, fsm.ErrInvalid):
 		return errOfWorkflow
+	case errors.Is(err, fsm.ErrConflict):
+		return errAwaited
 	}
 	return err
 }

@@ -36,6 +36,8 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		if reason != "" {
 			b = jsonbuf.Text(b, "pending_reason", reason)
 		}
+	} else if awaited := e.tasks.explainAfter(e.Call, t); awaited != nil {
+		b = jsonbuf.Text(b, "pending_reason", awaited.Reason)
 	}
 	if p := t.Progress; p != nil && t.Status == fsm.Status_STARTED {
 		b = append(b, `,"progress":{"fraction":`...)
@@ -212,17 +214,20 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 
 // seesLinks reports whether the caller may see the ids of a task's relatives. Knowing the id of a task may be
 // enough to read it, so that must not lead to other tasks.
-func (e *encoder) seesLinks(t *fsm.Task) bool {
-	return e.Caller.Owns(t.Owner) || e.Caller.May(auth.TasksRead)
+func seesLinks(c *rest.Call, t *fsm.Task) bool {
+	return c.Caller.Owns(t.Owner) || c.Caller.May(auth.TasksRead)
 }
 
 // appendLinks writes how a task is related to others.
 func (e *encoder) appendLinks(b []byte, t *fsm.Task) []byte {
-	if t.Parent != "" && e.seesLinks(t) {
+	if t.Parent != "" && seesLinks(e.Call, t) {
 		b = jsonbuf.Text(b, "parent", t.Parent)
 	}
 	if t.Trace != nil {
 		b = jsonbuf.Text(b, "traceparent", t.Trace.Traceparent)
+	}
+	if t.Cancelled && !t.Status.Final() {
+		b = append(b, `,"cancelling":true`...)
 	}
 	if t.OnAbort != nil {
 		b = jsonbuf.Text(b, "on_abort", t.OnAbort.Type)
@@ -235,7 +240,7 @@ const shownAfter = 100
 
 // appendContext writes the links that are too long for lists.
 func (e *encoder) appendContext(b []byte, t *fsm.Task) []byte {
-	if len(t.After) == 0 && t.Trace == nil || !e.seesLinks(t) {
+	if len(t.After) == 0 && t.Trace == nil || !seesLinks(e.Call, t) {
 		return b
 	}
 	if len(t.After) > 0 {

@@ -86,7 +86,7 @@ func fullTask(status fsm.Status) *fsm.Task {
 		Cache:    &fsm.TaskCache{Options: &fsm.Cache{}, Source: other[:]},
 		Schedule: &fsm.ScheduleTick{Name: "nightly"}, Step: &fsm.StepRef{Workflow: other[:], Part: 1},
 		Explanation: &fsm.Explanation{Reason: "busy"}, Progress: &fsm.Progress{Fraction: 0.5, Text: "half", Data: []byte(`1`)},
-		Latest: true, Parent: "p", After: []string{"a"}, OnAbort: &fsm.OnAbort{Type: "test.main.echo"},
+		Latest: true, Cancelled: true, Parent: "p", After: []string{"a"}, OnAbort: &fsm.OnAbort{Type: "test.main.echo"},
 		Trace:  &fsm.Trace{Traceparent: "t", Tracestate: "a=1", Baggage: "b=2"},
 		Reason: "error", Error: &fsm.Failure{Type: "E", Message: "m", Traceback: "t", Exception: `{}`},
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},

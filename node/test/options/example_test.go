@@ -26,7 +26,13 @@ func (n *node) examples(places wire.Place, unique string) (list []example) {
 		case wire.OptionID:
 			e.value = fmt.Sprint(e.value, "-", unique)
 		case wire.OptionRelease:
-			e.value = n.oldRelease
+			if places != wire.InDecorator { // which takes only "latest"
+				e.value = n.oldRelease
+			}
+		case wire.OptionOnAbort:
+			if e.value = plain; places == wire.InDecorator {
+				e.value = "functions.main.with_timeout"
+			}
 		}
 		if e.In&places == places {
 			list = append(list, e)
@@ -98,6 +104,10 @@ func (e example) isIn(task map[string]any) bool {
 		got = timeOf(task["due_at"]).Sub(timeOf(task["created_at"])).Seconds()
 	case "eta":
 		got = task["due_at"]
+	case "release":
+		if task["latest"] == true {
+			got = wire.ReleaseLatest
+		}
 	}
 	switch text := fmt.Sprint(e.value); e.Kind {
 	case wire.KindDuration, wire.KindMoment, wire.KindAge:

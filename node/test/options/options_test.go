@@ -272,7 +272,7 @@ func (n *node) useDecorator(t *testing.T) check {
 	harness.NeedPython(t)
 	code := "import json\nfrom pytasks import task\n"
 	for _, e := range n.examples(wire.InDecorator, "") {
-		code += fmt.Sprintf("@task(%s=json.loads(%q))\ndef with_%[1]s(): pass\n", e.Name, e.Example)
+		code += fmt.Sprintf("@task(%s=json.loads(%q))\ndef with_%[1]s(): pass\n", e.Name, encode(e.value))
 	}
 	n.install(t, "functions", "main.py", code)
 	return func(t *testing.T, e example) { n.wantDefault(t, e, "functions") }
@@ -330,6 +330,9 @@ func (n *node) readOpenAPI(t *testing.T) check {
 	return func(t *testing.T, e example) {
 		field, _, _ := strings.Cut(e.path(), ".")
 		for name, place := range map[string]wire.Place{"NewTask": wire.InBody, "NewStep": wire.InStep} {
+			if name == "NewStep" && e.Name == "after" { // steps have a field of their own with this name
+				continue
+			}
 			schema := doc.Components.Schemas[name].Value.Properties[field]
 			if got, want := schema != nil, e.In&place != 0; got != want {
 				t.Errorf("%s: got in %s = %v, want %v", e.Name, name, got, want)
