@@ -20,7 +20,7 @@ func (h *OnAbort) clone() *OnAbort {
 	}
 	return &OnAbort{
 		Type: strings.Clone(h.Type), TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: strings.Clone(h.Where),
-		Resources: h.Resources.clone(),
+		Resources: h.Resources.clone(), RunsCode: h.RunsCode, Protected: h.Protected,
 	}
 }
 
@@ -48,7 +48,7 @@ func (a *applier) queueHandlers() {
 			TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: h.Where, Resources: h.Resources,
 			Args: parent.Args, ArgsBlob: parent.ArgsBlob, Files: parent.Files, Tagged: parent.Tagged,
 			Owner: parent.Owner, OwnerEpoch: parent.OwnerEpoch, Priority: parent.Priority, CreatedMs: a.clock(),
-			Trace: parent.Trace, Parent: parent.ID(),
+			Trace: parent.Trace, Parent: parent.ID(), RunsCode: h.RunsCode || parent.RunsCode, Protected: h.Protected,
 			After: []string{parent.ID()}, // keeps the parent's record, which the handler reads
 		})
 	}

@@ -21,7 +21,7 @@ func (m *machine) children(id string) []*Task {
 
 // TestOnAbort checks after which ends a task gets its handler.
 func TestOnAbort(t *testing.T) {
-	because := func(reason string) *Command { return fail(k(1), 1, func(f *Finish) { f.Reason = reason }) }
+	because := func(reason string) *Command { return fail(k(1), 1, permanent, func(f *Finish) { f.Reason = reason }) }
 	running := at(place(1, 1))
 	for name, tt := range map[string]struct {
 		opt  func(*NewTask)
@@ -30,7 +30,7 @@ func TestOnAbort(t *testing.T) {
 	}{
 		"success":         {running, finish(k(1), 1, `1`), 0},
 		"error":           {running, because(ReasonError), 0},
-		"node's error":    {running, fail(k(1), 1, func(f *Finish) { f.Aborted = true }), 1},
+		"node's error":    {running, fail(k(1), 1, permanent, func(f *Finish) { f.Aborted = true }), 1},
 		"timeout":         {running, because(ReasonTimeout), 1},
 		"crash":           {running, because(ReasonCrash), 1},
 		"lost":            {running, down(place(1, 1), ReasonWorkerLost, false), 1},

@@ -37,9 +37,10 @@
 // # Packs
 //
 // A task uses either a pack that is compiled into the nodes, or one release of an installed pack.
-// It keeps that release, even if a newer one is installed while it waits. PackKey names what a task
-// needs, and nodes report the same keys for what they can run. A task may also require labels of
-// its node, and resources. QueueKey contains all of that, and each QueueKey has its own queue.
+// It keeps that release, even if a newer one is installed while it waits, unless it follows the
+// latest one: see latest.go. PackKey names what a task needs, and nodes report the same keys for what
+// they can run. A task may also require labels of its node, and resources, which it may share with a
+// Group. QueueKey contains all of that, and each QueueKey has its own queue.
 //
 // A release cannot be removed while unfinished tasks need it. A forced removal fails those tasks, a
 // limited number with each command. Until all have failed, the release accepts no new tasks. If the
@@ -74,6 +75,13 @@
 // ends the last step also ends the workflow. If a step ends before its parts, no further part starts,
 // and the next Ticks cancel them, a limited number each. The tasks of an unfinished workflow are not
 // purged.
+//
+// # Tasks that depend on others
+//
+// A task with After is SCHEDULED until the tasks with those ids have finished, see after.go. A Finish with
+// Again lets the same task run again, with other arguments or after other tasks, see again.go. A task with
+// OnAbort gets a handler if it ends without its code knowing, see abort.go. The model of TestModel does not
+// know these: TestLinkedTasks checks them.
 //
 // # Cached results
 //

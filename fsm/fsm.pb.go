@@ -1143,9 +1143,13 @@ type NewTask struct {
 	// Each attempt runs the release that is current when it starts. release is the one that the sender saw.
 	Latest bool `protobuf:"varint,33,opt,name=latest,proto3" json:"latest,omitempty"`
 	// Ids of tasks of the same owner. The task waits until all of them exist and have finished.
-	After         []string `protobuf:"bytes,34,rep,name=after,proto3" json:"after,omitempty"`
-	OnAbort       *OnAbort `protobuf:"bytes,35,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
-	Unconfirmed   bool     `protobuf:"varint,36,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // set by the leader with node_boot, see Assign
+	After       []string `protobuf:"bytes,34,rep,name=after,proto3" json:"after,omitempty"`
+	OnAbort     *OnAbort `protobuf:"bytes,35,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
+	Unconfirmed bool     `protobuf:"varint,36,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // set by the leader with node_boot, see Assign
+	// What the signature said when the task was accepted. With latest, a new release may demand more of the
+	// caller, and the node then fails the attempt.
+	RunsCode      bool `protobuf:"varint,37,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
+	Protected     bool `protobuf:"varint,38,opt,name=protected,proto3" json:"protected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1369,6 +1373,20 @@ func (x *NewTask) GetUnconfirmed() bool {
 	return false
 }
 
+func (x *NewTask) GetRunsCode() bool {
+	if x != nil {
+		return x.RunsCode
+	}
+	return false
+}
+
+func (x *NewTask) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
+}
+
 // Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
 type Trace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1439,6 +1457,8 @@ type OnAbort struct {
 	Retry         *Retry                 `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
 	Where         string                 `protobuf:"bytes,4,opt,name=where,proto3" json:"where,omitempty"`
 	Resources     *Resources             `protobuf:"bytes,5,opt,name=resources,proto3" json:"resources,omitempty"`
+	RunsCode      bool                   `protobuf:"varint,6,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
+	Protected     bool                   `protobuf:"varint,7,opt,name=protected,proto3" json:"protected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1506,6 +1526,20 @@ func (x *OnAbort) GetResources() *Resources {
 		return x.Resources
 	}
 	return nil
+}
+
+func (x *OnAbort) GetRunsCode() bool {
+	if x != nil {
+		return x.RunsCode
+	}
+	return false
+}
+
+func (x *OnAbort) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
 }
 
 // Cache lets a task end with the result of an equal one instead of running.
@@ -6360,6 +6394,8 @@ type Task struct {
 	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"` // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
 	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`             // the current attempt waits for its Begin
 	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see Cancel.let_finish
+	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`   // see NewTask
+	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                 // see NewTask
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6754,6 +6790,20 @@ func (x *Task) GetUnconfirmed() bool {
 func (x *Task) GetCancelled() bool {
 	if x != nil {
 		return x.Cancelled
+	}
+	return false
+}
+
+func (x *Task) GetRunsCode() bool {
+	if x != nil {
+		return x.RunsCode
+	}
+	return false
+}
+
+func (x *Task) GetProtected() bool {
+	if x != nil {
+		return x.Protected
 	}
 	return false
 }
@@ -9481,7 +9531,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xdb\a\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xa2\b\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -9511,20 +9561,24 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06latest\x18! \x01(\bB\x04\xc0\x8b$\x03R\x06latest\x12\x1a\n" +
 	"\x05after\x18\" \x03(\tB\x04\xc0\x8b$\x03R\x05after\x125\n" +
 	"\bon_abort\x18# \x01(\v2\x14.pytasks.fsm.OnAbortB\x04\xc0\x8b$\x03R\aonAbort\x12&\n" +
-	"\vunconfirmed\x18$ \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"u\n" +
+	"\vunconfirmed\x18$ \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\x12!\n" +
+	"\truns_code\x18% \x01(\bB\x04\xc0\x8b$\x03R\brunsCode\x12\"\n" +
+	"\tprotected\x18& \x01(\bB\x04\xc0\x8b$\x03R\tprotected\"u\n" +
 	"\x05Trace\x12&\n" +
 	"\vtraceparent\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\vtraceparent\x12$\n" +
 	"\n" +
 	"tracestate\x18\x02 \x01(\tB\x04\xc0\x8b$\x03R\n" +
 	"tracestate\x12\x1e\n" +
-	"\abaggage\x18\x03 \x01(\tB\x04\xc0\x8b$\x03R\abaggage\"\xd0\x01\n" +
+	"\abaggage\x18\x03 \x01(\tB\x04\xc0\x8b$\x03R\abaggage\"\x97\x02\n" +
 	"\aOnAbort\x12\x18\n" +
 	"\x04type\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\x04type\x12#\n" +
 	"\n" +
 	"timeout_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x03R\ttimeoutMs\x12.\n" +
 	"\x05retry\x18\x03 \x01(\v2\x12.pytasks.fsm.RetryB\x04\xc0\x8b$\x03R\x05retry\x12\x1a\n" +
 	"\x05where\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x05where\x12:\n" +
-	"\tresources\x18\x05 \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x03R\tresources\"\x88\x01\n" +
+	"\tresources\x18\x05 \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x03R\tresources\x12!\n" +
+	"\truns_code\x18\x06 \x01(\bB\x04\xc0\x8b$\x03R\brunsCode\x12\"\n" +
+	"\tprotected\x18\a \x01(\bB\x04\xc0\x8b$\x03R\tprotected\"\x88\x01\n" +
 	"\x05Cache\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x02R\x03key\x12\"\n" +
 	"\n" +
@@ -9899,7 +9953,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb1\x0e\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xec\x0e\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -9961,7 +10015,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"first_args\x18B \x01(\fR\tfirstArgs\x12 \n" +
 	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
-	"\tcancelled\x18D \x01(\bR\tcancelled\"\x8c\x01\n" +
+	"\tcancelled\x18D \x01(\bR\tcancelled\x12\x1b\n" +
+	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
+	"\tprotected\x18F \x01(\bR\tprotected\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +

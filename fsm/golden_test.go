@@ -32,10 +32,13 @@ func goldenCommands() []*Command {
 		Limit:   &Limit{Key: "customer-42", Running: 3, Rate: &Rate{Tasks: 10, PerMs: 60000}},
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
-		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true,
+		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"},
 	}
-	task.OnAbort = &OnAbort{Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources}
+	task.OnAbort = &OnAbort{
+		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
+		RunsCode: true, Protected: true,
+	}
 	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
 	return []*Command{
@@ -205,7 +208,7 @@ func TestGoldenCommands(t *testing.T) {
 func TestGoldenBefore(t *testing.T) {
 	unlink := func(n *NewTask) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
-		n.Resources.Concurrency, n.Resources.Group = 0, ""
+		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },

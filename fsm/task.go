@@ -99,6 +99,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
 		Parent: strings.Clone(n.Parent), Trace: n.Trace.clone(), Latest: n.Latest, After: cloneStrings(n.After),
 		OnAbort: n.OnAbort.clone(), Tags: cloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
+		RunsCode: n.RunsCode, Protected: n.Protected,
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()
@@ -147,7 +148,7 @@ func (t *Task) clone() *Task {
 		Expires: t.Expires, Deadline: t.Deadline, Tagged: t.Tagged,
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
-		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled,
+		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled, RunsCode: t.RunsCode, Protected: t.Protected,
 	}
 }
 
