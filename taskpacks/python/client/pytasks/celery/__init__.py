@@ -5,10 +5,12 @@
 
 DECISIONS.md in this folder explains how messages and results become tasks."""
 
-import importlib.util
-
-if importlib.util.find_spec("celery") is None:
-    raise ModuleNotFoundError("pytasks.celery needs Celery: add celery to the project's dependencies", name="celery")
+try:
+    __import__("celery")
+except ModuleNotFoundError as err:
+    if err.name != "celery":
+        raise
+    raise ModuleNotFoundError("pytasks.celery needs Celery: add celery to the dependencies of the project") from None
 
 from . import _control, _internals, _url
 

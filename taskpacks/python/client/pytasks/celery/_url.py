@@ -73,5 +73,5 @@ def addresses_of(nodes: str, has_tls: bool) -> List[str]:
 
 def hide(url: str, mask: str = "**") -> str:
     """Returns a URL without its secrets. A password may contain any character, so all before the last @ goes."""
-    url = re.sub(r"(?s)(?<=://)([\w.-]*:)?.*@", lambda match: "%s%s@" % (match[1] or "", mask), url)
+    url = re.sub(r"(?s)^([a-z+]+://(?:[\w.-]*:)?)?.*@", lambda match: "%s%s@" % (match[1] or "", mask), url)
     return re.sub(r"(?s)%s[^@:]*|(?<=[?#]).+" % API_KEY, lambda match: mask, url)
