@@ -29,6 +29,7 @@ const (
 	methodItems        = "items"     // logRequest -> part of what an attempt has yielded, on the node that runs it
 	methodReport       = "report"    // nothing -> report, on any node
 	methodStack        = "stack"     // logRequest -> stack trace of an attempt, on the node that runs it
+	methodProgress     = "progress"  // logRequest -> Progress of an attempt, on the node that runs it
 )
 
 // calls answers calls from other nodes.
@@ -127,9 +128,10 @@ func (c *calls) handlers() map[string]cluster.Handler {
 			id, err := c.link.stepDown(ctx)
 			return []byte(id), err
 		},
-		methodLog:    func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readLog(ctx, body) },
-		methodItems:  func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readItems(ctx, body) },
-		methodReport: c.report.handle,
-		methodStack:  func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readStack(ctx, body) },
+		methodLog:      func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readLog(ctx, body) },
+		methodItems:    func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readItems(ctx, body) },
+		methodReport:   c.report.handle,
+		methodProgress: c.readProgress,
+		methodStack:    func(ctx context.Context, _ string, body []byte) ([]byte, error) { return c.readStack(ctx, body) },
 	}
 }

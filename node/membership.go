@@ -200,7 +200,7 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 		NodeBoot: m.nodeBoot.Load(), Busy: uint32(busy), Queued: uint32(queued),
 		DiskLow: m.disk.Low(), ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
-		LendingTypes: lendingTypes,
+		LendingTypes: lendingTypes, Groups: m.exec.Groups(),
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
 	defer cancel()

@@ -35,6 +35,15 @@ const freshTimeout = 500 * time.Millisecond
 
 // Task returns the record of a task.
 func (t *taskAPI) Task(ctx context.Context, id string, c httpapi.Consistency) (*fsm.Task, error) {
+	task, err := t.record(ctx, id, c)
+	if err != nil || c == httpapi.Stale {
+		return task, err
+	}
+	return t.withProgress(ctx, task), nil
+}
+
+// record is Task without what only the node that runs the task knows.
+func (t *taskAPI) record(ctx context.Context, id string, c httpapi.Consistency) (*fsm.Task, error) {
 	if c == httpapi.Linearizable {
 		if err := t.link.CatchUp(ctx); err != nil {
 			return nil, err
@@ -271,7 +280,7 @@ func (r *stepResults) Args(
 // Stack returns the current stack trace of a running task; see httpapi.Tasks.
 func (t *taskAPI) Stack(ctx context.Context, id string) (stack []byte, task *fsm.Task, err error) {
 	for {
-		task, err = t.Task(ctx, id, httpapi.Default)
+		task, err = t.record(ctx, id, httpapi.Default)
 		if err != nil || task.Status != fsm.Status_STARTED || task.Parts != nil {
 			return nil, task, err
 		}

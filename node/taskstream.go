@@ -39,8 +39,12 @@ func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRe
 	defer cancel()
 	s := &taskStream{
 		taskAPI: t, out: out, watch: t.state.WatchFinished(), ids: ids, left: make(map[string]struct{}, len(ids)),
+		hidden: map[string]bool{},
 	}
 	defer s.watch.Close()
+	if r, ok := out.(interface{ WaitsForMissing() bool }); ok {
+		s.patient = r.WaitsForMissing()
+	}
 	for _, id := range ids {
 		s.left[id] = struct{}{}
 	}
@@ -63,7 +67,7 @@ func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRe
 		}
 		if fromLeader == nil && len(s.left) <= maxAsked && !t.link.cluster.IsLeader() {
 			fromLeader = make(chan []*fsm.Task, 1)
-			ids := slices.Collect(maps.Keys(s.left))
+			ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.left)), func(id string) bool { return s.hidden[id] })
 			go func() { fromLeader <- t.finishedAtLeader(ctx, ids) }()
 		}
 		var err error
@@ -122,6 +126,11 @@ type taskStream struct {
 	ids     []string            // of all tasks
 	left    map[string]struct{} // ids of the tasks that out has not received yet
 	missing bool                // this node has no record of some of them
+
+	patient bool // it waits for tasks that do not exist yet, or that the caller may not see
+	// hidden has the ids of the latter. The leader is not asked for them, because it would answer at once
+	// each time.
+	hidden map[string]bool
 }
 
 // look passes on the tasks that are finished, and watches the others. If this node has caught up,
@@ -130,6 +139,12 @@ func (s *taskStream) look(ctx context.Context, caughtUp bool) error {
 	s.missing = false
 	for _, id := range s.ids {
 		if _, ok := s.left[id]; !ok {
+			continue
+		}
+		if s.patient {
+			if err := s.lookByID(ctx, id); err != nil {
+				return err
+			}
 			continue
 		}
 		k, ok, err := s.state.KeyOf(id)
@@ -159,8 +174,26 @@ func (s *taskStream) look(ctx context.Context, caughtUp bool) error {
 	return nil
 }
 
+// lookByID passes on the task with an id if it exists and is finished. Otherwise it watches the id.
+func (s *taskStream) lookByID(ctx context.Context, id string) error {
+	s.watch.AddID(id) // before reading the record, so that no change is missed
+	task, err := s.state.Task(id)
+	if errors.Is(err, fsm.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return s.pass(ctx, task)
+}
+
 // lookAtChanged passes on the tasks that have finished since the last call.
 func (s *taskStream) lookAtChanged(ctx context.Context) error {
+	for _, id := range s.watch.ChangedIDs() {
+		if err := s.lookByID(ctx, id); err != nil {
+			return err
+		}
+	}
 	for _, k := range s.watch.Changed() {
 		task, err := s.state.TaskByKey(k)
 		switch {
@@ -190,8 +223,10 @@ func (s *taskStream) pass(ctx context.Context, task *fsm.Task) error {
 	if _, ok := s.left[id]; !ok {
 		return nil
 	}
-	switch {
-	case !s.out.MaySee(task):
+	switch visible := s.out.MaySee(task); {
+	case !visible && s.patient:
+		s.hidden[id] = true
+	case !visible:
 		delete(s.left, id)
 		return s.out.NotFound(id)
 	case task.Status.Final():
@@ -233,11 +268,7 @@ func (l *leader) localWaitAny(ctx context.Context, ids []string) (finished []*fs
 	watch := l.link.state.WatchFinished()
 	defer watch.Close()
 	for _, id := range ids {
-		if k, ok, err := l.link.state.KeyOf(id); err != nil {
-			return nil, err
-		} else if ok {
-			watch.Add(k)
-		}
+		watch.AddID(id)
 	}
 	for {
 		size := 0

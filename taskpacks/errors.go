@@ -20,6 +20,10 @@ var ErrNotEligible = errors.New("the pack cannot run on this machine")
 // ErrClosed is the error of calls to a pack that was closed, even while they run.
 var ErrClosed = errors.New("this code no longer runs on this node: the node is stopping, or the pack was replaced")
 
+// ErrHeldUp means that another call in the same process kept this one from running. If an error wraps both
+// ErrHeldUp and an Error with Again, the task runs again even if the attempt has reached its timeout.
+var ErrHeldUp = errors.New("another call in the same process held this one up")
+
 // maxPanicText limits each text of a PanicError, in bytes. Every node stores them with the task.
 const maxPanicText = 8 << 10
 
@@ -96,6 +100,10 @@ type Error struct {
 
 	// Again, if set, means that the task has not failed, but is to run again.
 	Again *Again
+
+	// Aborted means that the task's own code has not seen this failure, for example because its module could
+	// not be imported. Spec.OnAbort then runs, as it always does if Reason is not ReasonError.
+	Aborted bool
 }
 
 // Error returns the message.

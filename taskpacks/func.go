@@ -80,6 +80,8 @@ type Call struct {
 	// Reservation is the same for the calls that share them, and differs for all others on the node.
 	// It is 0 if Concurrency is.
 	Reservation uint64
+	// Repeatable means that the task's retry policy lets its code run again after a lost worker.
+	Repeatable bool
 
 	CPU    float64  // how many CPUs the attempt may use; 0 outside a node
 	Memory int64    // how much memory it asked for, in bytes; 0 means no limit of its own

@@ -1,10 +1,11 @@
 package executor
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -12,14 +13,9 @@ import (
 	"pytasks/taskpacks/rawjson"
 )
 
-const (
-	// stopTimeout is how long code may take to return after its timeout. Processes are killed after
-	// 4 s, so only code that cannot be stopped takes longer, such as Go code that ignores its
-	// context.
-	stopTimeout = 30 * time.Second
-	// maxProgressText limits the text of a progress report, in bytes.
-	maxProgressText = 256
-)
+// stopTimeout is how long code may take to return after its timeout. Processes are killed after 4 s, so
+// only code that cannot be stopped takes longer, such as Go code that ignores its context.
+const stopTimeout = 30 * time.Second
 
 // errTimeout is the cause with which the context of an attempt ends after its timeout, or at the deadline of
 // its task.
@@ -38,11 +34,13 @@ type attempt struct {
 	started     time.Time        // set before the code starts
 	timeout     time.Duration    // set before the code starts
 	toDeadline  bool             // timeout ends at the deadline of the task; set before the code starts
+	heldUp      bool             // the code returned taskpacks.ErrHeldUp
 
 	// The other fields are guarded by the executor's mu.
 
 	state    attemptState
-	share    share              // the resources that it holds
+	held     *reservation       // the resources that it holds; nil before it starts and after its code has returned
+	waits    int                // how many threads of its code wait for other tasks
 	token    string             // with which the code calls the cluster; "" if it has none
 	cancel   context.CancelFunc // stops the code, or the loading of its arguments; nil while waiting
 	stack    *taskpacks.Stack   // reads the stack trace of the code; nil until it starts
@@ -51,6 +49,8 @@ type attempt struct {
 	dropped  bool               // the cluster has taken the task away: report nothing
 	requeue  string             // if set, the code was told to stop: requeue the attempt for this reason
 	progress *fsm.TaskProgress  // the latest, never changed; nil if there is none
+
+	progressData json.RawMessage // belongs to progress, and may still contain secrets
 }
 
 type attemptState int
@@ -74,6 +74,9 @@ func (e *Executor) beginRunning(a *attempt) context.Context {
 		if left := d.TimerMs - e.cfg.Now(); left <= a.timeout.Milliseconds() {
 			a.timeout, a.toDeadline = time.Duration(max(0, left))*time.Millisecond, true
 		}
+	}
+	if end := a.started.Add(a.timeout); end.After(a.held.lastEnd) {
+		a.held.lastEnd = end
 	}
 	var ctx context.Context
 	ctx, a.cancel = context.WithTimeoutCause(e.base, a.timeout, errTimeout)
@@ -103,11 +106,17 @@ func (e *Executor) run(ctx context.Context, a *attempt) {
 	case !e.wantsOutcome(a):
 	case outcome == nil:
 		e.requeueAttempt(a, fsm.ReasonNotStarted)
-	case a.requeue != "" && outcome.Error != nil && outcome.Reason != fsm.ReasonTimeout && outcome.Reason != fsm.ReasonDeadline:
+	case a.requeue != "" && a.wasInterrupted(outcome):
 		e.requeueAttempt(a, a.requeue)
 	default:
 		e.reportOutcome(a, outcome)
 	}
+}
+
+// wasInterrupted reports whether the outcome of an attempt that was told to stop may be due to that.
+func (a *attempt) wasInterrupted(f *fsm.Finish) bool {
+	return f.Error != nil && f.Reason != fsm.ReasonTimeout && f.Reason != fsm.ReasonDeadline &&
+		(f.Again == nil || a.heldUp)
 }
 
 // prepare returns the code of an attempt, and its secrets as "KEY=value". One of them is the token
@@ -136,11 +145,13 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		return nil
 	}
 	if err != nil {
-		return failure(err, nil)
+		return a.abort(failure(err, nil))
 	}
 	args, err := a.argsFor(code)
 	if err != nil {
-		return &fsm.Finish{Reason: fsm.ReasonInput, Permanent: true, Error: &fsm.Failure{Type: "InputError", Message: err.Error()}}
+		return a.abort(&fsm.Finish{
+			Reason: fsm.ReasonInput, Permanent: true, Error: &fsm.Failure{Type: "InputError", Message: err.Error()},
+		})
 	}
 	env := secrets
 	if !code.Offline {
@@ -150,6 +161,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	stack := new(taskpacks.Stack)
 	e.mu.Lock()
 	a.stack, a.mask = stack, mask
+	held := a.held
 	e.mu.Unlock()
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
@@ -161,26 +173,53 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
-		CPU:      float64(a.share.needs.CPU) / 1000, Memory: a.share.needs.Memory, GPUs: a.share.gpus,
-		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text)) },
-		Items:    a.items, Stack: stack, Files: files,
+		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
+		Repeatable: a.task.Retry.Allows(fsm.ReasonWorkerLost), Concurrency: held.group.Size, Reservation: held.number,
+		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
+		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text), nil) },
+		ProgressData: func(fraction float64, text string, data json.RawMessage) {
+			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))
+		},
+		Items: a.items, Stack: stack, Files: files,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 	}), args)
 	log.end()
-	var returned []*fsm.File
-	if err == nil {
-		returned, err = files.inResult(result)
+	if again := a.againOf(ctx, err); again != nil {
+		a.heldUp = errors.Is(err, taskpacks.ErrHeldUp)
+		return e.runAgain(a, code, again, failure(err, mask))
 	}
-	switch {
-	case err != nil && errors.Is(context.Cause(ctx), errTimeout):
-		f := a.timedOut()
-		if code, ok := errors.AsType[*taskpacks.Error](err); ok && code.Type == "ExitStatus" {
-			f.Error.Exception = mask.hideInJSON(code.Exception) // what a command wrote until then
+	if err != nil {
+		f := a.failed(ctx, err, files)
+		if code, ok := errors.AsType[*taskpacks.Error](err); ok && code.Aborted {
+			return a.abort(f)
 		}
-		return a.decideRetry(withFiles(f, files), err)
-	case err != nil:
-		return a.decideRetry(withFiles(failure(err, mask), files), err)
-	case int64(len(result)) > e.cfg.MaxResult:
+		return f
+	}
+	return a.abort(e.succeeded(ctx, a, code, result, files))
+}
+
+// failed returns the outcome of an attempt that ended with an error.
+func (a *attempt) failed(ctx context.Context, err error, files *attemptFiles) *fsm.Finish {
+	if !errors.Is(context.Cause(ctx), errTimeout) {
+		return a.decideRetry(withFiles(failure(err, a.mask), files), err)
+	}
+	f := a.timedOut()
+	if code, ok := errors.AsType[*taskpacks.Error](err); ok && code.Type == "ExitStatus" {
+		f.Error.Exception = a.mask.hideInJSON(code.Exception) // what a command wrote until then
+	}
+	return a.decideRetry(withFiles(f, files), err)
+}
+
+// succeeded returns the outcome of an attempt whose code returned a result. It is a failure if the node
+// cannot keep the result.
+func (e *Executor) succeeded(
+	ctx context.Context, a *attempt, code *taskpacks.Func, result []byte, files *attemptFiles,
+) *fsm.Finish {
+	returned, err := files.inResult(result)
+	if err != nil {
+		return a.failed(ctx, err, files)
+	}
+	if int64(len(result)) > e.cfg.MaxResult {
 		return failure(taskpacks.Permanent(fmt.Errorf("the result is larger than %d bytes (--max-result); "+
 			"return less, or store the data elsewhere and return its location", e.cfg.MaxResult)), nil)
 	}
@@ -211,38 +250,6 @@ func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
 		return a.args, nil
 	}
 	return rawjson.Plain(a.args), taskpacks.CheckPlain(a.task.Type, a.args)
-}
-
-// setProgress stores the progress that the code of an attempt has reported.
-func (e *Executor) setProgress(a *attempt, fraction float64, text string) {
-	if len(text) > maxProgressText {
-		text = strings.ToValidUTF8(text[:maxProgressText], "") // without half a character at the end
-	}
-	p := &fsm.TaskProgress{Key: a.task.Key, Attempt: a.task.Attempt, Fraction: fraction, Text: text}
-	e.mu.Lock()
-	a.progress = p
-	e.mu.Unlock()
-	select {
-	case e.progressChanged <- struct{}{}:
-	default:
-	}
-}
-
-// ProgressChanged returns a channel that receives a value after a task has reported progress.
-func (e *Executor) ProgressChanged() <-chan struct{} { return e.progressChanged }
-
-// Progress returns the latest progress of all running tasks that have reported any. The leader
-// receives it with heartbeats; it is never written to the log.
-func (e *Executor) Progress() []*fsm.TaskProgress {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	var out []*fsm.TaskProgress
-	for _, a := range e.attempts {
-		if a.progress != nil && a.state == attemptRunning {
-			out = append(out, a.progress)
-		}
-	}
-	return out
 }
 
 // Stack returns the current stack trace of an attempt as text. The error is fsm.ErrStale if the

@@ -27,7 +27,7 @@ const (
 	stuckAfter = 250 * time.Millisecond
 )
 
-// Config configures an Executor. All fields are required, except Fault.
+// Config configures an Executor. All fields are required, except Level and Fault.
 type Config struct {
 	Node      string        // name of this node
 	URL       string        // of this node's API, for tasks that call it
@@ -46,6 +46,7 @@ type Config struct {
 	Reporter Reporter
 	Applied  func() uint64 // returns the last log index that this node's state has applied
 	Now      func() int64  // returns the cluster's time, see fsm.State.Now
+	Level    func() uint32 // returns the cluster level; nil means the highest
 	Logger   *slog.Logger
 	Fault    fsm.Fault // injects faults in tests
 }

@@ -23,116 +23,168 @@ const (
 // room tracks the free resources of a node, and the attempts that wait for other tasks. The executor's mu
 // guards it.
 type room struct {
-	free     fsm.Amounts
-	gpus     []string   // names of the free GPUs
-	running  int        // attempts that have a share, except those that wait for other tasks
-	waits    int        // attempts that wait for other tasks
-	maxWaits int        // limit for waits
-	resuming []*attempt // attempts that need their CPUs back, in order
+	free     fsm.Amounts    // CPU is below 0 while a group has taken back CPUs that others still use
+	gpus     []string       // names of the free GPUs
+	running  int            // attempts that have a reservation, except those that wait for other tasks
+	waits    int            // attempts that wait for other tasks
+	lent     int            // reservations whose attempts all wait for other tasks
+	maxLent  int            // limit for lent
+	resuming []*reservation // those that need their CPUs back, in order
+
+	groups  map[groupKey][]*reservation // those that attempts may share
+	numbers []bool                      // which values of reservation.number are in use, from 1
+	changed bool                        // the leader does not know the latest Lending or Groups yet
 }
 
-// share has the resources that an attempt holds on its node.
-type share struct {
-	needs   fsm.Amounts   // zero once the attempt has ended
-	gpus    []string      // names of its GPUs
-	waits   int           // how many threads of its code wait for other tasks; if any does, its CPUs are lent
-	resumed chan struct{} // closed when the attempt gets its CPUs back; nil unless it is in room.resuming
+// reservation has the resources that one attempt holds on its node, or several attempts of a group.
+type reservation struct {
+	group  groupKey // has the amounts, even if the attempt belongs to no group
+	gpus   []string // names of its GPUs
+	number uint64   // see taskpacks.Call.Reservation
+
+	attempts int           // that hold it
+	waits    int           // those of them that wait for other tasks
+	lent     bool          // all of them wait, so others may use its CPUs
+	resumed  chan struct{} // closed when it gets its CPUs back; nil unless it is in room.resuming
+	lastEnd  time.Time     // when the last of their timeouts ends
 }
 
 func newRoom(capacity fsm.Amounts, gpus []string) room {
 	return room{
-		free: capacity, gpus: slices.Clone(gpus),
-		maxWaits: int(max(minWaits, minWaitsPerCPU*capacity.CPU/1000, min(capacity.Memory, fsm.MaxMemory)/memoryPerWait)),
+		free: capacity, gpus: slices.Clone(gpus), groups: map[groupKey][]*reservation{},
+		maxLent: int(max(minWaits, minWaitsPerCPU*capacity.CPU/1000, min(capacity.Memory, fsm.MaxMemory)/memoryPerWait)),
 	}
 }
 
 // take gives an attempt what it needs. It returns false if there is too little, or if other attempts
 // need their CPUs back.
 func (r *room) take(a *attempt) bool {
-	needs := a.task.Resources.Needs()
-	if len(r.resuming) > 0 || !needs.FitsIn(r.free) {
+	if len(r.resuming) > 0 {
 		return false
 	}
-	r.free = r.free.Minus(needs)
+	group := groupOf(a.task)
+	s := r.joinable(group)
+	if s == nil {
+		if !group.needs.FitsIn(r.free) {
+			return false
+		}
+		s = &reservation{group: group, gpus: slices.Clone(r.gpus[:group.needs.GPUs])}
+		r.free = r.free.Minus(group.needs)
+		r.gpus = slices.Delete(r.gpus, 0, int(group.needs.GPUs))
+		if s.isShared() {
+			r.addToGroup(s)
+		}
+	}
+	a.held = s
+	s.attempts++
 	r.running++
-	a.share = share{needs: needs, gpus: slices.Clone(r.gpus[:needs.GPUs])}
-	r.gpus = slices.Delete(r.gpus, 0, int(needs.GPUs))
+	r.updateLending(s)
 	return true
 }
 
-// giveBack frees the share of an attempt that has ended.
+// giveBack ends an attempt's part in its reservation. The last attempt frees it.
 func (r *room) giveBack(a *attempt) {
-	back := a.share.needs
-	switch {
-	case a.share.waits > 0:
-		r.waits--
+	s := a.held
+	if a.waits > 0 {
+		r.countWaiting(s, -1)
+	}
+	a.held, a.waits = nil, 0
+	s.attempts--
+	r.running--
+	if r.updateLending(s); s.attempts > 0 {
+		return
+	}
+	back := s.group.needs
+	if s.resumed != nil {
+		r.stopResuming(s)
 		back.CPU = 0
-	case a.share.resumed != nil:
-		r.stopResuming(a)
-		r.running--
-		back.CPU = 0
-	default:
-		r.running--
 	}
 	r.free = r.free.Plus(back)
-	r.gpus = append(r.gpus, a.share.gpus...)
+	r.gpus = append(r.gpus, s.gpus...)
 	slices.Sort(r.gpus) // an idle process can be reused only with the same GPUs
-	a.share = share{}
+	if s.isShared() {
+		r.removeFromGroup(s)
+	}
 }
 
-// lend frees the CPUs of an attempt while a thread of its code waits for other tasks. It returns false if
-// too many attempts wait already.
+// lend records that a thread of an attempt's code waits for other tasks. It returns false if too many
+// processes wait already.
 func (r *room) lend(a *attempt) (ok bool) {
+	s := a.held
 	switch {
-	case a.share.waits > 0:
-	case a.share.needs.CPU == 0: // the attempt has ended, but a part of its code still runs
+	case s == nil: // the attempt has ended, but a part of its code still runs
 		return true
-	case r.waits >= r.maxWaits:
+	case a.waits > 0:
+	case s.waits+1 == s.attempts && r.lent >= r.maxLent:
 		return false
-	case a.share.resumed != nil:
-		r.stopResuming(a)
 	default:
-		r.free.CPU += a.share.needs.CPU
+		r.countWaiting(s, 1)
+		r.updateLending(s)
 	}
-	if a.share.waits == 0 {
-		r.running--
-		r.waits++
-	}
-	a.share.waits++
+	a.waits++
 	return true
 }
 
-// resume undoes one call of lend. The channel is closed once the attempt has its CPUs back, or at once if
-// other threads of its code still wait.
+// resume undoes one call of lend. The channel is closed once the attempt has its CPUs back. It is nil if the
+// attempt may continue at once.
 func (r *room) resume(a *attempt) <-chan struct{} {
-	resumed := make(chan struct{})
-	if a.share.waits > 0 {
-		a.share.waits--
+	if a.waits == 0 { // the attempt has ended
+		return nil
 	}
-	if a.share.waits > 0 || a.share.needs.CPU == 0 {
-		close(resumed)
-		return resumed
+	if a.waits--; a.waits > 0 {
+		return nil
 	}
-	r.waits--
-	r.running++
-	a.share.resumed = resumed
-	r.resuming = append(r.resuming, a)
-	return resumed
+	r.countWaiting(a.held, -1)
+	r.updateLending(a.held)
+	return a.held.resumed
+}
+
+// countWaiting counts an attempt that starts (by is 1) or stops (-1) waiting for other tasks.
+func (r *room) countWaiting(s *reservation, by int) {
+	s.waits += by
+	r.waits += by
+	r.running -= by
+}
+
+// updateLending frees the CPUs of a reservation while all its attempts wait for other tasks, and takes them
+// back afterwards. A group does not wait for them: its calls mostly wait anyway, and their timeouts would
+// all end behind one long task.
+func (r *room) updateLending(s *reservation) {
+	lent := s.attempts > 0 && s.waits == s.attempts
+	if lent == s.lent {
+		return
+	}
+	s.lent, r.changed = lent, true
+	switch {
+	case lent && s.resumed != nil:
+		r.lent++
+		r.stopResuming(s)
+	case lent:
+		r.lent++
+		r.free.CPU += s.group.needs.CPU
+	case s.isShared():
+		r.lent--
+		r.free.CPU -= s.group.needs.CPU
+	default:
+		r.lent--
+		s.resumed = make(chan struct{})
+		r.resuming = append(r.resuming, s)
+	}
 }
 
 // resumeAttempts gives attempts their CPUs back, in order, while enough are free.
 func (r *room) resumeAttempts() {
-	for len(r.resuming) > 0 && r.resuming[0].share.needs.CPU <= r.free.CPU {
-		a := r.resuming[0]
-		r.free.CPU -= a.share.needs.CPU
-		r.stopResuming(a)
+	for len(r.resuming) > 0 && r.resuming[0].group.needs.CPU <= r.free.CPU {
+		s := r.resuming[0]
+		r.free.CPU -= s.group.needs.CPU
+		r.stopResuming(s)
 	}
 }
 
-func (r *room) stopResuming(a *attempt) {
-	close(a.share.resumed)
-	a.share.resumed = nil
-	i := slices.Index(r.resuming, a)
+func (r *room) stopResuming(s *reservation) {
+	close(s.resumed)
+	s.resumed = nil
+	i := slices.Index(r.resuming, s)
 	r.resuming = slices.Delete(r.resuming, i, i+1)
 }
 
@@ -146,12 +198,15 @@ func (e *Executor) wait(ctx context.Context, a *attempt) (resume func(), err err
 			"%d tasks on node %s wait for other tasks, and it has no memory for more: "+
 				"call fewer tasks from tasks, or start more nodes", e.room.waits, e.cfg.Node)}
 	}
-	e.notifyLending()
+	e.startAttempts()
 	return sync.OnceFunc(func() {
 		e.mu.Lock()
 		resumed := e.room.resume(a)
-		e.notifyLending()
+		e.startAttempts()
 		e.mu.Unlock()
+		if resumed == nil {
+			return
+		}
 		select {
 		case <-resumed:
 		case <-ctx.Done():
@@ -173,25 +228,23 @@ func (e *Executor) LendCPUs(ctx context.Context, t *fsm.Task) (resume func()) {
 	return func() {}
 }
 
-// notifyLending starts the attempts that have room now, and signals LendingChanged. mu is held.
-func (e *Executor) notifyLending() {
-	e.startAttempts()
-	select {
-	case e.lendingChanged <- struct{}{}:
-	default:
-	}
-}
-
 // Lending returns the resources of the attempts that wait for other tasks, and the types of their tasks. The
-// leader assigns more tasks to the CPUs. The attempts keep their memory and GPUs.
+// leader assigns more tasks to the CPUs. The attempts keep their memory and GPUs. Attempts that share their
+// resources count once, and only while all of them wait.
 func (e *Executor) Lending() (has fsm.Amounts, types []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if e.room.lent == 0 {
+		return has, nil
+	}
+	counted := make(map[*reservation]bool, e.room.lent)
 	for _, a := range e.attempts {
-		if a.share.waits == 0 {
+		if a.held == nil || !a.held.lent {
 			continue
 		}
-		has = has.Plus(a.share.needs)
+		if !counted[a.held] {
+			has, counted[a.held] = has.Plus(a.held.group.needs), true
+		}
 		if !slices.Contains(types, a.task.Type) {
 			types = append(types, a.task.Type)
 		}
@@ -199,7 +252,7 @@ func (e *Executor) Lending() (has fsm.Amounts, types []string) {
 	return has, types
 }
 
-// LendingChanged returns a channel that receives a value after the result of Lending has changed.
+// LendingChanged returns a channel that receives a value after the result of Lending or Groups has changed.
 func (e *Executor) LendingChanged() <-chan struct{} { return e.lendingChanged }
 
 // Usage returns how many attempts run, how many wait until there is room for them, and how many have
@@ -211,7 +264,7 @@ func (e *Executor) Usage() (running, queued, waiting int) {
 }
 
 // startAttempts starts the attempts for which there is room. Those that continue after they waited for
-// other tasks come first. mu is held.
+// other tasks come first. It also signals LendingChanged. mu is held.
 func (e *Executor) startAttempts() {
 	if !e.running || e.closed {
 		return
@@ -225,6 +278,13 @@ func (e *Executor) startAttempts() {
 		} else {
 			ctx := e.beginRunning(a)
 			e.wg.Go(func() { e.run(ctx, a) })
+		}
+	}
+	if e.room.changed {
+		e.room.changed = false
+		select {
+		case e.lendingChanged <- struct{}{}:
+		default:
 		}
 	}
 }

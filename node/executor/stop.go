@@ -25,12 +25,13 @@ func (e *Executor) requeueStuck() {
 
 // failOverdue fails the attempts whose code does not stop after its timeout. Their tasks are not
 // retried, because the next attempt would run at the same time as this one. The attempts keep their
-// CPUs, memory and GPUs until the code returns.
+// CPUs, memory and GPUs until the code returns. An attempt that shares a process is not overdue before its
+// neighbours are, because the process is killed only after them.
 func (e *Executor) failOverdue() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, a := range e.attempts {
-		if e.wantsOutcome(a) && !a.returned && time.Since(a.started) > a.timeout+stopTimeout {
+		if e.wantsOutcome(a) && !a.returned && time.Since(a.held.lastEnd) > stopTimeout {
 			f := a.timedOut()
 			f.Permanent = true
 			f.Error.Message += fmt.Sprintf(", and its code does not stop; the task will not be retried, "+

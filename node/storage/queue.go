@@ -162,12 +162,15 @@ func (q *Queue) storeArgs(ctx context.Context, tasks []*fsm.NewTask) error {
 	return err
 }
 
-// Finish reports the outcome of an attempt. It copies a large result and the files to a majority of
+// Finish reports the outcome of an attempt. It copies large values and the files to a majority of
 // the voters first, and tries until that succeeds or ctx ends.
 func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 	var blobs []*fsm.Blob
 	if f.ResultBlob != nil {
 		blobs = append(blobs, f.ResultBlob)
+	}
+	if args := f.Again.GetArgsBlob(); args != nil {
+		blobs = append(blobs, args)
 	}
 	for _, file := range f.Files {
 		blobs = append(blobs, file.Blob)
