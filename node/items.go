@@ -22,7 +22,7 @@ func (t *taskAPI) Items(
 	r := &itemReader{
 		follow: follow, out: out, part: t.runningPart(methodItems),
 		task: func(ctx context.Context) (*fsm.Task, error) {
-			task, err := t.Task(ctx, id, httpapi.Default)
+			task, err := t.record(ctx, id, httpapi.Default)
 			if err == nil && task.Parts != nil && task.Status.Final() { // this node may not have the last parts yet
 				return t.state.WaitFinished(ctx, id)
 			}

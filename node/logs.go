@@ -56,7 +56,7 @@ func (t *taskAPI) LogAfter(
 func (t *taskAPI) newLogReader(id string, follow bool, out func([]byte) error) *logReader {
 	read := func(ctx context.Context) (*fsm.Task, error) {
 		if follow {
-			return t.Task(ctx, id, httpapi.Default)
+			return t.record(ctx, id, httpapi.Default)
 		}
 		// There is no second look, and the caller may know from another node that the task has finished. With an
 		// old record, the log would lack its end.

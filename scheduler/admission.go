@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"slices"
 
 	"pytasks/fsm"
 )
@@ -79,6 +80,12 @@ func (t *term) checkLimits(a admission, e *entry) *fsm.Outcome {
 				". Wait until some of them have ended, or cancel them, before you start another one."}
 		}
 	}
+	if slices.ContainsFunc(a.Tasks, func(n *fsm.NewTask) bool { return len(n.After) > 0 }) && !a.actor.FromTask() {
+		if reason, _ := t.pinnedTooMuch(a.actor.GetUser()); reason != "" {
+			return &fsm.Outcome{Code: fsm.Code_QUEUE_FULL, Message: "Your waiting tasks and " + reason +
+				". Wait until some of them have ended, or cancel them, before you use after again."}
+		}
+	}
 	if n := t.workers.shortOfDisk(); n != nil {
 		return &fsm.Outcome{Code: fsm.Code_DISK_FULL, Node: n.Number}
 	}
@@ -123,7 +130,7 @@ func (b budget) check(a admission, n int64) *fsm.Outcome {
 func (t *term) checkQueue(a admission, e *entry) *fsm.Outcome {
 	owner, n, size := a.actor.GetUser(), int64(len(a.Tasks)), int64(0)
 	for _, n := range a.Tasks {
-		size += int64(len(n.Args)) + n.ArgsBlob.GetSize()
+		size += int64(len(n.Args)) + int64(n.ExtraBytes()) + n.ArgsBlob.GetSize()
 	}
 	p := t.portions.Queued(owner)
 	tasks := budget{

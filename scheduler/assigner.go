@@ -27,8 +27,14 @@ type Worker struct {
 	// See reserve.go.
 	ReservedFor *fsm.QueueKey
 	// Lasting is the part of Used for tasks that may run for longer than maxBrief. It is only set
-	// together with ReservedFor.
+	// together with ReservedFor, or if the worker has groups.
 	Lasting fsm.Amounts
+
+	load     fsm.Load              // its tasks, including those of entries in flight
+	groups   map[groupKey]groupUse // see groups.go
+	held     map[groupKey]int      // processes of groups according to its last heartbeat, if they have several
+	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see yield.go
+	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
@@ -41,6 +47,14 @@ func (w *Worker) total() fsm.Amounts { return w.Capacity.Plus(fsm.Amounts{CPU: w
 // node, so that its CPUs are not idle for a round trip. They never wait behind long tasks, nor for
 // memory or GPUs: some calls take longer than usual.
 func (w *Worker) hasRoom(queue fsm.QueueKey, p pace) bool {
+	if queue.Group.Size > 0 {
+		return w.hasRoomForCall(queue, p)
+	}
+	return w.hasRoomForProcess(queue, p)
+}
+
+// hasRoomForProcess is hasRoom for a task that needs resources of its own.
+func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
 	free := w.total().Minus(w.Used)
 	if w.ReservedFor != nil && *w.ReservedFor != queue {
 		return w.hasRoomBeside(queue.Needs, free, p)
@@ -109,7 +123,7 @@ func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
 			avoided = w
 			continue
 		}
-		score := w.score(queue.Needs)
+		score := w.scoreFor(queue)
 		if best == nil || score < lowest || score == lowest && w.lastPicked < best.lastPicked {
 			best, lowest = w, score
 		}
@@ -153,13 +167,22 @@ func (t *term) newAssigner() *assigner {
 		load[node] = tasks
 	}
 	for _, w := range t.workers.list() {
-		w.Used = load[w.Number].Used()
-		w.Slow = t.durations.usedByLong(load[w.Number], maxShortTask)
-		if queue, ok := t.reservations.of(w.Number); ok && a.pending[queue] > 0 {
-			w.ReservedFor, w.Lasting = &queue, t.durations.usedByLong(load[w.Number], maxBrief)
+		w.load, w.Used = load[w.Number], load[w.Number].Used()
+		w.countGroups(w.load, a.paceOf)
+		w.Slow = t.durations.usedByLong(w.load, maxShortTask)
+		reserved, yields := t.reservations.of(w.Number)
+		if a.pending[reserved] > 0 {
+			w.ReservedFor = &reserved
+		}
+		if a.pending[yields] > 0 {
+			w.yieldsTo = &yields
+		}
+		if w.ReservedFor != nil || len(w.groups) > 0 {
+			w.Lasting = t.durations.usedByLong(w.load, maxBrief)
 		}
 		a.workers = append(a.workers, &w)
 	}
+	a.findRivals(t.cfg.State)
 	return a
 }
 
@@ -199,6 +222,27 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32, files
 	if w == nil {
 		return nil
 	}
+	w.add(queue, p)
+	if a.reservations.release(queue, time.Now()) {
+		for _, w := range a.workers {
+			if w.ReservedFor != nil && *w.ReservedFor == queue {
+				w.ReservedFor = nil
+			}
+			if w.yields(queue) {
+				w.yieldsTo = nil
+			}
+		}
+	}
+	a.onPick(w)
+	return w
+}
+
+// add counts one more task from a queue.
+func (w *Worker) add(queue fsm.QueueKey, p pace) {
+	if queue.Group.Size > 0 {
+		w.addCall(groupOf(queue), p)
+		return
+	}
 	w.Used = w.Used.Plus(queue.Needs)
 	if p.ahead == 0 {
 		w.Slow = w.Slow.Plus(queue.Needs)
@@ -206,15 +250,6 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32, files
 	if !p.brief {
 		w.Lasting = w.Lasting.Plus(queue.Needs)
 	}
-	if a.reservations.release(queue, time.Now()) {
-		for _, w := range a.workers {
-			if w.ReservedFor != nil && *w.ReservedFor == queue {
-				w.ReservedFor = nil
-			}
-		}
-	}
-	a.onPick(w)
-	return w
 }
 
 // hasRoom reports whether some node has room for a task that waits in a queue.

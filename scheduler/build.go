@@ -51,6 +51,7 @@ type assignment struct {
 	nodeID string
 	fsm.Assignment
 	needs fsm.Amounts
+	group fsm.Group
 }
 
 // assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
@@ -63,7 +64,7 @@ func (e *entry) assign(
 		return nil
 	}
 	a.NodeBoot = &fsm.NodeBoot{Node: w.Number, Boot: w.Boot}
-	e.assignments = append(e.assignments, assignment{w.ID, a, queue.Needs})
+	e.assignments = append(e.assignments, assignment{w.ID, a, queue.Needs, queue.Group})
 	return a.NodeBoot
 }
 
@@ -213,7 +214,23 @@ func (e *entry) hasSubmit(c *fsm.Command) bool {
 
 // queueOf returns the queue in which a new task waits.
 func (t *term) queueOf(n *fsm.NewTask) fsm.QueueKey {
-	return fsm.QueueKey{Pack: t.packKeys.key(n.Type, n.Release), Where: n.Where, Needs: n.Resources.Needs()}
+	return newQueueKey(t.packKeys.key(n.Type, n.Release), n)
+}
+
+// placeable is a new task or the record of one.
+type placeable interface {
+	GetType() string
+	GetRelease() string
+	GetWhere() string
+	GetResources() *fsm.Resources
+}
+
+// newQueueKey returns the queue of a task whose fsm.PackKey is pack.
+func newQueueKey(pack string, task placeable) fsm.QueueKey {
+	r := task.GetResources()
+	return fsm.QueueKey{
+		Pack: pack, Where: task.GetWhere(), Needs: r.Needs(), Group: r.GroupFor(task.GetType(), task.GetRelease()),
+	}
 }
 
 // prepareFinish sets the delay before a failed attempt is retried, and records how long the attempt
@@ -228,7 +245,7 @@ func (t *term) prepareFinish(f *fsm.Finish) {
 			t.durations.record(a.Type, time.Duration(f.RunUs)*time.Microsecond)
 		}
 	}
-	if f.Error == nil || f.Permanent {
+	if f.Error == nil || f.Permanent || f.Again != nil {
 		return
 	}
 	if f.RetryAfterMs > 0 {
@@ -269,7 +286,7 @@ func backoff(r *fsm.Retry, n uint32, random float64) int64 {
 // assignNow assigns a new task in the entry that queues it, if the task is ready, a node has room,
 // and no other task waits in the queue.
 func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
-	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock
+	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock && len(n.After) == 0
 	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
 		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, n.Files)
 	}
@@ -309,9 +326,11 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			continue
 		}
 		t.assigned++
-		e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: &fsm.Assign{
-			Key: task.Key, Attempt: next.Attempt, NodeBoot: boot,
-		}}}, origin{})
+		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot}
+		if task.Latest { // a Tick may move it to a release that the node does not have
+			assign.Pack = r.Queue.Pack
+		}
+		e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: assign}}, origin{})
 		e.pending = append(e.pending, r)
 		if r.Limited {
 			for _, u := range t.cfg.State.LimitsOf(r.Key) {
@@ -357,5 +376,6 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
 		TimeoutMs: t.TimeoutMs, Resources: t.Resources, Attempt: t.Attempt, NodeBoot: t.NodeBoot, Priority: t.Priority,
 		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
+		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort,
 	}
 }

@@ -40,19 +40,40 @@ func (t *term) breakDeadlock(ctx context.Context) {
 		return
 	}
 	t.log.Warn("all tasks wait for others, which cannot start: one of them fails", "task", victim.ID())
-	finish := &fsm.Finish{
-		Key: victim.Key, Attempt: victim.Attempt, Reason: fsm.ReasonMemory, Permanent: true,
-		Error: &fsm.Failure{
-			Type: "Deadlock",
-			Message: "all running tasks waited for other tasks, and kept the memory or the GPUs that those need: " +
-				"ask for less in tasks that call others",
-		},
+	var cmds []*fsm.Command
+	for _, task := range t.withNeighbours(victim) {
+		cmds = append(cmds, &fsm.Command{Kind: &fsm.Command_Finish{Finish: &fsm.Finish{
+			Key: task.Key, Attempt: task.Attempt, Reason: fsm.ReasonMemory, Permanent: true,
+			Error: &fsm.Failure{
+				Type: "Deadlock",
+				Message: "all running tasks waited for other tasks, and kept the memory or the GPUs that those need: " +
+					"ask for less in tasks that call others",
+			},
+		}}})
 	}
 	t.wg.Go(func() {
-		if _, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_Finish{Finish: finish}}}); err != nil {
+		if _, err := t.do(ctx, cmds); err != nil {
 			t.log.Debug("could not end a deadlock yet", "err", err)
 		}
 	})
+}
+
+// withNeighbours returns a running task and all calls of its group on its node. The leader does not know which
+// of them share its process, and that is free only after the last one.
+func (t *term) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
+	groupFor := func(task *fsm.Task) groupKey {
+		return groupKey{task.Resources.GroupFor(task.Type, task.Release), task.Resources.Needs()}
+	}
+	group := groupFor(task)
+	if group.Size == 0 {
+		return []*fsm.Task{task}
+	}
+	for _, a := range t.cfg.State.Assigned(task.NodeBoot.GetNode()) {
+		if other, err := t.cfg.State.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
+			tasks = append(tasks, other)
+		}
+	}
+	return tasks
 }
 
 // findDeadlock reports whether all running tasks wait for others, and all pending tasks need

@@ -67,13 +67,14 @@ func (t *taskDurations) pace(taskType string) pace {
 }
 
 // usedByLong returns what those of a node's tasks need that may run for longer than limit.
-func (t *taskDurations) usedByLong(load fsm.Load, limit time.Duration) (used fsm.Amounts) {
+func (t *taskDurations) usedByLong(load fsm.Load, limit time.Duration) fsm.Amounts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	long := fsm.Load{}
 	for work, count := range load {
 		if mean, known := t.mean[work.Type]; !known || mean > limit.Seconds() {
-			used = used.Plus(work.Needs.Times(count))
+			long[work] = count
 		}
 	}
-	return used
+	return long.Used()
 }

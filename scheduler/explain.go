@@ -42,30 +42,11 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 		if task.WaitsForSteps() {
 			return &fsm.Explanation{Reason: t.workflows.WhyWaits(task)}
 		}
-		left := time.Duration(max(0, task.DueMs+task.ClockOffsetMs-t.clock.now())) * time.Millisecond
-		reason := "starts in " + formatDuration(left)
-		if task.Status == fsm.Status_RETRY {
-			reason = fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempt, formatDuration(left))
-		}
-		return &fsm.Explanation{Reason: reason}
+		return t.explainDelayed(task)
 	case fsm.Status_PENDING:
 		return t.explainPending(task)
 	}
 	return nil
-}
-
-// explainEqual explains a task that waits for the result of an equal one.
-func (t *term) explainEqual(task *fsm.Task) *fsm.Explanation {
-	var equal *fsm.Task
-	if state, ok := t.cfg.State.(*fsm.State); ok { // State is released, so it cannot get more methods
-		equal, _ = state.EqualTask(task) // without it, the explanation is only less exact
-	}
-	if equal == nil || equal.Status == fsm.Status_STARTED {
-		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
-	}
-	e := t.explainWait(equal)
-	e.Reason = "gets the result of the equal task " + equal.ID() + ", which waits: " + e.Reason
-	return e
 }
 
 // candidate is a node that might run a task, with what an explanation needs to know about it.
@@ -76,9 +57,7 @@ type candidate struct {
 }
 
 func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
-	queue := fsm.QueueKey{
-		Pack: fsm.PackKey(task.Type, task.Release), Where: task.Where, Needs: task.Resources.Needs(),
-	}
+	queue := newQueueKey(fsm.PackKey(task.Type, task.Release), task)
 	assigner, load := t.newAssigner(), t.cfg.State.Load()
 	var nodes []candidate
 	for _, n := range t.cfg.State.Nodes() {
@@ -190,9 +169,7 @@ func explainBusy(able []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation 
 		}
 		for work, count := range n.load {
 			running += count
-			after := *n.worker
-			after.Used = after.Used.Minus(work.Needs)
-			if after.hasRoom(queue, pace{}) {
+			if n.worker.hasRoomAfter(work, queue) {
 				enough += count
 			}
 		}
@@ -209,6 +186,9 @@ func explainBusy(able []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation 
 			return &fsm.Explanation{Reason: fmt.Sprintf(
 				"starts on node %s, which is reserved for it, when enough of the %s there have ended",
 				n.Name, countTasks(n.load))}
+		}
+		if n.worker.yields(queue) {
+			return &fsm.Explanation{Reason: "starts on node " + n.Name + " when the calls that share a process there have ended"}
 		}
 	}
 	switch {
@@ -249,7 +229,7 @@ func (n *candidate) obstacle(queue fsm.QueueKey, p pace) string {
 		return "does not answer"
 	case w.hasRoom(queue, p):
 		return "has room"
-	case queue.Needs.FitsIn(free):
+	case queue.Needs.FitsIn(free) || w.hasSeat(groupOf(queue)):
 		return "is reserved for a task that has waited longer"
 	}
 	return "has " + formatLack(queue.Needs, free) + " free"

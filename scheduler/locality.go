@@ -106,7 +106,7 @@ func (t *term) noteResultFiles(nodes *assigner, f *fsm.Finish) {
 		return
 	}
 	for _, w := range nodes.workers { // the next step starts in the same entry, and may take this one's place
-		if w.Number == task.NodeBoot.GetNode() {
+		if w.Number == task.NodeBoot.GetNode() && task.Resources.GetConcurrency() < 2 {
 			w.Used = w.Used.Minus(task.Resources.Needs())
 		}
 	}

@@ -29,6 +29,7 @@ const (
 type reservations struct {
 	mu     sync.Mutex
 	byNode map[uint32]fsm.QueueKey    // guarded by mu
+	yields map[uint32]fsm.QueueKey    // the queues to which the groups on nodes yield, see yield.go; guarded by mu
 	served map[fsm.QueueKey]time.Time // when a queue with a reservation last got a node; guarded by mu
 }
 
@@ -36,35 +37,40 @@ func newReservations() *reservations {
 	return &reservations{byNode: map[uint32]fsm.QueueKey{}, served: map[fsm.QueueKey]time.Time{}}
 }
 
-// of returns the queue that a node is reserved for.
-func (r *reservations) of(node uint32) (queue fsm.QueueKey, ok bool) {
+// of returns the queue that a node is reserved for, and the one to which its groups yield. Each is zero if
+// there is none.
+func (r *reservations) of(node uint32) (reserved, yields fsm.QueueKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	queue, ok = r.byNode[node]
-	return queue, ok
+	return r.byNode[node], r.yields[node]
 }
 
-// release ends the reservation of a queue, because one of its tasks got a node. It reports whether
-// there was one.
-func (r *reservations) release(queue fsm.QueueKey, now time.Time) bool {
+// release ends the reservation of a queue, and the yielding to it, because one of its tasks got a node. It
+// reports whether there was either.
+func (r *reservations) release(queue fsm.QueueKey, now time.Time) (had bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for node, q := range r.byNode {
 		if q == queue {
 			delete(r.byNode, node)
-			r.served[queue] = now
-			return true
+			r.served[queue], had = now, true
 		}
 	}
-	return false
+	for node, q := range r.yields {
+		if q == queue {
+			delete(r.yields, node)
+			had = true
+		}
+	}
+	return had
 }
 
 // replace sets all reservations. It also forgets when a queue was last served if the queue is empty
 // now.
-func (r *reservations) replace(byNode map[uint32]fsm.QueueKey, pending map[fsm.QueueKey]int) {
+func (r *reservations) replace(byNode, yields map[uint32]fsm.QueueKey, pending map[fsm.QueueKey]int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.byNode = byNode
+	r.byNode, r.yields = byNode, yields
 	for queue := range r.served {
 		if pending[queue] == 0 {
 			delete(r.served, queue)
@@ -92,45 +98,43 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 // reserveNodes renews the reservations.
 func (t *term) reserveNodes() {
 	nodes := t.newAssigner()
-	var starved []fsm.PendingTask
-	highest := uint8(0)
+	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {
-		first, ok := t.cfg.State.FirstPending(queue)
-		if !ok {
-			continue
-		}
-		highest = max(highest, first.Priority)
-		if t.waitedFor(first) >= reserveAfter && nodes.isStarved(first) {
-			starved = append(starved, first)
+		if first, ok := t.cfg.State.FirstPending(queue); ok {
+			waiting = append(waiting, first)
 		}
 	}
-	slices.SortFunc(starved, func(a, b fsm.PendingTask) int {
+	slices.SortFunc(waiting, func(a, b fsm.PendingTask) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Order, b.Order))
 	})
 	reserved := map[uint32]fsm.QueueKey{}
-	for _, task := range starved {
+	for _, task := range waiting {
+		patience := reserveAfter
+		if nodes.isBehindShort(task) {
+			patience = yieldAfter
+		}
+		if !t.hasWaited(task, patience) || !nodes.isStarved(task) {
+			continue
+		}
 		// If tasks of a higher priority wait, a queue gets a node only now and then.
-		if task.Priority < highest && t.reservations.servedWithin(task.Queue, reserveAfter) {
+		if task.Priority < waiting[0].Priority && t.reservations.servedWithin(task.Queue, reserveAfter) {
 			continue
 		}
 		if w := nodes.toReserve(task.Queue, reserved); w != nil {
 			reserved[w.Number] = task.Queue
 		}
 	}
-	t.reservations.replace(reserved, nodes.pending)
+	t.reservations.replace(reserved, t.findYields(nodes, waiting), nodes.pending)
 }
 
-// waitedFor returns how long a pending task has been ready to start.
-func (t *term) waitedFor(p fsm.PendingTask) time.Duration {
+// hasWaited reports whether a pending task has been ready to start for at least d.
+func (t *term) hasWaited(p fsm.PendingTask, d time.Duration) bool {
 	now := t.clock.now() - t.cfg.State.ClockOffset()
-	if now-p.Key.CreatedMs() < reserveAfter.Milliseconds() {
-		return 0 // most tasks: this saves a read
+	if now-p.Key.CreatedMs() < d.Milliseconds() {
+		return false // most tasks: this saves a read
 	}
 	task, err := t.cfg.State.TaskByKey(p.Key)
-	if err != nil || task == nil {
-		return 0
-	}
-	return waited(max(task.CreatedMs, task.DueMs), now)
+	return err == nil && task != nil && waited(max(task.CreatedMs, task.DueMs), now) >= d
 }
 
 // isStarved reports whether a task has no room now and may not get any soon. For a short task, that

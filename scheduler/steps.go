@@ -126,9 +126,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 	if err != nil || step == nil || nodes.isLimited(step.Type, step.Limit) || step.Cache != nil || c.Cache != nil {
 		return
 	}
-	queue := fsm.QueueKey{
-		Pack: t.packKeys.key(step.Type, step.Release), Where: step.Where, Needs: step.Resources.Needs(),
-	}
+	queue := newQueueKey(t.packKeys.key(step.Type, step.Release), step)
 	if c.FirstKey == nil {
 		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type, t.filesOf(step))
 		return

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -20,14 +21,15 @@ type workers struct {
 	cfg *Config
 
 	mu            sync.Mutex
-	lastHeartbeat map[uint32]time.Time    // last heartbeat, or when the lease began; guarded by mu
-	heardBoot     map[uint32]uint64       // boot that sent the last heartbeat in this term; guarded by mu
-	nodes         []*fsm.Node             // guarded by mu
-	parsed        map[uint32]parsedRecord // guarded by mu
-	lastPicked    map[uint32]uint64       // value of picks when the node was last picked; guarded by mu
-	picks         uint64                  // number of picks so far; guarded by mu
-	lending       map[uint32]lending      // according to the last heartbeat; guarded by mu
-	lowDisk       map[uint32]bool         // nodes that last reported too little free disk space; guarded by mu
+	lastHeartbeat map[uint32]time.Time        // last heartbeat, or when the lease began; guarded by mu
+	heardBoot     map[uint32]uint64           // boot that sent the last heartbeat in this term; guarded by mu
+	nodes         []*fsm.Node                 // guarded by mu
+	parsed        map[uint32]parsedRecord     // guarded by mu
+	lastPicked    map[uint32]uint64           // value of picks when the node was last picked; guarded by mu
+	picks         uint64                      // number of picks so far; guarded by mu
+	lending       map[uint32]lending          // according to the last heartbeat; guarded by mu
+	held          map[uint32]map[groupKey]int // see Worker.held; guarded by mu
+	lowDisk       map[uint32]bool             // nodes that last reported too little free disk space; guarded by mu
 
 	// stuck has the nodes that requeued tasks because they could not start them, until another of
 	// their attempts ends. Guarded by mu.
@@ -46,7 +48,7 @@ func newWorkers(cfg *Config) *workers {
 	w := &workers{
 		cfg: cfg, lastHeartbeat: map[uint32]time.Time{}, heardBoot: map[uint32]uint64{},
 		parsed: map[uint32]parsedRecord{}, lastPicked: map[uint32]uint64{}, stuck: map[uint32]bool{},
-		lowDisk: map[uint32]bool{}, lending: map[uint32]lending{},
+		lowDisk: map[uint32]bool{}, lending: map[uint32]lending{}, held: map[uint32]map[groupKey]int{},
 	}
 	w.refresh(true)
 	return w
@@ -105,10 +107,10 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	lent := lendingOf(h)
+	lent, held := lendingOf(h), heldGroups(h)
 	more = w.heardBoot[n.Number] != n.Boot || now.Sub(w.lastHeartbeat[n.Number]) >= maxHeartbeatAge ||
-		lent.cpu > w.lending[n.Number].cpu
-	w.lending[n.Number] = lent
+		lent.cpu > w.lending[n.Number].cpu || !maps.Equal(held, w.held[n.Number])
+	w.lending[n.Number], w.held[n.Number] = lent, held
 	w.lastHeartbeat[n.Number], w.heardBoot[n.Number] = now, n.Boot
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
@@ -203,6 +205,7 @@ func (w *workers) list() []Worker {
 			Labels:     w.parsed[n.Number].labels,
 			Pressure:   w.cfg.Cluster.Pressure(n.Id),
 			Stuck:      w.stuck[n.Number],
+			held:       w.held[n.Number],
 			lastPicked: w.lastPicked[n.Number],
 		})
 	}

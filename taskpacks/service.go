@@ -72,6 +72,8 @@ func (s *Spec) validateService() error {
 		return fmt.Errorf("concurrency %d: use a number from 1 to %d", s.Concurrency, MaxConcurrency)
 	case s.Release != "" && s.Release != LatestRelease:
 		return fmt.Errorf("release %.80q: use %q, or leave it out", s.Release, LatestRelease)
+	case s.Release != "" && s.Cache != 0:
+		return errors.New(`cache needs to know the code when the task is queued: leave out cache or release "latest"`)
 	case s.OnAbort != "" && (PackOf(s.OnAbort) != PackOf(s.Name) || CheckTypeName(s.OnAbort) != nil):
 		return fmt.Errorf("on_abort %.80q: use a task type of pack %s", s.OnAbort, PackOf(s.Name))
 	case s.Priority != nil && (*s.Priority < 0 || *s.Priority > maxPriority):

@@ -50,6 +50,9 @@ type Spec struct {
 	// Callers need the scope packs:write.
 	RunsCode bool `json:"runs_code,omitempty"`
 
+	// AllSecrets means that the task gets every environment variable of its pack, not only those in Secrets.
+	AllSecrets bool `json:"all_secrets,omitempty"`
+
 	// Exact means that a Python function returns exact values, instead of converting them to JSON.
 	Exact bool `json:"exact,omitempty"`
 
