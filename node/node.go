@@ -193,6 +193,7 @@ func (n *Node) observe(c fsm.Changes) {
 	if c.Packs || c.Reset {
 		n.packs.Observe()
 	}
+	n.packs.ObserveEnv(n.state.EnvIndex())
 	n.stats.Observe(c)
 	n.events.Observe(c)
 	n.webhooks.Observe(c)

@@ -162,9 +162,11 @@ func (n *Node) openPacks() (err error) {
 		return err
 	}
 	n.onClose(n.runtime.Close)
+	n.runtime.SetVariables(func(pack string) ([]string, error) { return n.env.ForPack(pack) })
 	n.packs = packs.NewLoader(packs.LoaderConfig{
 		Compiled: n.compiled, State: n.state, Blobs: n.blobs, Open: n.openPack,
 		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, Logger: n.log,
+		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
 	return nil
 }

@@ -29,6 +29,7 @@ type attempt struct {
 	args        []byte      // of the task; nil until loaded if they are a blob
 	files       []*fsm.File // that args refer to
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
+	group       groupKey
 	log         TaskLog
 	items       *taskpacks.Items // what the code has yielded; apart from the attempt, because recentLogs keeps that
 	started     time.Time        // set before the code starts

@@ -271,7 +271,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 		e.drop(k, a.task.Attempt)
 	}
 	a := &attempt{
-		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{},
+		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{}, group: e.groupOf(t),
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(),
 	}
 	e.attempts[k] = a

@@ -15,8 +15,19 @@ type groupKey struct {
 	needs fsm.Amounts
 }
 
-func groupOf(t *fsm.Task) groupKey {
-	return groupKey{t.Resources.GroupFor(t.Type, t.Release), t.Resources.Needs()}
+// groupOf returns the group of a task. A task that has moved to another release shares a process only with as
+// many others as that release allows.
+func (e *Executor) groupOf(t *fsm.Task) groupKey {
+	key := groupKey{t.Resources.GroupFor(t.Type, t.Release), t.Resources.Needs()}
+	if key.Size == 0 || !t.Latest && t.Step == nil {
+		return key
+	}
+	if code, err := e.cfg.Funcs.Func(t.Type, t.Release); err == nil && code.Concurrency < key.Size {
+		if key.Size = code.Concurrency; key.Size < 2 {
+			key.Group = fsm.Group{}
+		}
+	}
+	return key
 }
 
 // isShared reports whether the reservation belongs to a group.

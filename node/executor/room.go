@@ -62,7 +62,7 @@ func (r *room) take(a *attempt) bool {
 	if len(r.resuming) > 0 {
 		return false
 	}
-	group := groupOf(a.task)
+	group := a.group
 	s := r.joinable(group)
 	if s == nil {
 		if !group.needs.FitsIn(r.free) {
