@@ -133,6 +133,7 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		for _, n := range k.Submit.Tasks {
 			n.NodeBoot = nil // a repeated command may still have the node of the first try
 			t.assignNow(e, nodes, n)
+			n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(n.Retry)
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)
@@ -292,6 +293,12 @@ func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	}
 }
 
+// mustConfirm reports whether a node must confirm an attempt before it runs the code. That costs a write, so it
+// is only for tasks that would fail with their node: they must not if they have only been assigned to it.
+func (t *term) mustConfirm(r *fsm.Retry) bool {
+	return !r.Allows(fsm.ReasonWorkerLost, "WorkerLost") && t.cfg.State.Level() >= fsm.Level3
+}
+
 // assignFirst chooses a node for a task that has just become ready, nil if it must wait.
 func (e *entry) assignFirst(
 	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, files []*fsm.File,
@@ -326,7 +333,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			continue
 		}
 		t.assigned++
-		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot}
+		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot, Unconfirmed: t.mustConfirm(task.Retry)}
 		if task.Latest { // a Tick may move it to a release that the node does not have
 			assign.Pack = r.Queue.Pack
 		}
@@ -376,6 +383,6 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
 		TimeoutMs: t.TimeoutMs, Resources: t.Resources, Attempt: t.Attempt, NodeBoot: t.NodeBoot, Priority: t.Priority,
 		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
-		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort,
+		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
 	}
 }

@@ -142,7 +142,7 @@ func (m *metrics) observe(c fsm.Change) {
 	if c.Old == nil {
 		of.enqueued.Inc()
 	}
-	if t.Status == fsm.Status_STARTED && t.Attempt == 1 {
+	if t.Status == fsm.Status_STARTED && t.Attempt == 1 && !isSameAttempt(c) {
 		of.wait.Observe(seconds(max(t.CreatedMs, t.DueMs), t.AssignedMs))
 	}
 	switch {

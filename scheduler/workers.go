@@ -162,7 +162,7 @@ func (w *workers) observe(changes []fsm.Change) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range changes {
-		if c.Old == nil || c.Old.Status != fsm.Status_STARTED {
+		if c.Old == nil || c.Old.Status != fsm.Status_STARTED || isSameAttempt(c) {
 			continue
 		}
 		node := c.Old.NodeBoot.GetNode()
@@ -172,6 +172,11 @@ func (w *workers) observe(changes []fsm.Change) {
 			delete(w.stuck, node)
 		}
 	}
+}
+
+// isSameAttempt reports whether a change leaves a task with the attempt that it was running.
+func isSameAttempt(c fsm.Change) bool {
+	return c.Old.GetStatus() == fsm.Status_STARTED && c.New.Status == fsm.Status_STARTED && c.Old.Attempt == c.New.Attempt
 }
 
 // leaseExpired returns the nodes that have been silent for longer than their lease.

@@ -58,7 +58,7 @@ type attemptState int
 
 const (
 	attemptWaiting attemptState = iota
-	attemptLoading              // fetching large arguments; the timeout does not run yet
+	attemptLoading              // fetching large arguments, or waiting for Config.Begin; the timeout does not run yet
 	attemptRunning
 	attemptReporting
 )
@@ -175,7 +175,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
-		Repeatable: a.task.Retry.Allows(fsm.ReasonWorkerLost), Concurrency: held.group.Size, Reservation: held.number,
+		Repeatable: a.task.Retry.Allows(fsm.ReasonWorkerLost, "WorkerLost"), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
 		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text), nil) },
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
@@ -269,6 +269,8 @@ func (e *Executor) Stack(ctx context.Context, key fsm.Key, number uint32) (strin
 	switch {
 	case state == attemptWaiting:
 		return title + " has not started yet.\n", nil
+	case state == attemptLoading && a.task.Unconfirmed:
+		return title + " is about to start.\n", nil
 	case state == attemptLoading:
 		return title + " waits for its arguments from other nodes.\n", nil
 	case returned:

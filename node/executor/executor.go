@@ -44,11 +44,13 @@ type Config struct {
 	Files    Files
 	Results  Results
 	Reporter Reporter
-	Applied  func() uint64 // returns the last log index that this node's state has applied
-	Now      func() int64  // returns the cluster's time, see fsm.State.Now
-	Level    func() uint32 // returns the cluster level; nil means the highest
-	Logger   *slog.Logger
-	Fault    fsm.Fault // injects faults in tests
+	// Begin confirms that an attempt is about to run; see fsm.Queue.Begin. Only unconfirmed tasks need it.
+	Begin   func(context.Context, *fsm.Begin) error
+	Applied func() uint64 // returns the last log index that this node's state has applied
+	Now     func() int64  // returns the cluster's time, see fsm.State.Now
+	Level   func() uint32 // returns the cluster level; nil means the highest
+	Logger  *slog.Logger
+	Fault   fsm.Fault // injects faults in tests
 }
 
 // Funcs finds the code of tasks.

@@ -34,9 +34,9 @@ type Results interface {
 	Args(ctx context.Context, index uint64, t *fsm.Task, args []byte, limit int) (*results.Filled, error)
 }
 
-// mustLoad reports whether this node may have to fetch parts of the arguments.
+// mustLoad reports whether this node may have to fetch parts of the arguments, or must confirm the attempt.
 func (a *attempt) mustLoad() bool {
-	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults()
+	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed
 }
 
 // refersToResults reports whether the arguments may refer to the results of other steps.
@@ -69,6 +69,9 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 		if err == nil {
 			err = retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
 		}
+	}
+	if err == nil && a.task.Unconfirmed { // until then, the loss of this node costs the task nothing
+		err = e.cfg.Begin(ctx, &fsm.Begin{Key: a.task.Key, Attempt: a.task.Attempt})
 	}
 	if ctx = e.endLoading(a, err); ctx != nil {
 		e.run(ctx, a)
@@ -177,8 +180,10 @@ func (e *Executor) endLoading(a *attempt, err error) context.Context {
 	}
 	e.room.giveBack(a)
 	defer e.startAttempts()
+	if wanted && !errors.Is(err, fsm.ErrStale) {
+		e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
+	}
 	if wanted {
-		e.log.Warn("could not load large arguments", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
 		e.requeueAttempt(a, fsm.ReasonNotStarted)
 	}
 	return nil
