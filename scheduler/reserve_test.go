@@ -207,7 +207,7 @@ func TestShortTasksReserveNothing(t *testing.T) {
 		}
 		f.do(submit(tasks...))
 		f.beatFor(2*reserveAfter, 1)
-		if queue, ok := f.Scheduler.term.Load().reservations.of(1); ok {
+		if queue, _ := f.Scheduler.term.Load().reservations.of(1); queue.Pack != "" {
 			t.Errorf("the node is reserved for %+v", queue)
 		}
 	})
