@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import functools
 import importlib
 import inspect
 import re
+from operator import attrgetter
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from pytasks import _hooks
@@ -58,18 +58,15 @@ def find_app(path: str) -> Any:
     celery = importlib.import_module("celery")
     module_name, _, attribute = path.partition(":")
     module = importlib.import_module(module_name)
-    if attribute:
-        found = [functools.reduce(lambda owner, name: getattr(owner, name, None), attribute.split("."), module)]
-    else:  # like `celery -A shop`
-        try:
-            found = [importlib.import_module("celery.app.utils").find_app(path)]
-        except AttributeError:
-            found = []
-    if not found or not isinstance(found[0], celery.Celery):
-        names = [name for name, value in vars(module).items() if type(value) is celery.Celery]
+    try:  # without a variable, it looks where `celery -A shop` does
+        app = attrgetter(attribute)(module) if attribute else importlib.import_module("celery.app.utils").find_app(path)
+    except AttributeError:
+        app = None
+    if not isinstance(app, celery.Celery):
+        names = [name for name, value in vars(module).items() if issubclass(type(value), celery.Celery)]
         hint = "use %s:%s" % (module_name, names[0]) if names else "name it as MODULE:VARIABLE, such as shop.celery:app"
         raise PackError("%s is not a Celery application: %s" % (path, hint))
-    return found[0]
+    return app
 
 
 def check_settings(app: Any) -> None:
@@ -108,7 +105,7 @@ def add_tasks(pack: Any, worker: Any) -> None:
         ),
         OwnTask(
             model, _publish.ABORT, "Runs the errbacks and signals of a task that was revoked or killed.",
-            lambda arguments: worker.handle_abort(find, arguments),
+            lambda arguments: str(worker.handle_abort(find, arguments)),
         ),
     ]
     everything: List[Any] = [*tasks, *own]

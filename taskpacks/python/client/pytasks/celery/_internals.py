@@ -80,8 +80,8 @@ def new_request(task: Any, message: Any, hostname: str, on_reject: Callable[[boo
     from celery.utils.imports import symbol_by_name
 
     return symbol_by_name(task.Request)(
-        message, app=task.app, task=task, hostname=hostname, body=message.payload, headers=message.headers, decoded=True,
-        on_reject=lambda logger, errors, requeue: on_reject(requeue),
+        message, app=task.app, task=task, hostname=hostname, body=message.payload, headers=message.headers,
+        decoded=True, on_reject=lambda logger, errors, requeue: on_reject(requeue),
     )
 
 

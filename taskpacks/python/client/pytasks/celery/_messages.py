@@ -227,7 +227,8 @@ def to_message(
     headers = app.amqp.as_task_v2(id, name, origin="pytasks", argsrepr="", kwargsrepr="").headers
     headers.update(options.get("headers", ()), id=id, task=name)
     delivery = {**USUAL_DELIVERY, **options.get("delivery", {})}
-    properties = {**USUAL_PROPERTIES, "correlation_id": id, "reply_to": "", **options.get("properties", {})}
+    properties: Dict[str, Any] = {"correlation_id": id, "reply_to": ""}
+    properties.update(USUAL_PROPERTIES, **options.get("properties", {}))
     message = kombu.Message(
         _payload.data_of(body), content_type=body.get("type", JSON), content_encoding=body.get("encoding", "utf-8"),
         headers=headers, properties=properties, delivery_info=delivery, accept=accept,

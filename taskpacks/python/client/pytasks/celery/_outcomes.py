@@ -22,8 +22,7 @@ from ._payload import JSON, KEY
 
 FINISHED = ("SUCCESS", "FAILURE", "REVOKED")  # in the cluster
 MAX_EXCEPTION = 19 << 10  # the cluster keeps 20 KiB about an exception
-MAX_SHORTENED = 2000  # characters of the message that stands for a larger exception
-MAX_TEXT = 4000  # characters of the message and the traceback of a stored failure, at each end
+MAX_SHORTENED = 1000  # characters of the message that stands for a larger exception
 
 Outcome = Dict[str, Any]
 
@@ -74,7 +73,7 @@ def to_frame(outcome: Outcome, error: Mapping[str, Any]) -> Dict[str, Any]:
         shortened = {"exc_type": error["type"], "exc_module": error.get("module")}
         if isinstance(original, dict):
             shortened = {name: original.get(name) for name in shortened}
-        text = error["message"][:MAX_SHORTENED // 2].encode("utf-8", "replace").decode()
+        text = error["message"][:MAX_SHORTENED].encode("utf-8", "replace").decode()
         outcome["result"] = {"value": {**shortened, "exc_message": [text + "... (shortened by pytasks)"]}}
     return {**error, "exception": described}
 
@@ -109,7 +108,7 @@ def of_record(record: Mapping[str, Any]) -> Outcome:
 def module_of(error: Mapping[str, Any]) -> str:
     """Guesses where the class of an exception is. If it is not there, Celery makes one with its name."""
     name = error.get("type") or ""
-    return exceptions.__name__ if hasattr(exceptions, name) else "builtins"
+    return "celery.exceptions" if hasattr(exceptions, name) else "builtins"
 
 
 def why_revoked(record: Mapping[str, Any]) -> str:

@@ -1,6 +1,7 @@
 # mypy: disable-error-code="import"
 """Submits the messages of Celery as tasks, and the results that are stored for an id from outside of its task."""
 
+import re
 from typing import Any, Dict, Optional
 
 from celery import states
@@ -13,6 +14,7 @@ from ._payload import KEY
 
 # The types that every pack has beside the tasks of its application, without the name of the pack.
 STORE, JOIN, ABORT = "celery.store_result", "celery.join_chord", "celery.handle_abort"
+TRACEPARENT = re.compile(r"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}")
 MAX_TRIES = 5  # for an id that others take again and again
 
 
@@ -42,6 +44,8 @@ def to_task(message: _messages.Message, known: TaskType, id: str, key: str) -> D
     add_context(arguments[KEY], id, key)
     if task["id"] != id:
         arguments[KEY]["id"] = id
+    if TRACEPARENT.fullmatch(str(message.headers.get("traceparent"))):  # from OpenTelemetry
+        task["traceparent"] = message.headers["traceparent"]
     attempt = _attempt.current()
     # Errbacks and the tasks that on_success sends may read the result, which exists only when the attempt has ended.
     if attempt and attempt.outcome and _outcomes.is_ready(attempt.outcome) and not attempt.replacement:

@@ -108,8 +108,7 @@ class Worker:
         task, meta = find(record["type"])
         envelope = self.envelope_of(task, meta, arguments)
         if "follows" in envelope and record["status"] == "REVOKED" and record["attempt"]:
-            with contextlib.suppress(_client.Refused):  # it may have finished, or not exist yet
-                client.request("POST", "/task/%s/cancel" % envelope["follows"])
+            self.app.control.revoke(envelope["follows"])
         elif "follows" not in envelope or not record["attempt"]:
             with Attempt(envelope, parent) as attempt:
                 Delivery(self, task, meta, arguments, attempt).abort(record)
@@ -141,7 +140,7 @@ def only_result(outcome: Outcome) -> Outcome:
 
 @contextlib.contextmanager
 def replacing() -> Iterator[None]:
-    """Surrounds Task.replace. Celery gives the id of the task to its replacement, which needs another in the cluster."""
+    """Surrounds Task.replace. Celery gives the id of the task to its replacement, which needs an id of its own."""
     attempt = _attempt.current()
     if attempt is None:
         yield
@@ -268,7 +267,8 @@ class Delivery:
         old = _options.for_message(self.meta, self.message.headers, self.message.properties, queue)
         new = _options.for_message(self.meta, message.headers, message.properties, message.queue)
         # A call from elsewhere may have options that its message does not show.
-        again = {name: new[name] for name in ("priority", "where", "timeout") if name in new and new[name] != old.get(name)}
+        names = new.keys() & {"priority", "where", "timeout"}
+        again = {name: new[name] for name in names if new[name] != old.get(name)}
         eta = _options.read_time("eta", message.headers.get("eta"))
         if eta:
             again["delay"] = max(0.0, (eta - datetime.datetime.now(datetime.timezone.utc)).total_seconds())
