@@ -36,6 +36,8 @@ def describe_error(pack, err, whose):
         message = message_of(err)
         if is_missing_memory(err):
             message += MEMORY_HINT
+        elif is_in_shared_folder(err):
+            message += SHARED_HINT
         elif isinstance(err, OSError) and pack.modules.contains(err.filename):
             if is_refused(err):
                 message += READ_ONLY_HINT
@@ -95,6 +97,10 @@ READ_ONLY_HINT = (
     ". On a node, the folder with the code is read-only. Return the content or a pytasks.File, or use a shared disk"
     " and start the nodes with --task-write"
 )
+SHARED_HINT = (
+    ". The calls of a task with concurrency share their working directory, so it is read-only."
+    " Use the module tempfile, which gives each file a name of its own"
+)
 INCLUDE_HINT = ". If this file is beside the script on your machine, add it to the list include in the script's header"
 MEMORY_HINT = (
     ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
@@ -107,6 +113,16 @@ def is_missing_memory(err):
     frame = last_frame(err) if isinstance(err, (PermissionError, FileNotFoundError)) else None
     is_there = frame is not None and frame.f_globals.get("__name__") == "multiprocessing.shared_memory"
     return is_there and frame.f_locals.get("create") is False
+
+
+def is_in_shared_folder(err):
+    """Reports whether the code has tried to write to the working directory of a shared process."""
+    if not isinstance(err, PermissionError) or not getattr(_runtime.runtime, "is_shared", False):
+        return False
+    try:
+        return os.path.realpath(os.fsdecode(err.filename)).startswith(os.getcwd() + os.sep)
+    except (OSError, TypeError, ValueError):
+        return False
 
 
 def last_frame(err):

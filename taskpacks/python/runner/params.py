@@ -90,31 +90,35 @@ class Converters:
         self.positional = [p for p, _ in kinds[:last + 1]]
         self.rest = next((p.name for p in self.positional if p.kind == p.VAR_POSITIONAL), None)
         self.tagged = {}  # a TaggedParameter for each one that has got tags
-        self.objects = {}  # those that are several arguments of the current call, by their numbers
 
     def call(self, values, has_tags, results):
         """Converts arguments and runs the task. results gets the warnings for the caller."""
-        converted, self.objects, messages = {}, {}, results.messages
+        converted, objects = {}, {}  # the objects that are several arguments, by their numbers
+
+        def convert(parameter, name, value):
+            return self.convert(parameter, name, value, has_tags, results.messages, objects)
+
         for name in self.named:  # in the order of the parameters, which the cache relies on
             if name in values:
                 value = values.pop(name)
                 if name == self.rest:
-                    converted[name] = [self.convert(name, name, inner, has_tags, messages) for inner in items_of(value)]
+                    converted[name] = [convert(name, name, inner) for inner in items_of(value)]
                 else:
-                    converted[name] = self.convert(name, name, value, has_tags, messages)
+                    converted[name] = convert(name, name, value)
         arguments = [(self.rest, value) for value in converted.get(self.rest, ())] if self.rest else []
         arguments += [pair for pair in converted.items() if pair[0] != self.rest]
         args = self.take_positional(converted) if self.positional else []
         for name, value in values.items():
             if KEYWORDS in self.parameters:
                 name = name[len(KEYWORDS):] if name.startswith(KEYWORDS) else name
-                value = self.convert(KEYWORDS, name, value, has_tags, messages)
+                value = convert(KEYWORDS, name, value)
                 p = self.parameters.get(name)
                 if name in converted or p is not None and p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY):
                     raise ArgumentError("there are two values for %s" % name)
             converted[name] = value
             arguments.append((name, value))
-        task, self.objects = self.task, {}
+        task = self.task
+        objects.clear()
         if not task.is_celery:
             results.watch(arguments)
         if not self.positional:
@@ -131,7 +135,7 @@ class Converters:
             named.pop()
         return [values.pop(p.name, p.default) for p in named] + rest
 
-    def convert(self, parameter, name, value, has_tags, messages):
+    def convert(self, parameter, name, value, has_tags, messages, objects):
         convert = self.converters[parameter]
         try:
             if has_tags and type(value) in (list, dict):
@@ -141,7 +145,7 @@ class Converters:
                     p = self.parameters[parameter]
                     hint = object if p.annotation is p.empty else hint_in(self.task.fn, p.annotation)
                     self.tagged[parameter] = TaggedParameter(self.task.name, p, hint, self.is_exact, convert)
-                return self.tagged[parameter].read_once(value, messages, self.objects)
+                return self.tagged[parameter].read_once(value, messages, objects)
             return convert(value) if convert else value
         except Exception as err:
             raise ArgumentError("the value of %s cannot be used: %s" % (name, message_of(err))) from err

@@ -7,19 +7,17 @@ import sys
 import threading
 import types
 
-from pytasks import Call, TaskStopped, _hooks, _logs, _runtime
-from pytasks._json import JSONError
+from pytasks import TaskStopped, _hooks, _logs, _runtime
 from pytasks._project import is_exact_folder
 from pytasks._values import SIMPLIFIERS, decode_request, to_json
 
+from . import protocol
 from .channel import Channel, start_stack_thread
 from .errors import ArgumentError, PackError, describe_error
 from .pack import Task
-from .params import call_task, is_exact
+from .params import is_exact
 from .process import ProcessState
 from .results import Results
-
-MAX_PROGRESS_DATA = 64 << 10  # in bytes of JSON
 
 call_of_context = contextvars.ContextVar("pytasks_call")  # the call that started the running coroutine or asyncio task
 
@@ -54,7 +52,7 @@ class Worker(_runtime.Runtime):
     def install(self):
         """Connects the package pytasks to this process, and makes it possible to import the pack."""
         _runtime.runtime = self
-        SIMPLIFIERS["pathlib.PurePath"] = self.simplify_path, "str"
+        SIMPLIFIERS["pathlib.PurePath"] = lambda path: protocol.simplify_path(path, self.folder), "str"
         self.pack.modules.install()
 
     def add_task(self, definition):
@@ -98,35 +96,13 @@ class Worker(_runtime.Runtime):
         return bool(self.muted_threads) and threading.current_thread() in self.muted_threads
 
     def progress(self, fraction, text, data=None):
-        size = 0 if data is None else len(to_json(data))
-        if size > MAX_PROGRESS_DATA:
-            raise ValueError("the data of the progress has %d bytes as JSON; the limit is %d" % (size, MAX_PROGRESS_DATA))
+        frame = protocol.progress_frame(fraction, text, data)
         if not self.forked:
-            self.send(to_json({"progress": [fraction, text, data] if size else [fraction, text]}))
+            self.send(frame)
 
     def send_item(self, item):
-        """Sends a value that the running generator has yielded. The node keeps the items, so that
-        this process needs no memory for them."""
         if not self.forked:
             self.send('{"item":%s}' % self.encode_result(item, continues=True))
-
-    def send_items(self, generator):
-        try:
-            for item in generator:
-                self.send_item(item)
-        except BaseException as err:
-            if generator.gi_frame is not None:
-                generator.throw(err)  # as if the yield had raised it, so that the generator can clean up
-            raise
-
-    async def send_async_items(self, generator):
-        try:
-            async for item in generator:
-                self.send_item(item)
-        except BaseException as err:
-            if generator.ag_frame is not None:
-                await generator.athrow(err)
-            raise
 
     def send(self, frame):
         """Sends a frame, unless the call that the current code belongs to has ended."""
@@ -155,6 +131,10 @@ class Worker(_runtime.Runtime):
     def serve(self):
         """Runs calls until the node closes the connection. Returns the exit status of the
         process."""
+        if "_PYTASKS_CONCURRENCY" in os.environ:
+            from .shared import SharedWorker
+
+            return SharedWorker(self.pack, int(os.environ.pop("_PYTASKS_CONCURRENCY"))).serve()
         self.channel = Channel(3, 4)
         start_stack_thread(Channel(5, 6).fds, self.read_stack)
         os.register_at_fork(after_in_child=self.after_fork)
@@ -182,7 +162,7 @@ class Worker(_runtime.Runtime):
             try:
                 request = decode_request(frame)
             except RecursionError:
-                self.channel.write(self.error_frame(ArgumentError("the arguments have too many levels")))
+                self.channel.write(protocol.error_frame(self.pack, ArgumentError("the arguments have too many levels")))
                 continue
             if "resumed" in request:
                 continue  # the last task was stopped in Waiting.__exit__, before it could read this
@@ -213,25 +193,21 @@ class Worker(_runtime.Runtime):
         return self.channel.read()
 
     def find_task(self, request):
-        if request.get("runs_code") and not is_adapter(self.pack.tasks.get(request["task"])):
+        if request.get("runs_code") and not protocol.is_adapter(self.pack.tasks.get(request["task"])):
             from .calls import CallTask
 
             return CallTask(self)
-        if request["task"] not in self.pack.tasks:
-            self.pack.import_late_tasks()
-        return self.pack.tasks.get(request["task"])
+        return protocol.find_task(self.pack, request["task"])
 
     def run_request(self, request, has_tags):
         """Runs a task and returns the frame with its result or error. has_tags is False if the request has none."""
-        task = self.find_task(request)
-        if task is None:
-            return self.error_frame(PackError("the pack on this node has no task %s" % request["task"]))
+        try:
+            task = self.find_task(request)
+        except PackError as err:
+            return protocol.error_frame(self.pack, err)
         self.stop_pending, self.waits = False, 0
         self.folder = request["dir"]
-        self.call = Call(
-            request["id"], request["attempt"], request["node"], request.get("parent", ""),
-            request.get("traceparent", ""), request["task"],
-        )
+        self.call = protocol.call_of(request)
         call_of_context.set(self.call)
         self.results = Results(request, is_exact(task), self.process.written.returned)
         try:
@@ -240,17 +216,14 @@ class Worker(_runtime.Runtime):
                 try:
                     values = request["args"] or {}
                     self.pack.prepare(values.pop("$settings", None), task)
-                    with _hooks.around(self.call, is_adapter(task) or bool(request.get("runs_code"))):
-                        if is_adapter(task):
-                            result = task.run_raw(values)
-                        else:
-                            result = call_task(task, values, has_tags and request.get("tags"), self.results)
+                    with _hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request):
+                        result = protocol.start_task(task, values, has_tags and request.get("tags"), self.results)
                         if isinstance(result, types.GeneratorType):
-                            self.send_items(result)
-                            return '{"yielded":true}'
+                            protocol.send_items(result, self.send_item)
+                            return protocol.YIELDED
                         if isinstance(result, types.AsyncGeneratorType):
-                            self.run_coroutine(self.send_async_items(result))
-                            return '{"yielded":true}'
+                            self.run_coroutine(protocol.send_async_items(result, self.send_item))
+                            return protocol.YIELDED
                         if isinstance(result, types.CoroutineType):
                             result = self.run_coroutine(result)
                 finally:
@@ -258,21 +231,14 @@ class Worker(_runtime.Runtime):
             finally:
                 self.running = False
                 _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
-            if is_adapter(task):
-                return '{"result":%s}' % result
-            return '{"result":%s}' % ("null" if task.ignore_result else self.encode_result(result))
+            return protocol.result_frame(task, result, self.encode_result)
         except BaseException as err:
-            return self.error_frame(err, not is_adapter(task) and task.is_permanent(err))
+            return protocol.error_frame(self.pack, err, task)
         finally:
             self.results.arguments = None  # the next call can reuse a mapping only if nothing refers to it
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
             with self.wait_lock, self.lock:
                 self.call = None
-
-    def error_frame(self, err, permanent=True):
-        if hasattr(err, "_pytasks_frame"):  # calls.py has described it
-            return to_json({"error": err._pytasks_frame})
-        return to_json({"error": dict(describe_error(self.pack, err, "the task"), permanent=permanent)})
 
     def encode_result(self, result, continues=False):
         """Returns a result as JSON. continues is True if the task is still running, and this is one of the
@@ -283,15 +249,6 @@ class Worker(_runtime.Runtime):
             self.send(to_json({"files": paths}))
         return text
 
-    def simplify_path(self, path):
-        """Converts a Path to a string. If only this task can see the file, its path is useless to the caller.
-        The author probably meant to return the file itself, so this raises an error that says how."""
-        if self.folder and os.path.isfile(path):
-            folders = os.path.dirname(os.path.realpath(self.folder)) + os.sep  # all folders of the task
-            if os.path.realpath(path).startswith(folders):
-                raise JSONError("is the path of a file that only this task can see: use pytasks.File(%r)" % str(path))
-        return str(path)
-
     def run_coroutine(self, coroutine):
         """Runs a coroutine and returns its result. All calls share one event loop, because a lock,
         an HTTP client or a connection pool in a module variable only works in the loop where it was
@@ -299,6 +256,8 @@ class Worker(_runtime.Runtime):
         import asyncio
 
         if self.loop is None or self.loop.is_closed():
+            from .loops import event_loop
+
             self.loop = event_loop()
         self.asyncio_task = self.loop.create_task(coroutine)
         try:
@@ -313,24 +272,11 @@ class Worker(_runtime.Runtime):
                 self.close_loop()  # the call was stopped: let the asyncio tasks that it started clean up as well
 
     def close_loop(self):
-        """Cancels everything in the event loop and waits until it has ended."""
         loop, self.loop = self.loop, None
-        if loop is None or loop.is_closed():
-            return
-        import asyncio
+        if loop is not None and not loop.is_closed():
+            from .loops import cancel_all
 
-        async def end():
-            tasks = asyncio.all_tasks() - {asyncio.current_task()}
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            await loop.shutdown_asyncgens()
-
-        loop.run_until_complete(end())
-
-
-def is_adapter(task):
-    return getattr(task, "is_adapter", False)
+            cancel_all(loop)
 
 
 class Waiting:
@@ -365,21 +311,3 @@ class Waiting:
             if worker.waits == 0:
                 worker.send('{"waiting":false}')
                 worker.channel.read()  # "resumed"
-
-
-def event_loop():
-    """Returns the event loop of this thread. If a module has already used the loop during the
-    import, it is the same one."""
-    import asyncio
-    import warnings
-
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # some versions of Python warn if there is no loop yet
-        try:
-            loop = asyncio.get_event_loop()
-        except RuntimeError:
-            loop = None
-    if loop is None or loop.is_closed():
-        loop = asyncio.new_event_loop()
-        asyncio.set_event_loop(loop)
-    return loop

@@ -19,6 +19,25 @@ def describe(main_thread, main_task, pack):
     of its code."""
     with ThreadFrames():
         parts = collect(main_thread, main_task, pack)
+    return as_text(parts)
+
+
+def describe_call(threads, tasks):
+    """Is like describe, for one of the calls that share a process. It takes the ids of its threads, and its asyncio
+    tasks. Those of other calls may belong to other users."""
+    names = {thread.ident: thread.name for thread in threading.enumerate()}
+    with ThreadFrames():
+        stacks = sys._current_frames()
+        parts = [
+            ("Thread %s" % names.get(ident, ident), list(traceback.walk_stack(stacks[ident])))
+            for ident in threads if ident in stacks
+        ]
+        waiting = [task for task in tasks if not getattr(task.get_coro(), "cr_running", False)]
+        parts += [("asyncio task %s" % task.get_name(), suspended_frames(task.get_coro())) for task in waiting]
+    return as_text(parts)
+
+
+def as_text(parts):
     return "\n".join(
         "%s (most recent call last):\n%s" % (name, "".join(format_frames(frames))) for name, frames in parts
     )
