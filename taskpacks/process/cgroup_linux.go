@@ -79,6 +79,15 @@ func (c *cgroups) pidsFor(cpus int) int {
 	return max(c.pids/(c.cpus+1)*cpus, min(minPids*cpus, c.pids/2))
 }
 
+// allowThreads raises the limit for a worker that may need a thread for each of so many calls. A quarter of all
+// stays for the node and other tasks.
+func (g *cgroup) allowThreads(of *cgroups, calls int) {
+	if g != nil {
+		g.pids = max(g.pids, min(g.pids+calls, of.pids/4*3))
+		g.write("pids.max", strconv.Itoa(g.pids))
+	}
+}
+
 func (g *cgroup) limitMemory(limit int64) error {
 	// Also without a limit of its own: if the kernel killed only one process of a task, the others might
 	// wait for it for ever.

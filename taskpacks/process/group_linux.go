@@ -138,6 +138,22 @@ func isBusy(pid int) bool {
 	})
 }
 
+// threadTicks returns the CPU time of each thread of a process, in ticks of 10 ms.
+func threadTicks(pid int) map[int]int {
+	const userTime, systemTime = 11, 12 // in statFields
+	folder, ticks := "/proc/"+strconv.Itoa(pid)+"/task", map[int]int{}
+	threads, _ := os.ReadDir(folder)
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		if fields := statFields(folder, id); len(fields) > systemTime {
+			user, _ := strconv.Atoi(string(fields[userTime]))
+			system, _ := strconv.Atoi(string(fields[systemTime]))
+			ticks[id] = user + system
+		}
+	}
+	return ticks
+}
+
 // isNoExec reports whether the file system of a path is mounted with the option noexec.
 func isNoExec(path string) bool {
 	var fs unix.Statfs_t

@@ -71,6 +71,8 @@ func ownMemory(int) int64 { return 0 }
 
 func isBusy(int) bool { return false }
 
+func threadTicks(int) map[int]int { return nil }
+
 func resident(int) int64 { return 0 }
 
 func usageOf(int) (usage, bool) { return usage{}, false }
@@ -95,6 +97,8 @@ func (*cgroup) startIn(*syscall.SysProcAttr) {}
 func (*cgroup) adopt(*group, string) error { return nil }
 
 func (*cgroup) threadLimitHit() int { return 0 }
+
+func (*cgroup) allowThreads(*cgroups, int) {}
 
 func (*cgroup) closeDir() {}
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"pytasks/taskpacks"
@@ -38,7 +39,7 @@ type inputs struct {
 	readOnly string       // a folder next to base that the worker can only read; "" if it has none
 
 	placed  map[inputKey]*input
-	folders int // how many it has created
+	folders *atomic.Int64 // how many it and its siblings have created
 }
 
 type inputKey struct {
@@ -55,12 +56,19 @@ type input struct {
 
 // newInputs returns the inputs of a worker that is about to start, and lets its program read them.
 func (h *Host) newInputs(base string, program *Program) *inputs {
-	in := &inputs{host: h, base: base, user: program.User, placed: map[inputKey]*input{}}
+	in := &inputs{host: h, base: base, user: program.User, placed: map[inputKey]*input{}, folders: new(atomic.Int64)}
 	if dir := base + "-values"; in.user == 0 && h.cfg.Sandbox.Holds() && os.Mkdir(dir, 0o700) == nil {
 		in.readOnly = dir
 		program.Read = append(slices.Clip(program.Read), dir)
 	}
 	return in
+}
+
+// sibling returns the inputs for one of the calls of a shared worker.
+func (in *inputs) sibling() *inputs {
+	own := *in
+	own.placed = map[inputKey]*input{}
+	return &own
 }
 
 // remove removes the files that are not below base. Call it when the worker has ended.
@@ -102,8 +110,7 @@ func (in *inputs) place(key inputKey, content io.Reader) (*input, error) {
 		return nil, err
 	}
 	defer root.Close()
-	in.folders++
-	folder := "input-" + strconv.Itoa(in.folders)
+	folder := "input-" + strconv.FormatInt(in.folders.Add(1), 10)
 	name := filepath.Join(folder, key.name)
 	file := &input{path: filepath.Join(parent, name)}
 	if err := in.makeFolder(root, folder); err != nil {

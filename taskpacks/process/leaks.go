@@ -47,6 +47,7 @@ func (g *growth) leaked() int64 { return g.last - g.settled() }
 // growing stays, however large it is, because it may have taken minutes to load its data.
 type leakCheck struct {
 	memory, handles growth
+	slack           usage // what running calls may hold; only for a shared worker
 	measured        bool
 	failures        int // how many of the latest calls have failed in a row
 }
@@ -70,14 +71,14 @@ func (c *leakCheck) add(now usage, limit int64) string {
 	}
 	c.memory.add(now.memory)
 	c.handles.add(now.handles)
-	allowed := max(allowedGrowth, c.memory.settled()/4)
+	allowed := max(allowedGrowth, c.memory.settled()/4) + c.slack.memory
 	if limit > 0 {
 		allowed = min(allowed, max(leastGrowth, limit-now.peak))
 	}
 	switch {
 	case c.memory.leaked() > allowed:
 		return "its memory keeps growing"
-	case c.handles.leaked() > allowedHandles:
+	case c.handles.leaked() > allowedHandles+c.slack.handles:
 		return "it keeps opening files or starting threads"
 	case c.failures >= checkEvery: // it may have used up something that we cannot measure, such as a GPU's memory
 		return "all of its latest calls have failed"

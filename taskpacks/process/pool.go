@@ -21,14 +21,15 @@ const maxOthers = 8
 // Pool keeps worker processes for one program. It starts a worker when a call finds none idle, a few
 // at a time, until there are as many as there are calls. If a call leaves child processes, they are
 // killed together with the worker, so code that always does this gets a new worker for each call. A
-// Pool is safe for concurrent use.
+// Pool is safe for concurrent use. Calls with a Request.Concurrency share their workers.
 type Pool struct {
 	host    *Host
 	program Program
 
 	mu     sync.Mutex
 	idle   []*worker // sorted by last use; the last one is used next; guarded by mu
-	busy   int       // the number of running calls; guarded by mu
+	leases []*lease  // of the shared workers that have calls, oldest first; guarded by mu
+	busy   int       // the number of running calls that do not share their worker; guarded by mu
 	closed bool      // guarded by mu
 }
 
@@ -68,11 +69,13 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	if ctx.Err() != nil {
 		return nil, stoppedError(ctx, nil)
 	}
+	kind := kindOf(ctx, owner, &req)
+	if req.Concurrency > 1 {
+		return p.callShared(ctx, sharedKind(kind, &req), &req)
+	}
 	log := taskpacks.Log(ctx)
 	p.addBusy(1)
 	defer p.addBusy(-1)
-
-	kind := kindOf(ctx, owner, &req)
 	for {
 		w, err := p.get(ctx, log, kind)
 		if err != nil {
@@ -96,6 +99,7 @@ type kind struct {
 	owner       string // see Pool.CallFor
 	startEnv    string // Request.StartEnv, each followed by a zero byte
 	concurrency int    // 0 if it runs one call at a time
+	callEnv     string // what all Request.Env of a shared worker have in common
 }
 
 func kindOf(ctx context.Context, owner string, req *Request) kind {
@@ -229,7 +233,11 @@ func (p *Pool) put(w *worker) {
 	if !w.reusable {
 		return // call has already ended it
 	}
-	done := w.spent || w.calls == p.host.cfg.MaxCalls || w.isTooLarge() || w.isLeaking()
+	p.keep(w, w.spent || w.calls == p.host.cfg.MaxCalls || w.isTooLarge() || w.isLeaking())
+}
+
+// keep makes a worker idle, or retires it if it is done.
+func (p *Pool) keep(w *worker, done bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed || done {
@@ -252,11 +260,11 @@ func (p *Pool) addBusy(calls int) {
 	p.busy += calls
 }
 
-// Workers returns the number of idle workers, and of calls that run or wait for a new worker.
+// Workers returns the number of idle workers, and of those that run calls or are starting.
 func (p *Pool) Workers() (idle, busy int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.idle), p.busy
+	return len(p.idle), p.busy + len(p.leases)
 }
 
 // expire retires a worker that was idle for too long.

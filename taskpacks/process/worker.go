@@ -37,7 +37,8 @@ var errUnread = errors.New("the worker had died")
 // errNotReady means that a worker did not become ready within Config.Start.
 var errNotReady = errors.New("the worker was not ready in time")
 
-// worker is a process that a Pool keeps for many calls. Only one goroutine uses it at a time.
+// worker is a process that a Pool keeps for many calls. Only one goroutine uses it at a time,
+// unless it has a mux.
 type worker struct {
 	*group
 	requests *os.File      // the other end is descriptor 3 of the worker
@@ -45,6 +46,7 @@ type worker struct {
 	answers  *bufio.Reader // reads from fd4
 	stack    *stackPipes
 	log      *logPipe
+	mux      *mux // nil unless it runs many calls at once; then it uses the fields above
 
 	base    string       // contains all of its folders
 	user    sandbox.User // owns them
@@ -72,12 +74,19 @@ type worker struct {
 func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
 	program := p.program
 	program.resources = k.resources
-	program.Env = slices.Concat(k.env(), program.Env) // the runner's own variables, such as PATH, count more
+	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
 	w, err := p.host.startWorker(program, log)
 	if err != nil {
 		return nil, err
 	}
 	w.kind = k
+	if k.concurrency > 0 {
+		w.cgroup.allowThreads(p.host.cgroups, k.concurrency)
+		if err := w.makeFolders(); err != nil {
+			w.shutDown(nil)
+			return nil, err
+		}
+	}
 	startCtx, cancel := context.WithTimeoutCause(ctx, p.host.cfg.Start, errNotReady)
 	defer cancel()
 	p.host.wg.Go(func() { turn.holdWhileBusy(startCtx, w.pid) })
@@ -260,7 +269,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			}
 		case a.Waiting != nil:
 			resume()
-			if _, err := w.requests.Write(resumedFrame()); err != nil {
+			if _, err := w.requests.Write(flagFrame("resumed")); err != nil {
 				return answer{}, io.EOF
 			}
 		case a.Progress != nil:
@@ -283,10 +292,15 @@ func (w *worker) ready() bool {
 }
 
 // prepare makes sure that an idle worker can run a call, and that the call has its folders.
-func (w *worker) prepare() (err error) {
+func (w *worker) prepare() error {
 	if !w.ready() {
 		return errUnread
 	}
+	return w.makeFolders()
+}
+
+// makeFolders creates the folders for the next call, unless they exist.
+func (w *worker) makeFolders() (err error) {
 	for _, s := range []*scratch{&w.dir, &w.tmp} {
 		if s.path == "" && err == nil {
 			s.path, err = w.host.newFolder(w.base, w.user)

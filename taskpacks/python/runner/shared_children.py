@@ -8,8 +8,6 @@ import os
 import sys
 import threading
 
-from pytasks import TaskStopped
-
 from .imports import after_import
 from .shared_call import SharedCall, running
 
@@ -70,11 +68,7 @@ def run_stoppable(call: SharedCall, function: Callable[[], Any]) -> Any:
         call.enter_strand()
         return function()
     finally:
-        try:
-            call.leave_strand()
-        except TaskStopped:
-            call.leave_strand()
-            raise
+        call.leave_strand()
 
 
 def adapt_pools(module: Any) -> None:
