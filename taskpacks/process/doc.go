@@ -1,5 +1,5 @@
 // Package process runs the code of tasks in separate processes. A Pool keeps worker processes that
-// run one call after the other. Host.RunOnce runs a program a single time.
+// run one call after the other, or many at once. Host.RunOnce runs a program a single time.
 //
 // Each process leads a process group, and gets a clean environment and an empty folder. Whatever it
 // prints goes to the task's log. A worker talks to the node on file descriptors 3 and 4 instead, and answers
@@ -19,6 +19,8 @@
 //
 //	{"result": <any JSON>}    or    {"error": {"type": ..., "message": ..., "traceback": ..., "permanent": true}}
 //
+// A progress report may have any JSON as a third element, and an error may have "again": see taskpacks.Again.
+//
 // Before this answer, it may send {"spent": "why"}: the call has changed the process in a way that
 // cannot be reset, so the worker gets no other call. While the call waits for other tasks, they can use
 // its CPUs: the worker sends {"waiting": true} and then {"waiting": false}, and continues when it
@@ -27,8 +29,24 @@
 // At any time, even during a call, the node may send a byte on descriptor 5 to ask for a stack
 // trace. The worker answers on descriptor 6 with the text and a zero byte.
 //
+// A worker for calls with a Request.Concurrency finds that number in the variable _PYTASKS_CONCURRENCY. After it is
+// ready, each frame in either direction has five more bytes in front: the number of the call, big endian, and a kind.
+//
+//	r   a request; dir, tmp and env, except for PYTASKS_TOKEN, are the same in all of them
+//	m   to the worker: {"stop": true}, {"resumed": true} or {"stack": true}
+//	m   from it: the frames above that come before an answer, and
+//	      {"started": THREAD, "on_loop": false}   before any code of the call runs
+//	      {"stopping": true, "held_up": false}    after "stop"; held_up blames other calls for a timeout
+//	      {"keeps_files": true}                   later calls need the files in the arguments
+//	      {"stack": "text"}
+//	l   bytes for the call's log
+//	e   the answer; after "stop", only when nothing that the call has started still runs
+//
+// Such a worker gets no signals, and does not use descriptors 5 and 6. If a call does not stop, its worker gets no
+// new calls, and is killed when the others have finished. A stopped call returns when it has ended in either way.
+//
 // A worker is started for a number of threads, a memory limit and certain GPUs, and runs only calls that
-// may use the same: see the type resources.
+// may use the same: see the type kind.
 //
 // A call returns when its result is known. If the call was stopped, it returns only when its
 // processes are gone, so that the next call can use their memory and GPUs. The whole process group is
@@ -44,6 +62,7 @@
 //
 // Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
 // group.go and group_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
+// shared.go gives workers to calls that share them, and mux.go, mux_call.go and mux_health.go run those calls.
 // leaks.go decides when a worker is replaced.
 // gate.go, priority_linux.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
 package process

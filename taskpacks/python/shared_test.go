@@ -299,8 +299,8 @@ func TestSharedValues(t *testing.T) {
 	if c.err != nil {
 		t.Fatal(c.err)
 	}
-	if got, want := files.texts(t, c.result), `["loud.txt: HI","new.txt: new"]`; got != want {
-		t.Errorf("got %s, want %s", got, want)
+	if got, want := files.texts(t, c.result), `["loud.txt: HI","code.txt: `; !strings.HasPrefix(got, want) {
+		t.Errorf("got %.100s, want %s...", got, want)
 	}
 	for name, want := range map[string]string{"leftovers": "[]", "count_async": "[0,1,2]"} {
 		if c := s.run(name, `{}`); c.result != want {

@@ -163,7 +163,7 @@ def crash():
 def shout(text: File):
     with tempfile.NamedTemporaryFile("w", delete=False) as out:
         out.write(text.read_text().upper())
-    return [File(out.name, name="loud.txt"), File.from_bytes(b"new", name="new.txt")]
+    return [File(out.name, name="loud.txt"), File(__file__, name="code.txt")]  # the worker copies the second
 
 
 @shared
