@@ -81,7 +81,7 @@ def error_frame(pack: Any, err: BaseException, task: Any = None) -> str:
 def progress_frame(fraction: float, text: str, data: Any) -> str:
     size = 0 if data is None else len(to_json(data))
     if size > MAX_PROGRESS_DATA:
-        raise ValueError("the data of the progress has %d bytes as JSON, but the limit is %d" % (size, MAX_PROGRESS_DATA))
+        raise ValueError("the progress data has %d bytes as JSON, but the limit is %d" % (size, MAX_PROGRESS_DATA))
     return str(to_json({"progress": [fraction, text, data] if size else [fraction, text]}))
 
 

@@ -6,14 +6,14 @@ the event loop, the way in which calls are stopped, and what makes the process l
 
 from __future__ import annotations
 
-import _signal  # type: ignore[import-not-found,unused-ignore]
 import _thread
 import contextvars
 import json
 import os
+import signal
 import sys
 import threading
-from _queue import SimpleQueue  # type: ignore[import-not-found,unused-ignore]
+from queue import SimpleQueue
 
 from pytasks import Call, _hooks, _logs, _runtime
 from pytasks._project import is_exact_folder
@@ -127,7 +127,7 @@ class SharedWorker(_runtime.Runtime):
         """Runs in a child process that the pack's code forked. The child must not talk to the node."""
         self.channel.close()
         self.forked = True
-        _signal.signal(_signal.SIGINT, _signal.default_int_handler)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
     # ---- The channel ----
 

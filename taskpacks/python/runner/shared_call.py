@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import contextvars
+import threading
 import time
 import types
 from _weakref import ref
@@ -47,7 +48,7 @@ class SharedCall(_runtime.Scope):
         self.output: ChildOutput | None = None  # None until it starts a process
         self.helpers: set[ref[Any]] = set()  # the threads, processes, asyncio tasks and futures that it has started
 
-        self.lock = _thread.RLock()  # guards the following; __del__ may print while a thread holds it
+        self.lock = threading.RLock()  # guards the following; __del__ may print while a thread holds it
         self.has_begun = self.has_returned = self.has_ended = False  # the last one when the node has the answer
         self.stopped_at: float | None = None
         self.strands: set[int] = set()  # the threads that run its code, and in which a stop raises TaskStopped
@@ -87,28 +88,37 @@ class SharedCall(_runtime.Scope):
         task = None
         try:
             task = protocol.find_task(self.worker.pack, self.call.type)
-            frame = self.run_task(task)
+            frame = self.run_with_hooks(task)
         except BaseException as err:
             frame = self.describe(err, task)
         if self.worker.forked:  # the task forked, and this is the child, which returned from the task as well
             exit_process(0, True)
         return lambda: self.finish(frame)
 
-    def run_task(self, task: Any) -> str:
-        start = self.prepare(task)
+    def run_with_hooks(self, task: Any) -> str:
+        start, has_hooks = self.prepare(task), False
+        hooks = _hooks.around(self.call, protocol.is_adapter(task))
         try:
-            self.enter_strand()
+            with hooks:
+                has_hooks = bool(hooks.running)
+                return self.run_task(task, start)
+        finally:
+            if has_hooks:  # they may have submitted tasks, too
+                _runtime.end_call()
+
+    def run_task(self, task: Any, start: Callable[[], Any]) -> str:
+        try:
             try:
-                with _hooks.around(self.call, protocol.is_adapter(task)):
-                    result = start()
-                    if isinstance(result, types.GeneratorType):
-                        protocol.send_items(result, self.send_item)
-                        return protocol.YIELDED
-                    if isinstance(result, types.AsyncGeneratorType):
-                        self.worker.event_loop().wait(self, protocol.send_async_items(result, self.send_item))
-                        return protocol.YIELDED
-                    if isinstance(result, types.CoroutineType):
-                        result = self.worker.event_loop().wait(self, result)
+                self.enter_strand()
+                result = start()
+                if isinstance(result, types.GeneratorType):
+                    protocol.send_items(result, self.send_item)
+                    return protocol.YIELDED
+                if isinstance(result, types.AsyncGeneratorType):
+                    self.worker.event_loop().wait(self, protocol.send_async_items(result, self.send_item))
+                    return protocol.YIELDED
+                if isinstance(result, types.CoroutineType):
+                    result = self.worker.event_loop().wait(self, result)
             finally:
                 _runtime.end_call()
         finally:

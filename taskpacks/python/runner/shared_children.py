@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import _thread
 import os
-import sys
+import signal
 import threading
 
 from .imports import after_import
@@ -15,7 +15,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
-SIGKILL, SIGSTOP = 9, 17 if sys.platform == "darwin" else 19
 PIPE_SIZE = 64 << 10
 POPEN_PARAMETERS = "args bufsize executable stdin stdout stderr preexec_fn close_fds shell cwd env".split()
 
@@ -47,13 +46,13 @@ def adapt_threads() -> None:
         call, run = running.get(), thread.run
         if call is None or thread.ident is not None:
             return original(thread)
-        was_stopped = call.stopped_at is not None
+        # A daemon may serve other calls, too. Any other thread is expected to end with its call.
+        code = run if thread.daemon else stoppable(call, run)
 
         def run_for_call() -> None:
             del thread.run
             running.set(call)
-            # A daemon may serve other calls, too. Any other thread is expected to end with its call.
-            run() if thread.daemon or was_stopped else run_stoppable(call, run)
+            code()
 
         thread.run = run_for_call
         if not thread.name.startswith("pytasks"):  # ours end when they have delivered what the call has submitted
@@ -63,28 +62,33 @@ def adapt_threads() -> None:
     replace(threading.Thread, "start", start)
 
 
-def run_stoppable(call: SharedCall, function: Callable[[], Any]) -> Any:
-    try:
-        call.enter_strand()
-        return function()
-    finally:
-        call.leave_strand()
+def stoppable(call: SharedCall, function: Callable[[], Any]) -> Callable[[], Any]:
+    """Makes a stop of the call reach a function that another thread runs. What begins after a stop cleans up."""
+
+    def run() -> Any:
+        try:
+            call.enter_strand()
+            return function()
+        finally:
+            call.leave_strand()
+
+    return run if call.stopped_at is None else function
 
 
 def adapt_pools(module: Any) -> None:
-    """The threads of a ThreadPoolExecutor belong to no call, but each piece of work belongs to the one that submits it."""
+    """The threads of a ThreadPoolExecutor belong to no call. Each piece of work belongs to the one that submits it."""
     original = module.ThreadPoolExecutor.submit
 
     def submit(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         call = running.get()
         if call is None:
             return original(pool, function, *args, **kwargs)
-        is_stoppable = call.stopped_at is None  # otherwise, it cleans up
+        code = stoppable(call, lambda: function(*args, **kwargs))
 
         def work() -> Any:
             inner = running.set(call)
             try:
-                return run_stoppable(call, lambda: function(*args, **kwargs)) if is_stoppable else function(*args, **kwargs)
+                return code()
             finally:
                 running.reset(inner)
 
@@ -255,7 +259,7 @@ def adapt_fork() -> None:
 
 def kill_tree(pid: int) -> None:
     """Kills a child process, and on Linux its descendants."""
-    os.kill(pid, SIGSTOP)  # so that it starts no more
+    os.kill(pid, signal.SIGSTOP)  # so that it starts no more
     try:
         for thread in os.listdir("/proc/%d/task" % pid):
             with open("/proc/%d/task/%s/children" % (pid, thread)) as children:
@@ -263,4 +267,4 @@ def kill_tree(pid: int) -> None:
                     kill_tree(int(child))
     except OSError:
         pass  # those that are left keep the call's pipe open, and then the node ends the process
-    os.kill(pid, SIGKILL)
+    os.kill(pid, signal.SIGKILL)

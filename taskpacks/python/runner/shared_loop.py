@@ -9,9 +9,10 @@ import contextvars
 import mmap
 import os
 import signal
+import sys
 import time
 import types
-from typing import TYPE_CHECKING, Any, Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Callable, Coroutine
 
 from pytasks import TaskStopped, _hooks, _runtime
 
@@ -136,14 +137,14 @@ class Loop:
             task.add_done_callback(self.tasks.discard)
 
         call.is_on_loop, call.held_up = True, self.blocked
-        self.loop.call_soon_threadsafe(create, context=context)
+        context.run(self.loop.call_soon_threadsafe, create)
 
     async def run_call(self, call: SharedCall) -> None:
         if not call.begin():
             return
         task = self.worker.pack.tasks[call.call.type]
         try:
-            frame = await self.run_task(call, task)
+            frame = await self.run_with_hooks(call, task)
         except BaseException as err:
             frame = call.describe(err, task)
         if self.worker.forked:
@@ -152,22 +153,27 @@ class Loop:
             call.log((NOTE % self.step_seconds()).encode())
         call.finish(frame)
 
-    async def run_task(self, call: SharedCall, task: Any) -> str:
-        start = call.prepare(task)
+    async def run_with_hooks(self, call: SharedCall, task: Any) -> str:
+        start, has_hooks = call.prepare(task), False
+        hooks = _hooks.around(call.call)
         try:
-            with _hooks.around(call.call):
-                result = start()
-                if isinstance(result, types.AsyncGeneratorType):
-                    await self.stoppable(call, protocol.send_async_items(result, call.send_item))
-                else:
-                    value = await self.stoppable(call, result)
-        except BaseException as err:
-            await self.end_call(call, err)
-            raise
-        await self.end_call(call, None)
-        if isinstance(result, types.AsyncGeneratorType):
-            return protocol.YIELDED
-        return protocol.result_frame(task, value, call.encode)
+            with hooks:
+                has_hooks = bool(hooks.running)
+                return await self.run_task(call, task, start)
+        finally:
+            if has_hooks:  # they may have submitted tasks, too
+                await self.end_call(call)
+
+    async def run_task(self, call: SharedCall, task: Any, start: Callable[[], Any]) -> str:
+        try:
+            code = start()
+            if isinstance(code, types.AsyncGeneratorType):
+                await self.stoppable(call, protocol.send_async_items(code, call.send_item))
+                return protocol.YIELDED
+            result = await self.stoppable(call, code)
+        finally:
+            await self.end_call(call)
+        return protocol.result_frame(task, result, call.encode)
 
     async def stoppable(self, call: SharedCall, coroutine: Any) -> Any:
         """Awaits the pack's code, which a stop cancels."""
@@ -184,25 +190,14 @@ class Loop:
         finally:
             call.asyncio_task = None
 
-    async def end_call(self, call: SharedCall, failure: BaseException | None) -> None:
+    async def end_call(self, call: SharedCall) -> None:
         """Waits until the cluster has the tasks that the call has submitted. That blocks, so it gets a thread."""
-
-        def end() -> None:
-            try:
-                if failure is not None:
-                    raise TaskStopped  # end_call looks at the current exception
-            except TaskStopped:
-                _runtime.end_call()
-            else:
-                _runtime.end_call()
-
-        if call.queues and not self.worker.forked:
-            await self.in_thread(end)
-        else:
-            end()
-
-    def in_thread(self, function: Callable[[], None]) -> Awaitable[None]:
-        return self.loop.run_in_executor(None, contextvars.Context().run, contextvars.copy_context().run, function)
+        if not call.queues or self.worker.forked:
+            _runtime.end_call()
+            return
+        has_failed, context = sys.exc_info()[1] is not None, contextvars.copy_context()
+        # The work is handed over outside the call, so that a stop does not cut it short.
+        await contextvars.Context().run(self.loop.run_in_executor, None, context.run, end_in_thread, has_failed)
 
     def wait(self, call: SharedCall, coroutine: Any) -> Any:
         """Runs a coroutine for a call in a thread, and returns its result."""
@@ -236,7 +231,7 @@ class Loop:
         self.loop.call_soon_threadsafe(cancel)
 
     def must_interrupt(self) -> bool:
-        """Reports whether a stopped call blocks the loop. Steps that begin after the stop clean up, so they get time."""
+        """Reports whether a stopped call blocks the loop. Steps after the stop get time to clean up."""
         call = self.running
         if call is None or call.stopped_at is None:
             return False
@@ -258,3 +253,13 @@ class Loop:
             if call.asyncio_task is asyncio.current_task(self.loop):
                 call.asyncio_task = None  # it must not be cancelled again while it cleans up
             raise TaskStopped("the task was stopped")
+
+
+def end_in_thread(has_failed: bool) -> None:
+    try:
+        if has_failed:
+            raise TaskStopped  # end_call looks whether there is an exception
+    except TaskStopped:
+        _runtime.end_call()
+    else:
+        _runtime.end_call()

@@ -210,28 +210,20 @@ class Worker(_runtime.Runtime):
         self.call = protocol.call_of(request)
         call_of_context.set(self.call)
         self.results = Results(request, is_exact(task), self.process.written.returned)
+        has_hooks = False
         try:
             try:
                 self.running = True
-                try:
-                    values = request["args"] or {}
-                    self.pack.prepare(values.pop("$settings", None), task)
-                    with _hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request):
-                        result = protocol.start_task(task, values, has_tags and request.get("tags"), self.results)
-                        if isinstance(result, types.GeneratorType):
-                            protocol.send_items(result, self.send_item)
-                            return protocol.YIELDED
-                        if isinstance(result, types.AsyncGeneratorType):
-                            self.run_coroutine(protocol.send_async_items(result, self.send_item))
-                            return protocol.YIELDED
-                        if isinstance(result, types.CoroutineType):
-                            result = self.run_coroutine(result)
-                finally:
-                    _runtime.end_call()
+                values = request["args"] or {}
+                self.pack.prepare(values.pop("$settings", None), task)
+                hooks = _hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request)
+                with hooks:
+                    has_hooks = bool(hooks.running)
+                    return self.run_task(task, values, has_tags and request.get("tags"))
             finally:
                 self.running = False
-                _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
-            return protocol.result_frame(task, result, self.encode_result)
+                if has_hooks:  # they may have submitted tasks, too
+                    _runtime.end_call()
         except BaseException as err:
             return protocol.error_frame(self.pack, err, task)
         finally:
@@ -239,6 +231,25 @@ class Worker(_runtime.Runtime):
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
             with self.wait_lock, self.lock:
                 self.call = None
+
+    def run_task(self, task, values, has_tags):
+        try:
+            try:
+                result = protocol.start_task(task, values, has_tags, self.results)
+                if isinstance(result, types.GeneratorType):
+                    protocol.send_items(result, self.send_item)
+                    return protocol.YIELDED
+                if isinstance(result, types.AsyncGeneratorType):
+                    self.run_coroutine(protocol.send_async_items(result, self.send_item))
+                    return protocol.YIELDED
+                if isinstance(result, types.CoroutineType):
+                    result = self.run_coroutine(result)
+            finally:
+                _runtime.end_call()
+        finally:
+            self.running = False
+            _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
+        return protocol.result_frame(task, result, self.encode_result)
 
     def encode_result(self, result, continues=False):
         """Returns a result as JSON. continues is True if the task is still running, and this is one of the

@@ -15,7 +15,7 @@ class CallNodes(Nodes):
     OWN = frozenset(("shared", "token", "renewal"))
 
     def __init__(self, shared: Nodes) -> None:
-        self.shared, self.token, self.renewal = shared, None, Renewal()  # type: ignore[no-untyped-call]
+        self.shared, self.token, self.renewal = shared, None, Renewal()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.shared, name)
@@ -23,5 +23,5 @@ class CallNodes(Nodes):
     def __setattr__(self, name: str, value: Any) -> None:
         object.__setattr__(self if name in self.OWN else self.shared, name, value)
 
-    def __del__(self) -> None:
+    def __del__(self) -> None:  # type: ignore[override]
         """Leaves the connections open for other calls."""
