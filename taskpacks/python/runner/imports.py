@@ -42,4 +42,11 @@ def after_import(name: str, adapt: Callable[[Any], None]) -> None:
         return adapt(sys.modules[name])
     if not FINDER.waiting:
         sys.meta_path.insert(0, FINDER)
-    FINDER.waiting[name] = adapt
+    earlier = FINDER.waiting.get(name)
+
+    def adapt_both(module: Any) -> None:
+        if earlier is not None:
+            earlier(module)
+        adapt(module)
+
+    FINDER.waiting[name] = adapt_both
