@@ -19,7 +19,8 @@
 //
 //	{"result": <any JSON>}    or    {"error": {"type": ..., "message": ..., "traceback": ..., "permanent": true}}
 //
-// A progress report may have any JSON as a third element, and an error may have "again": see taskpacks.Again.
+// A progress report may have any JSON as a third element, and an error may have "again" and "aborted": see
+// taskpacks.Error.
 //
 // Before this answer, it may send {"spent": "why"}: the call has changed the process in a way that
 // cannot be reset, so the worker gets no other call. While the call waits for other tasks, they can use

@@ -135,7 +135,7 @@ func (c *callFiles) collect(result json.RawMessage) (json.RawMessage, error) {
 func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 	refuse := func(format string, args ...any) (taskpacks.File, error) {
 		return f, taskpacks.Permanent(&taskpacks.Error{
-			Reason: taskpacks.ReasonError, Type: "FileError",
+			Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
 			Message: head("the result has the file " + strconv.Quote(f.Path) + ", " + fmt.Sprintf(format, args...)),
 		})
 	}

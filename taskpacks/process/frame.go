@@ -180,7 +180,8 @@ type failure struct {
 	Retry      bool  `json:"retry"`       // the code asked for another attempt
 	RetryAfter int64 `json:"retry_after"` // how long to wait before it, in ms; 0 if the code did not say
 
-	Again *taskpacks.Again `json:"again"`
+	Again   *taskpacks.Again `json:"again"`
+	Aborted bool             `json:"aborted"` // see taskpacks.Error
 }
 
 // taskError converts a failure to the error of a call.
@@ -191,7 +192,7 @@ func (g *group) taskError(f *failure) error {
 	err := error(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: head(f.Type), Traceback: end(f.Traceback),
 		Message: head(f.Message) + threadLimitHint(g.cgroup.threadLimitHit()),
-		Classes: f.Classes, Exception: f.exception(), Again: f.Again,
+		Classes: f.Classes, Exception: f.exception(), Again: f.Again, Aborted: f.Aborted,
 	})
 	if f.Permanent {
 		return taskpacks.Permanent(err)
@@ -267,12 +268,13 @@ func valueOf(frame []byte, begin string) json.RawMessage {
 func badFrame(format string, args ...any) error {
 	return taskpacks.Permanent(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: "ProtocolError", Message: head(fmt.Errorf(format, args...).Error()),
+		Aborted: true,
 	})
 }
 
 func tooLarge(n, limit int64) error {
 	return taskpacks.Permanent(&taskpacks.Error{
-		Reason: taskpacks.ReasonError, Type: "ResultTooLarge",
+		Reason: taskpacks.ReasonError, Type: "ResultTooLarge", Aborted: true,
 		Message: fmt.Sprintf("the result has %d bytes, but the limit is %d: "+
 			"return less, or store the data elsewhere and return its location", n, limit),
 	})

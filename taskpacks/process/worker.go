@@ -98,6 +98,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	printed := w.shutDown(err)
 	var fatal error
 	if a.Fatal != nil {
+		a.Fatal.Aborted = true
 		fatal = w.taskError(a.Fatal)
 		printed = end(a.Fatal.Traceback)
 	}
@@ -106,7 +107,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 		return nil, stoppedError(ctx, fatal)
 	case startCtx.Err() != nil:
 		return nil, &taskpacks.Error{
-			Reason: taskpacks.ReasonError, Type: "StartTimeout", Traceback: printed,
+			Reason: taskpacks.ReasonError, Type: "StartTimeout", Traceback: printed, Aborted: true,
 			Message: fmt.Sprintf("the pack was not ready after %v: make sure that its import ends", p.host.cfg.Start),
 		}
 	case fatal != nil:

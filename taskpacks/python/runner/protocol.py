@@ -8,7 +8,7 @@ from pytasks import Call
 from pytasks._json import JSONError
 from pytasks._values import to_json
 
-from .errors import PackError, describe_error
+from .errors import ArgumentError, PackError, ResultError, describe_error
 from .params import call_task
 
 TYPE_CHECKING = False
@@ -75,6 +75,8 @@ def error_frame(pack: Any, err: BaseException, task: Any = None) -> str:
     if described is None:
         is_permanent = task is None or not is_adapter(task) and task.is_permanent(err)
         described = dict(describe_error(pack, err, "the task"), permanent=is_permanent)
+        if task is None or isinstance(err, (ArgumentError, ResultError)):  # the task's code knows nothing of it
+            described["aborted"] = True
     return str(to_json({"error": described}))
 
 

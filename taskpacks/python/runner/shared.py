@@ -178,7 +178,7 @@ class SharedWorker(_runtime.Runtime):
             self.threads.run(lambda: context.run(call.run))
         except RuntimeError as err:  # a later attempt may find an idle thread
             message = "%s: the node does not allow a thread for each call; lower concurrency= in @task" % err
-            call.answer(to_json({"error": {"type": "RuntimeError", "message": message, "retry": True}}))
+            call.answer(to_json({"error": {"type": "RuntimeError", "message": message, "retry": True, "aborted": True}}))
 
     def read_stack(self, call: SharedCall) -> str:
         try:
@@ -231,4 +231,6 @@ def start_thread(target: Callable[[], object], name: str) -> None:
     that."""
     thread = threading.Thread(target=target, name=name or None, daemon=False)
     threading.stack_size(STACK_SIZE)
+    if hasattr(thread, "_started"):  # start would wait until the thread gets a CPU, and all other requests with it
+        getattr(thread, "_started").wait = lambda: True
     contextvars.Context().run(thread.start)
