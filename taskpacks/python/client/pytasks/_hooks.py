@@ -151,12 +151,13 @@ class around:
     is_adapter says that the call belongs to a library such as Celery, for which Sentry and OpenTelemetry have their
     own integrations. is_eager says that it runs in the thread of a unit test, whose connections must stay open."""
 
-    __slots__ = ("call", "is_adapter", "is_eager", "running", "has_django")
+    __slots__ = ("call", "is_adapter", "is_eager", "running", "may_release")
 
     def __init__(self, call: Call, is_adapter: bool = False, is_eager: bool = False) -> None:
         self.call, self.is_adapter, self.is_eager = call, is_adapter, is_eager
         self.running: list[Running] = []
-        self.has_django = False
+        # An Executor leaves connections alone, as a local pool does: its initializer may have prepared them.
+        self.may_release = not is_eager and not (is_adapter and call.type.split(".")[1:2] == ["call"])
 
     def hooks(self) -> list[Any]:
         """Returns the hooks of the call, the outermost first."""
@@ -171,10 +172,10 @@ class around:
             from ._sentry import in_scope
 
             hooks.append(in_scope)
-        if "django.db" in sys.modules:
+        if self.may_release and "django.db" in sys.modules:
             from .django._connections import fresh_connections
 
-            self.has_django = True
+            self.may_release = False  # the hook does it
             hooks.append(fresh_connections)
         return hooks + task_hooks
 
@@ -201,7 +202,7 @@ class around:
                     sys.excepthook(*sys.exc_info())  # the task must still end as a stopped one
                 else:
                     err = other
-        if not self.has_django and not self.is_eager and "django.db" in sys.modules:  # the call has imported it
+        if self.may_release and "django.db" in sys.modules:  # the call has imported it
             from .django._connections import release
 
             release()

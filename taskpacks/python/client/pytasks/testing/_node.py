@@ -243,7 +243,7 @@ class Runtime(_runtime.Runtime):
     process = types.SimpleNamespace(messages=lambda task, continues: [])  # a worker has notes about files
 
     def __init__(self, outer: Any) -> None:
-        self.outer, self.pack = outer, getattr(outer, "pack", None)
+        self.outer = outer
 
     def add_task(self, task: Any) -> None:
         self.outer.add_task(task)

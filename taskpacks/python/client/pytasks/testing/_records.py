@@ -113,6 +113,8 @@ def refuse(method: str, path: str) -> NoReturn:
     """Raises the error for a request that only a cluster can answer."""
     if path.endswith("/logs") or "/logs?" in path:
         raise ClusterError("pytasks.testing keeps no logs: tasks print to the output of the test.", "eager", 400)
+    if "fields=meta" in path:  # how Celery's transport begins
+        raise ClusterError("pytasks.testing cannot run Celery's tasks: set task_always_eager in tests.", "eager", 400)
     what = {"workflows": "run workflows", "schedules": "use schedules", "events": "follow events"}.get(
         re.split("[/?]", path)[1], "send %s %s to a cluster" % (method, path.partition("?")[0])
     )

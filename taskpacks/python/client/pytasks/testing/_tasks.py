@@ -90,7 +90,7 @@ class Tasks:
         self.defined[type] = Code(type, task, task.is_exact(False))
 
     def imported(self) -> list[Task]:
-        worker = getattr(_runtime.runtime, "pack", None)  # in `pytasks pack test`
+        worker = getattr(getattr(_runtime.runtime, "outer", _runtime.runtime), "pack", None)  # in `pytasks pack test`
         installed = [getattr(task, "definition", None) for task in worker.tasks.values()] if worker else []
         return [*self.located.values(), *reversed(list(_runtime.tasks.values())), *filter(None, installed)]
 
