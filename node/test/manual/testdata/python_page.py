@@ -6,8 +6,10 @@ import sys
 from typing import Any, Iterator, List
 
 import pytasks
+from pytasks import django, testing
 from pytasks._function import RemoteTask
 from pytasks._schedules import Schedules
+from pytasks.testing._records import RecordedCall
 
 SECTIONS = {
     "Tasks": ["task"],
@@ -16,16 +18,22 @@ SECTIONS = {
     "Clusters": ["connect", "cluster", "Cluster", "local", "LocalCluster"],
     "Workflows": ["workflow", "Workflow", "Step", "item"],
     "In a running task": ["current", "Call", "progress"],
+    "Hooks": ["on_worker_start", "around_task", "django.setup"],
+    "Testing": ["testing.eager", "testing.Eager", "RecordedCall", "testing.EagerTasks"],
     "Exceptions": ["TaskFailed", "ClusterError", "Retry", "Permanent", "TaskStopped"],
 }
 OTHER_NAMES = {"TaskTimeout", "TaskCancelled"}  # TaskStopped describes them
-HELPERS = {"TYPE_CHECKING", "protect_package"}  # of __init__.py
+HELPERS = {"TYPE_CHECKING", "protect_package", "django", "testing"}  # of __init__.py
+ELSEWHERE = {  # the names that are not directly in the package
+    "django.setup": django.setup, "RecordedCall": RecordedCall,
+    **{"testing." + name: getattr(testing, name) for name in testing.__all__},
+}
 CONSTRUCTED = {"Cluster", "Executor", "File", "Pool", "Retry"}  # the package creates objects of the other classes
 
 # Members that only the package itself uses.
 INTERNAL = {
     "TaskFuture.queued", "TaskFuture.refuse", "TaskFuture.is_queued", "TaskFuture.finish", "TaskFuture.fail",
-    "Workflow.is_open",
+    "Workflow.is_open", "testing.EagerTasks.setUpClass", "testing.EagerTasks.run",
 }
 
 INTRO = """# The Python package
@@ -58,6 +66,7 @@ VARIABLES = {
     "PYTASKS_USER": "the user to log in as. The default is `admin`",
     "PYTASKS_PASSWORD": "the user's password. With it, the client gets tokens by itself, and ignores `PYTASKS_TOKEN`",
     "PYTASKS_PASSWORD_FILE": "a file with that password",
+    "PYTASKS_APPLICATION": "the [installed application](../guide/web.md#deploy) of all tasks that the program imports",
     "SSL_CERT_FILE": "your own CA certificate, if the nodes use HTTPS. `PYTASKS_CA` is only for the command line",
     "PYTASKS_PROXY": "an HTTP proxy for all nodes that are not on loopback: `http://[USER:PASSWORD@]HOST[:PORT]`",
 }
@@ -109,7 +118,7 @@ def members(prefix: str, owner: type, names: List[str]) -> Iterator[str]:
 
 def describe(name: str) -> Iterator[str]:
     """Yields the paragraphs about a public name."""
-    value = getattr(pytasks, name)
+    value: Any = ELSEWHERE.get(name) or getattr(pytasks, name)
     yield "### " + name
     if inspect.isfunction(value) or name in CONSTRUCTED:
         yield "`%s%s`" % (name, signature(value))
