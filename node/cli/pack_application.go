@@ -45,6 +45,9 @@ func (c *cli) installApplication(
 		}
 		return nil, nil
 	}
+	if !o.IsSet() && staysPlain(ctx, api, source, name) {
+		return nil, nil
+	}
 	var body bytes.Buffer
 	packed, err := packdir.PackApplication(&body, source, *o)
 	if packed == nil {
@@ -56,6 +59,20 @@ func (c *cli) installApplication(
 	name = cmp.Or(name, packed.Name, packdir.NameOf(folderName(source)))
 	query := queryOf(map[string]string{"name": name, "sha256": sum})
 	return api.InstallArchive(ctx, body.Bytes(), archiveType(body.Bytes()), query, b.Upload(source, body.Len()))
+}
+
+// staysPlain reports whether a folder only looks like an application, and is installed as a plain pack already. The
+// node then keeps it one, and says so.
+func staysPlain(ctx context.Context, api *client.Client, dir, name string) bool {
+	if is, declared, err := packdir.IsApplication(dir); declared || !is && err == nil {
+		return false
+	}
+	m, err := taskpacks.ReadManifest(dir, name, packdir.NameOf(folderName(dir)))
+	if err != nil {
+		return false
+	}
+	p, _, err := api.Pack(ctx, m.Name)
+	return err == nil && p.Kind == taskpacks.PackPython && !p.Script && !p.Application
 }
 
 // stageApplication changes the source of an application to a copy in scratch with the files that nodes would get.

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"pytasks/cluster/blob"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
 )
@@ -30,9 +31,12 @@ func (i *Installer) unpackNew(ctx context.Context, a packArchive) (*upload, erro
 		if isPackedApplication(u.dir) {
 			return &upload{packArchive: a, unpacked: u}, nil
 		}
-		is, err := packdir.IsApplication(u.dir)
+		is, declared, err := packdir.IsApplication(u.dir)
 		if !is && err == nil {
 			return &upload{packArchive: a, unpacked: u}, nil
+		}
+		if !declared && i.isInstalledPlain(u, a.name) {
+			return &upload{packArchive: a, unpacked: u, warnings: []string{staysPlain}}, nil
 		}
 		u.discard()
 	}
@@ -41,6 +45,19 @@ func (i *Installer) unpackNew(ctx context.Context, a packArchive) (*upload, erro
 		err = refusal
 	}
 	return repacked, err
+}
+
+const staysPlain = "the pack looks like an application, but stays a plain pack like its current release, so its " +
+	"tasks keep their names; to change that, set application = true under [tool.pytasks]"
+
+// isInstalledPlain reports whether the cluster has a Python pack with the name of an archive that is no application.
+func (i *Installer) isInstalledPlain(u *unpacked, name string) bool {
+	m, err := taskpacks.ReadManifest(u.dir, name, packdir.NameOf(u.root))
+	if err != nil {
+		return false
+	}
+	v, ok := i.Release(m.Name, i.loader.cfg.State.Pack(m.Name).GetCurrent())
+	return ok && v.Kind == taskpacks.PackPython && !v.Script && !v.Application
 }
 
 // repack returns nil and no error if the archive has no application.

@@ -59,6 +59,7 @@ func installedView(
 			info := infoOf(r, p.Name, log)
 			v.Version, v.Kind = r.Version, r.Kind
 			v.Description, v.Tasks, v.Packages = info.Description, taskViews(validSpecs(info.Specs, log)), info.Packages
+			v.Application = slices.ContainsFunc(info.Specs, func(s *taskpacks.Spec) bool { return s != nil && s.AllSecrets })
 		}
 	}
 	for n, packs := range nodes {
@@ -134,7 +135,7 @@ func taskViews(specs []*taskpacks.Spec) []httpapi.PackTask {
 			Cache: cacheView(s.Cache), Version: s.Version, MaxAttempts: s.MaxAttempts, RetryOn: s.RetryOn,
 			Secrets: s.Secrets, Schema: s.Schema(), Code: s.Code,
 		}
-		task.Exact = s.Exact
+		task.Exact, task.Concurrency, task.Release, task.OnAbort = s.Exact, s.Concurrency, s.Release, s.OnAbort
 		for i := range s.Params {
 			if task.Annotations == nil {
 				task.Annotations = map[string]string{}

@@ -18,12 +18,13 @@ type (
 // writes nothing and returns nil.
 func PackApplication(w io.Writer, dir string, o ApplicationOptions) (*PackedApplication, error) {
 	if !o.IsSet() {
-		if is, err := project.IsApplication(dir); !is {
+		if is, _, err := project.IsApplication(dir); !is {
 			return nil, err
 		}
 	}
 	return project.Pack(w, dir, o)
 }
 
-// IsApplication reports whether PackApplication packs a folder even without options.
-func IsApplication(dir string) (bool, error) { return project.IsApplication(dir) }
+// IsApplication reports whether PackApplication packs a folder even without options. declared means that its
+// pyproject.toml asks for that.
+func IsApplication(dir string) (is, declared bool, err error) { return project.IsApplication(dir) }

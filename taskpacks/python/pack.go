@@ -188,7 +188,7 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	p.Warnings = append(p.Warnings, flags.warnings(base.Version, o.Host.Env())...)
 	p.pool = o.Host.NewPool(p.program("serve"))
 	for _, spec := range specs {
-		spec.Settings = p.script != ""
+		spec.Settings, spec.AllSecrets = p.script != "", app != nil
 		p.Funcs = append(p.Funcs, p.newFunc(spec))
 	}
 	p.Fallback = new(p.newFunc(*taskpacks.CallSpec(p.Name)))

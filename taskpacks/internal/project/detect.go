@@ -27,24 +27,32 @@ var (
 //  2. What the key application under [tool.pytasks] says. Yes, if celery, django or modules is there.
 //  3. No, if the folder has the marks of other Python packs; see isPlainPack.
 //  4. Yes, if it has a manage.py, or its pyproject.toml describes a project or has other options than exact.
-func IsApplication(dir string) (bool, error) {
-	if manifest, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile)); otherKind.Match(textfile.DecodeASCII(manifest)) {
-		return false, nil
+//
+// declared is true if the second part has decided.
+func IsApplication(dir string) (is, declared bool, err error) {
+	if otherKind.Match(readManifest(dir)) {
+		return false, false, nil
 	}
 	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
 	file, err := parsePyproject(text)
 	if err != nil {
 		if isPlainPack(dir) && !declares.Match(text) {
-			return false, nil
+			return false, false, nil
 		}
-		return false, err
+		return false, false, err
 	}
 	options := file.Tool.Pytasks
 	if options["application"] != nil || options["celery"] != nil || options["django"] != nil || options["modules"] != nil {
-		return options["application"] != false, nil
+		return options["application"] != false, true, nil
 	}
 	delete(options, "exact")
-	return (len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)) && !isPlainPack(dir), nil
+	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
+	return isProject && !isPlainPack(dir), false, nil
+}
+
+func readManifest(dir string) []byte {
+	text, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile))
+	return textfile.DecodeASCII(text)
 }
 
 // IgnoredOptions returns warnings about what has no effect in the pyproject.toml of a pack that is no application.
@@ -66,15 +74,20 @@ func IgnoredOptions(dir string) (warnings []string) {
 }
 
 // isPlainPack reports whether the top of a folder has a main.py, an __init__.py, or a module that imports pytasks.
+// Tests and tools may import it for other reasons.
 func isPlainPack(dir string) bool {
 	entries, _ := os.ReadDir(dir) // packing reports an error
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
 		name := e.Name()
-		if !strings.HasSuffix(name, ".py") || name[0] == '.' || isTool(name) {
+		if name == "main.py" || name == "__init__.py" {
+			return true
+		}
+		if !strings.HasSuffix(name, ".py") || name[0] == '.' || strings.HasPrefix(name, "test_") || name == "conftest.py" {
 			return false
 		}
 		text, _ := readRegular(filepath.Join(dir, name))
-		return name == "main.py" || name == "__init__.py" || importsPytasks.Match(textfile.DecodeASCII(text))
+		text = textfile.DecodeASCII(text)
+		return importsPytasks.Match(text) && (!isTool(name) || hasDecorator.Match(text))
 	})
 }
 

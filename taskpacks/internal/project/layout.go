@@ -159,7 +159,7 @@ const decorators = `(task|on_worker_start|around_task)\b`
 var (
 	usesDecorator = regexp.MustCompile(`(?m)^[ \t]*from\s+pytasks\s+import\s+(\([^)]*|(.*\\\n)*[^#\n]*)(\b` + decorators +
 		`|\*)|^[^#\n]*\bpytasks\.` + decorators + `|^[ \t]*import\s+pytasks\s+as\b`)
-	hasDecorator = regexp.MustCompile(`(?m)^[ \t]*@\s*task\b`)
+	hasDecorator = regexp.MustCompile(`(?m)^[ \t]*@\s*(pytasks\.)?task\b`)
 	importsTask  = regexp.MustCompile(`(?m)^[ \t]*from\s+([\w.]+)\s+import\s+(?:\([^)]*|.*)(?:\btask\b|\*)`)
 	createsApp   = regexp.MustCompile(`(?m)^(\w+)\s*=\s*(?:celery\.)?Celery\(`)
 )

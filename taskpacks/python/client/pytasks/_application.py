@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import re
 
-from ._discovery import IMPORTS_PYTASKS, read
+from ._discovery import HAS_DECORATOR, IMPORTS_PYTASKS, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 FOLDER = ".pytasks-application"  # in the archive; see taskpacks.ApplicationDir
 PROJECT = "pyproject.toml"
-TOOLS = ("conftest.py", "tests.py", "setup.py", "manage.py", "__main__.py")
+TOOLS = ("tests.py", "setup.py", "manage.py", "__main__.py")
 OTHER_CODE = ("tests", "test", "docs", "examples", "scripts", "build")
 OTHER_KIND = rb'"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"'
 
@@ -101,10 +101,14 @@ def has_manage(folder: str) -> bool:
 
 def is_plain_pack(folder: str) -> bool:
     """Reports whether a folder has what marks the packs that are not applications."""
-    return any(
-        name in ("main.py", "__init__.py") or contains(folder, name, IMPORTS_PYTASKS) for name in os.listdir(folder)
-        if name.endswith(".py") and not (name.startswith(("test_", ".")) or name.endswith("_test.py") or name in TOOLS)
-    )
+    for name in os.listdir(folder):
+        if name in ("main.py", "__init__.py"):
+            return True
+        if name.endswith(".py") and not name.startswith((".", "test_")) and name != "conftest.py":
+            is_tool = name in TOOLS or name.endswith("_test.py")
+            if contains(folder, name, IMPORTS_PYTASKS) and (not is_tool or contains(folder, name, HAS_DECORATOR)):
+                return True
+    return False
 
 
 def contains(folder: str, name: str, pattern: bytes) -> bool:

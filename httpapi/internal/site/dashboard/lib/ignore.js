@@ -4,13 +4,57 @@ const ignoreFile = ".pytasksignore";
 
 // withoutIgnored returns the files of a folder that belong into its pack. Each path begins with the folder's name.
 export async function withoutIgnored(files) {
-  const inside = ({ path }) => path.split("/").slice(1);
-  const list = files.find((file) => inside(file).join("/") === ignoreFile);
-  if (!list) return files;
-  const rules = parse(decode(new Uint8Array(await list.content.arrayBuffer())));
-  const isIgnored = (path, isFolder) =>
-    rules.findLast((rule) => (isFolder || !rule.foldersOnly) && rule.paths.test(path))?.keep === false;
-  return files.filter((file) => !inside(file).some((_, i, parts) => isIgnored(parts.slice(0, i + 1).join("/"), i < parts.length - 1)));
+  const byPath = new Map(files.map((file) => [file.path.slice(file.path.indexOf("/") + 1), file]));
+  const list = byPath.get(ignoreFile);
+  const rules = list ? parse(decode(new Uint8Array(await list.content.arrayBuffer()))) : [];
+  const isUnused = await isApplication(byPath) ? await unusedByApplication(byPath) : () => false;
+  const isIgnored = (path, isFolder, file) => {
+    const rule = lastMatch(rules, path, isFolder);
+    return rule ? !rule.keep : isUnused(path, isFolder, file);
+  };
+  const isLeftOut = (file) => file.split("/").some((_, i, parts) => isIgnored(parts.slice(0, i + 1).join("/"), i < parts.length - 1, file));
+  return [...byPath].filter(([path]) => !isLeftOut(path)).map(([, file]) => file);
+}
+
+const lastMatch = (rules, path, isFolder) => rules.findLast((rule) => (isFolder || !rule.foldersOnly) && rule.paths.test(path));
+
+// isApplication reports whether the node will certainly take a folder for an application. The whole rule is in
+// taskpacks/internal/project/detect.go.
+async function isApplication(byPath) {
+  const read = async (path) => await byPath.get(path)?.content.text() || "";
+  const project = await read("pyproject.toml");
+  const options = project.match(/^\[tool\.pytasks\]([^]*?)(^\[|(?![^]))/m)?.[1] || "";
+  if (/"(kind|script)"\s*:/.test(await read("package.json")) || /^\s*application\s*=\s*false/m.test(options)) return false;
+  if (/^\s*(application|celery|django|modules)\s*=/m.test(options)) return true;
+  for (const path of byPath.keys()) {
+    if (path === "main.py" || path === "__init__.py") return false;
+    if (/^(?!test_|conftest\.py)[^/]*\.py$/.test(path) && /^\s*(from|import)\s+pytasks\b/m.test(await read(path))) return false;
+  }
+  return /^\[(project|tool\.poetry)\]/m.test(project) || byPath.has("manage.py");
+}
+
+// unusedByApplication returns a function that says what need not be uploaded: secrets, and what is often large. The
+// node leaves out the rest. It gets the Python files that git ignores, so that it can warn about them.
+async function unusedByApplication(byPath) {
+  const lists = []; // the outer ones first
+  for (const path of [...byPath.keys()].filter((path) => /(^|\/)\.gitignore$/.test(path)).sort((a, b) => a.length - b.length)) {
+    const lines = (await byPath.get(path).content.text()).split("\n");
+    lists.push({ base: path.slice(0, -".gitignore".length), rules: lines.flatMap(parseOrSkip) });
+  }
+  const gitIgnores = (path, isFolder) => lists.filter(({ base }) => path.startsWith(base))
+    .map(({ base, rules }) => lastMatch(rules, path.slice(base.length), isFolder)).findLast(Boolean)?.keep === false;
+  return (path, isFolder, file) => (isFolder
+    ? byPath.has(path + "/pyvenv.cfg") || /(^|\/)node_modules$/.test(path)
+    : /(^|\/)\.env[^/]*$|\.env$/i.test(path)) || !file.endsWith(".py") && gitIgnores(path, isFolder);
+}
+
+// parseOrSkip parses a line of a .gitignore. Git skips patterns that are not valid.
+function parseOrSkip(line) {
+  try {
+    return /^(\s|\.\/)/.test(line) ? [] : parse(line);
+  } catch {
+    return [];
+  }
 }
 
 // decode reads UTF-8, or UTF-16 as Windows writes it.
