@@ -31,7 +31,7 @@ class Backend(BaseBackend):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.target = _url.parse(self.url or "")
-        self.lazy_chords: Dict[str, Any] = {}  # those whose header is a generator that has not ended, by group id
+        self.chords: Dict[str, Any] = {}  # the members and the body of those whose header is being sent, by group id
 
     @property
     def client(self) -> _client.Client:
@@ -201,15 +201,14 @@ class Backend(BaseBackend):
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, members = header_result_args
-        if isinstance(members, (list, tuple)) and not _internals.is_lazy(members):
-            _chords.submit_join(self, group_id, members, body)
-        else:  # reading the members now would delay the first task until the generator has ended
-            self.lazy_chords[group_id] = members, body
+        # If the header is a generator, only reading the members gives them the ids with which they are sent.
+        self.chords[group_id] = [_chords.shape_of(member) for member in members], body
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Celery calls this before it sends the last task of a header."""
-        if group_id in self.lazy_chords:
-            _chords.submit_join(self, group_id, *self.lazy_chords.pop(group_id))
+        """Celery calls this before it sends the last task of a header. If an earlier one could not be sent, no task
+        is left waiting for it."""
+        if group_id in self.chords:
+            _chords.submit_join(self, group_id, *self.chords.pop(group_id))
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         attempt = _attempt.current()

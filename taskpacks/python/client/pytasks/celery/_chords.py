@@ -29,9 +29,8 @@ def ids_in(shape: Shape) -> Iterator[str]:
         yield shape
 
 
-def submit_join(backend: Any, group_id: str, members: Iterable[Any], body: Any) -> None:
+def submit_join(backend: Any, group_id: str, shapes: List[Shape], body: Any) -> None:
     app, client = backend.app, backend.client
-    shapes = [shape_of(member) for member in members]
     ids = list(dict.fromkeys(map(_attempt.target_of, ids_in(shapes))))
     parent = app.current_worker_task
     serializer = body.options.get("serializer") or getattr(app.tasks.get(body.task), "serializer", None)

@@ -10,7 +10,6 @@ from typing import Any, Callable, ContextManager, Dict, Iterable, Iterator, Opti
 import celery
 from celery import _state
 from celery.app import backends
-from celery.utils import functional
 from kombu import transport
 
 STANDARD_META = ("status", "result", "traceback", "children", "date_done")
@@ -35,11 +34,6 @@ def set_meta(result: Any, meta: Dict[str, Any]) -> Any:
 def extended_fields(backend: Any, request: Any) -> Dict[str, Any]:
     meta = backend._get_result_meta(None, "PENDING", None, request)
     return {name: value for name, value in meta.items() if name not in STANDARD_META}
-
-
-def is_lazy(members: Any) -> bool:
-    """Reports whether a list reads its items from a generator."""
-    return isinstance(members, functional._regen)
 
 
 @contextlib.contextmanager
