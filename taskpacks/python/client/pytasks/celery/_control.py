@@ -111,7 +111,7 @@ def answer(
 
 def revoke(app: Any, task_ids: Any, terminate: Any, signal: Any) -> str:
     """Revokes tasks. Without terminate, one that is running continues, but is not retried."""
-    from ._ids import cluster_id
+    from ._ids import beside, cluster_id
 
     name = str(getattr(signal, "name", signal or "TERM")).upper().replace("SIG", "")
     if terminate and name not in STOP_SIGNALS:
@@ -124,6 +124,8 @@ def revoke(app: Any, task_ids: Any, terminate: Any, signal: Any) -> str:
             reserve(app, id)
             if not cancel(app, id, terminate):
                 raise _client.Refused("the task %s belongs to another user, so you cannot revoke it" % id)
+        while terminate and cancel(app, beside(id, "replacement"), terminate):  # see Task.replace
+            id = beside(id, "replacement")
     return "tasks %s flagged as revoked" % ", ".join(ids)
 
 
