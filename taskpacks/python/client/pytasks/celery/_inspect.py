@@ -44,7 +44,7 @@ def records(app: Any, statuses: List[str], only_newest: bool = False) -> Iterato
     query = {"type": pack_of(app) + ".*", "status": statuses, "fields": "args", "limit": PAGE}
     while True:
         page = _client.broker_of(app).request("GET", "/task?" + urlencode(query, doseq=True))
-        yield from page["tasks"]
+        yield from page["items"]
         if only_newest or not page.get("next_cursor"):
             return
         query["cursor"] = page["next_cursor"]
