@@ -137,6 +137,9 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 			return httpapi.PackView{}, err
 		}
 	}
+	if isPackedApplication(u.dir) {
+		i.awaitLevel3(ctx)
+	}
 	r, info, err := i.openNew(ctx, u)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"pytasks/cluster/blob"
+	"pytasks/fsm"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
@@ -58,6 +60,16 @@ func (i *Installer) isInstalledPlain(u *unpacked, name string) bool {
 	}
 	v, ok := i.Release(m.Name, i.loader.cfg.State.Pack(m.Name).GetCurrent())
 	return ok && v.Kind == taskpacks.PackPython && !v.Script && !v.Application
+}
+
+// awaitLevel3 gives a new cluster a moment to reach its level, which it does shortly after it starts to answer.
+func (i *Installer) awaitLevel3(ctx context.Context) {
+	const patience, pause = 3 * time.Second, 20 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for i.cfg.Level() < fsm.Level3 && ctx.Err() == nil {
+		time.Sleep(pause)
+	}
 }
 
 // repack returns nil and no error if the archive has no application.

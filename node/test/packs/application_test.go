@@ -69,11 +69,11 @@ func TestApplication(t *testing.T) {
 	checkAbout("1.2 second-site eu")
 
 	// An archive with everything in the folder gives the same release.
-	harness.CheckContains(t, p.CLI("pack", "install", zipOf(t, shopProject())), release+"\n  task shop.tasks.about", "left out .env")
+	harness.CheckContains(t, p.CLI("pack", "install", zipProject(t, shopProject())), release+"\n  task shop.tasks.about", "left out .env")
 
 	next := shopProject()
 	next["pyproject.toml"].Data = []byte(strings.Replace(string(next["pyproject.toml"].Data), "1.2", "1.3", 1))
-	p.CLI("pack", "install", zipOf(t, next))
+	p.CLI("pack", "install", zipProject(t, next))
 	checkAbout("1.3 second-site eu")
 	p.CLI("pack", "rollback", "shop")
 	p.CLI("env", "rm", "SITE")
@@ -95,8 +95,8 @@ func TestApplication(t *testing.T) {
 	harness.CheckContains(t, p.CLI("pack", "install", plain, "--application"), "task jobs.sums.one")
 }
 
-// zipOf writes the files into a zip file, below a top folder, and returns its path.
-func zipOf(t *testing.T, files fstest.MapFS) string {
+// zipProject writes the files into a zip file, below a top folder, and returns its path.
+func zipProject(t *testing.T, files fstest.MapFS) string {
 	t.Helper()
 	f, err := os.Create(filepath.Join(t.TempDir(), "project.zip"))
 	if err != nil {
