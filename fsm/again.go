@@ -48,6 +48,7 @@ func (a *applier) runAgain(t *Task, f *Finish) {
 	if a.retryLater(t, f.Error, ReasonAgain, c.DelayMs); t.Status.Final() {
 		return
 	}
+	t.Error = f.Error.clone() // until the next outcome, so that callers can see why it runs again
 	if c.replacesArgs() || c.SetPriority || c.SetWhere || len(c.After) > 0 {
 		a.leaveCache(t) // it is no longer equal to the tasks that wait for it
 	}
@@ -81,6 +82,7 @@ func (a *applier) retryLater(t *Task, failure *Failure, reason string, delayMs i
 		t.Error = failure.withReason("the deadline leaves no time for another attempt")
 		t.finish(a.clock(), Status_FAILURE, ReasonDeadline)
 	default:
+		t.Error = nil
 		t.endAttempt(a.clock(), reason, failure.Message)
 		if a.Level() >= Level2 {
 			past := t.PastAttempts[len(t.PastAttempts)-1]
@@ -88,6 +90,14 @@ func (a *applier) retryLater(t *Task, failure *Failure, reason string, delayMs i
 		}
 		t.Status, t.DueMs, t.ClockOffsetMs = Status_RETRY, a.clock()+delayMs, a.clockOffset
 		t.Log = bytes.Clone(t.Log) // see newTask
+	}
+}
+
+// clone returns a copy that shares no memory with the log entry.
+func (f *Failure) clone() *Failure {
+	return &Failure{
+		Type: strings.Clone(f.Type), Message: strings.Clone(f.Message), Traceback: strings.Clone(f.Traceback),
+		Exception: strings.Clone(f.Exception),
 	}
 }
 

@@ -58,6 +58,20 @@ func TestAgainIsNoFailure(t *testing.T) {
 	m.is(Status_RETRY, times+1, k(1))
 }
 
+// TestAgainKeepsItsError checks that a task shows why it runs again until it has another outcome.
+func TestAgainKeepsItsError(t *testing.T) {
+	m := linkMachine(t)
+	for i, end := range []*Command{finish(k(0), 2, `1`), cancel(k(1).String()), fail(k(2), 2)} {
+		m.ok(submit(task(i, attempts(2), at(place(1, 1)))), runAgain(k(i), 1, &Again{}), assign(k(i), 2, place(1, 1)))
+		if got := m.get(k(i).String()).Error; got.GetType() != "ValueError" {
+			t.Errorf("the error is %v, want that of the first attempt", got)
+		}
+		if m.ok(end); m.get(k(i).String()).Error != nil {
+			t.Errorf("after %v, the task is %v, want no error", end, m.get(k(i).String()))
+		}
+	}
+}
+
 // TestAgainFails checks that a task ends with a clear error if it cannot run again.
 func TestAgainFails(t *testing.T) {
 	m := linkMachine(t)

@@ -152,6 +152,9 @@ func (a *applier) keepError(err error) { a.err = cmp.Or(a.err, err) }
 func (a *applier) putTask(old, t *Task) {
 	a.follow(t)
 	t.Unconfirmed = t.Unconfirmed && t.Status == Status_STARTED
+	if t.Status.Final() && t.Error == old.GetError() {
+		t.Error = nil // it is that of an Again
+	}
 	if t.Status.Final() && t.Parts.GetFirstKey() != nil {
 		t.Parts = a.index.countFailed(t.Parts)
 	}

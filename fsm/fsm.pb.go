@@ -6362,7 +6362,7 @@ type Task struct {
 	StartedMs     int64                  `protobuf:"varint,18,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
 	FinishedMs    int64                  `protobuf:"varint,19,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
 	Result        []byte                 `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
-	Error         *Failure               `protobuf:"bytes,21,opt,name=error,proto3" json:"error,omitempty"`
+	Error         *Failure               `protobuf:"bytes,21,opt,name=error,proto3" json:"error,omitempty"`                                         // an unfinished task has that of its last Again
 	Reason        string                 `protobuf:"bytes,22,opt,name=reason,proto3" json:"reason,omitempty"`                                       // why it did not succeed
 	PastAttempts  []*PastAttempt         `protobuf:"bytes,23,rep,name=past_attempts,json=pastAttempts,proto3" json:"past_attempts,omitempty"`       // earlier attempts, oldest first
 	Release       string                 `protobuf:"bytes,24,opt,name=release,proto3" json:"release,omitempty"`                                     // release of the pack; "" for a pack that is compiled into the nodes

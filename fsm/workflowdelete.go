@@ -25,7 +25,8 @@ func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
 		return &Outcome{Code: Code_INVALID, Status: w.GetStatus()}, nil
 	}
 	workflow := Key(c.Key)
-	if out, err := a.refuseIfAnyAwaited(workflow, append(slices.Clip(c.Tasks), w.GetLastTask())); out != nil || err != nil {
+	keys := append(slices.Clip(c.Tasks), w.GetLastTask())
+	if out, err := a.refuseIfAnyAwaited(workflow, keys); out != nil || err != nil {
 		return out, err
 	}
 	for _, key := range c.Tasks {
