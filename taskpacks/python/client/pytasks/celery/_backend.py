@@ -11,6 +11,7 @@ from celery import states
 from celery.backends.base import BaseBackend
 from celery.exceptions import ImproperlyConfigured
 from celery.result import ResultSet, result_from_tuple
+from kombu.utils.functional import LRUCache
 
 from .. import _runtime
 from . import _attempt, _chords, _client, _ids, _internals, _outcomes, _publish, _url, _waiting
@@ -20,9 +21,12 @@ from ._payload import KEY
 MAX_PROGRESS = 48 << 10  # bytes of a state that fit into the progress of a task, beside its history
 MAX_HISTORY, MAX_IN_HISTORY = 10, 1 << 10  # states, and bytes of each
 MESSAGE_TICK, MESSAGE_READS = 0.25, 20  # for on_message: how often to read states, in seconds, and how many
+MAX_EAGER = 10_000  # results that a process with task_always_eager keeps
 
 Meta = Dict[str, Any]
 OnMessage = Optional[Callable[[Meta], object]]
+
+eager_outcomes, sent_though_eager = LRUCache(MAX_EAGER), LRUCache(MAX_EAGER)  # by id, for all threads
 
 
 class Backend(BaseBackend):
@@ -53,6 +57,21 @@ class Backend(BaseBackend):
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
         return super().__reduce__(args, kwargs)  # without the URL, because a pickled AsyncResult must hold no login
 
+    def is_local(self, id: str) -> bool:
+        """Reports whether an id has its result in this process. Unit tests must not need a cluster, but send_task
+        ignores task_always_eager."""
+        is_eager = not _runtime.runtime.current() and bool(self.app.conf.task_always_eager)
+        return is_eager and id not in sent_though_eager
+
+    def on_task_call(self, producer: Any, task_id: str) -> None:
+        if self.app.conf.task_always_eager:
+            sent_though_eager[task_id] = True
+
+    def read(self, id: str) -> Tuple[Outcome, Optional[_client.Record]]:
+        if self.is_local(id):
+            return eager_outcomes.get(id, _outcomes.NOTHING), None
+        return _waiting.read(self.client, id)
+
     # ---- Storing ----
 
     def to_outcome(self, result: Any, state: str, traceback: Optional[str], request: Any) -> Outcome:
@@ -70,11 +89,15 @@ class Backend(BaseBackend):
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: Optional[str] = None, request: Any = None, **_: Any
     ) -> None:
+        if not task_id:
+            raise ValueError("task_id must not be empty; a task that is called as a function has none")
         self.store(str(task_id), self.to_outcome(result, state, traceback, request), result)
 
     def store(self, id: str, outcome: Outcome, result: Any) -> None:
         attempt = _attempt.current()
-        if attempt is None or id != attempt.id or attempt.replacement:
+        if self.is_local(id):
+            eager_outcomes[id] = outcome
+        elif attempt is None or id != attempt.id or attempt.replacement:
             _publish.store(self.client, self.app, id, outcome, describe(result))
             if attempt:
                 attempt.stored.add(id)
@@ -96,6 +119,9 @@ class Backend(BaseBackend):
         attempt.history = [*attempt.history[1 - MAX_HISTORY:], kept]
 
     def _forget(self, task_id: str) -> None:
+        if self.is_local(task_id):
+            eager_outcomes.pop(task_id, None)
+            return
         id = _ids.cluster_id(task_id)
         for one in (id, _ids.beside(id, "state")):
             record = self.client.record(one, is_latest=True)
@@ -104,8 +130,11 @@ class Backend(BaseBackend):
                     _client.log.warning("keeping the result of %s, because a chord or a workflow needs it", task_id)
 
     def _save_group(self, group_id: str, result: Any) -> Any:
-        outcome = self.to_outcome(result.as_tuple(), states.SUCCESS, None, None)
-        _publish.put(self.client, self.app, _ids.beside(group_id, "group"), outcome, {}, replace=True)
+        id, outcome = _ids.beside(group_id, "group"), self.to_outcome(result.as_tuple(), states.SUCCESS, None, None)
+        if self.is_local(id):
+            eager_outcomes[id] = outcome
+        elif _publish.put(self.client, self.app, id, outcome, {}, replace=True) is not None:
+            raise _client.Refused("cannot save the group %s, because a task has the id %s" % (group_id, id))
         return result
 
     def _delete_group(self, group_id: str) -> None:
@@ -114,8 +143,8 @@ class Backend(BaseBackend):
     # ---- Reading ----
 
     def _restore_group(self, group_id: str) -> Optional[Meta]:
-        outcome, record = _waiting.read_one(self.client, _ids.beside(group_id, "group"))
-        if record is None:
+        outcome, _ = self.read(_ids.beside(group_id, "group"))
+        if "result" not in outcome:
             return None
         return {"result": result_from_tuple(_outcomes.load_value(self, outcome["result"]), self.app)}
 
@@ -123,7 +152,7 @@ class Backend(BaseBackend):
         attempt = _attempt.current()
         if attempt and attempt.outcome and str(task_id) == attempt.id:
             return _outcomes.to_meta(self, task_id, attempt.outcome)
-        return _outcomes.to_meta(self, task_id, *_waiting.read(self.client, task_id))
+        return _outcomes.to_meta(self, task_id, *self.read(task_id))
 
     def wait_for_pending(
         self, result: Any, timeout: Optional[float] = None, on_message: OnMessage = None, on_interval: Any = None,
@@ -179,6 +208,8 @@ class Backend(BaseBackend):
         waiting: Dict[str, List[Any]] = {}
         for result in results:
             cached = _internals.cached_meta(result)
+            if not cached and _outcomes.is_ready(eager_outcomes.get(result.id, _outcomes.NOTHING)):
+                cached = _internals.set_meta(result, self.get_task_meta(result.id))
             if cached:
                 yield result, cached
             else:
@@ -239,7 +270,7 @@ class Messages:
             id = self.turns.popleft()
             if id in self.latest:
                 self.turns.append(id)
-                outcome, record = _waiting.read(self.backend.client, id)
+                outcome, record = self.backend.read(id)
                 if not _outcomes.is_ready(outcome):
                     self.send(id, outcome, record)
 

@@ -2,11 +2,13 @@
 """Submits the messages of Celery as tasks, and the results that are stored for an id from outside of its task."""
 
 import re
+import time
 from typing import Any, Dict, Optional
 
 from celery import states
 
 from .. import _runtime
+from .._forms import parse_time
 from . import _attempt, _ids, _messages, _options, _outcomes
 from ._client import Client, Record, Refused, TaskType, log
 from ._outcomes import FINISHED, Outcome
@@ -15,6 +17,7 @@ from ._payload import KEY
 # The types that every pack has beside the tasks of its application, without the name of the pack.
 STORE, JOIN, ABORT = "celery.store_result", "celery.join_chord", "celery.handle_abort"
 TRACEPARENT = re.compile(r"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}")
+KEEP_REVOKED = 3 * 3600  # how long the workers of Celery remember a revoked id, in seconds
 MAX_TRIES = 5  # for an id that others take again and again
 
 
@@ -81,7 +84,7 @@ def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str
     """Submits a task whose id may be in use. As with Redis, it runs again unless it was revoked, and its result
     replaces any other than a success."""
     other = try_submit(client, task, known)
-    if other is not None and (other["status"] == "REVOKED" or "revoked" in other["tags"]):  # see _control.reserve
+    if other is not None and is_revoked(other):
         log.warning("discarding %s[%s], because that id was revoked", known.meta["name"], celery_id)
         return
     if other is not None and is_replaceable(other) and remove(client, other):
@@ -90,6 +93,13 @@ def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str
         envelope = task["args"][KEY]
         envelope["id"] = celery_id
         try_submit(client, {**task, "id": _ids.beside(task["id"], envelope["key"])}, known)
+
+
+def is_revoked(record: Record) -> bool:
+    """Reports whether somebody has revoked the id of a task. The tag is from _control.reserve."""
+    if record.get("reason") != "cancelled" and "revoked" not in record["tags"]:
+        return False
+    return "finished_at" not in record or time.time() - parse_time(record["finished_at"]) < KEEP_REVOKED
 
 
 def is_stored(record: Record) -> bool:

@@ -8,6 +8,7 @@ from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
 from .. import _runtime, _version
+from .._connection import is_temporary
 from . import _client, _control, _publish, _url
 from ._messages import Message
 
@@ -78,9 +79,9 @@ class Transport(virtual.Transport):
         """Asks the cluster for its types. Health checks rely on a connection failing if the broker is down."""
         if not _runtime.runtime.current() and not _runtime.runtime.importing:
             try:
-                self.cluster.types(fresh=True)
+                self.cluster.types(fresh=True, patience=0)
             except _client.Refused as err:
-                if err.status:
+                if not is_temporary(err):
                     raise
                 raise Unreachable(str(err)) from None
         return super().establish_connection()

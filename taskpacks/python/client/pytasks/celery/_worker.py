@@ -11,7 +11,7 @@ import time
 from typing import Any, Callable, Dict, Iterator, Mapping, Optional
 
 from celery import exceptions, signals, states
-from kombu.serialization import prepare_accept_content
+from kombu import serialization
 
 from .. import _runtime
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _options, _outcomes, _payload, _waiting
@@ -23,6 +23,7 @@ from ._soft_limit import soft_time_limit
 
 # An application that accepts none of these has its own rules for messages, such as signatures.
 STANDARD_CONTENT = {JSON, "application/x-python-serialize", "application/x-msgpack", "application/x-yaml"}
+MAX_COPY = 64 << 10  # of a result that belongs to another backend, or to none, in bytes of JSON
 
 Describe = Callable[[BaseException], Dict[str, Any]]  # returns the error frame for an exception
 
@@ -32,8 +33,8 @@ class Worker:
 
     def __init__(self, app: Any, describe: Describe) -> None:
         self.app, self.describe = app, describe
-        self.hostname = "celery@" + (os.environ.get("PYTASKS_NODE") or socket.gethostname())
-        self.accept = prepare_accept_content(app.conf.accept_content)
+        self.hostname = "celery@" + socket.gethostname()  # until the first task tells the name of the node
+        self.accept = serialization.prepare_accept_content(app.conf.accept_content)
         self.controller = self  # the sender of worker_ready has it
         self.concurrency = 1
         self.is_ready, self.ready_lock = False, threading.Lock()
@@ -61,18 +62,19 @@ class Worker:
         """Sends worker_ready. Receivers often send tasks, which needs the token of a running one."""
         with self.ready_lock:
             if not self.is_ready:
-                self.is_ready = True
+                self.hostname = "celery@" + _runtime.current().node
                 signals.worker_ready.send(sender=self)
+                self.is_ready = True
 
     def execute(self, task: Any, meta: Mapping[str, Any], arguments: Dict[str, Any]) -> str:
         """Runs an attempt. Returns its result as JSON, or raises Ended."""
-        if not self.is_ready:
-            self.announce_ready()
         envelope = self.envelope_of(task, meta, arguments)
         if _runtime.current().attempt == 1:
             envelope = as_first_attempt(envelope)
         if "follows" in envelope:
             return self.follow(envelope)
+        if not self.is_ready:
+            self.announce_ready()
         with Attempt(envelope) as attempt:
             return Delivery(self, task, meta, arguments, attempt).run()
 
@@ -245,7 +247,9 @@ class Delivery:
         is_plain = attempt.envelope.get("plain")
         if self.state is None and (is_plain or not is_ours and not self.request.ignore_result):
             with contextlib.suppress(Exception):  # the application's own serializer may know more types
-                outcome = {"state": states.SUCCESS, "result": _payload.dump(self.value, "json")}
+                content_type, encoding, text = serialization.dumps(self.value, "json")
+                if is_plain or len(text) <= MAX_COPY:
+                    outcome = {"state": states.SUCCESS, "result": _payload.pack(content_type, encoding, text)}
         if attempt.added:
             outcome = {**outcome, "added": attempt.added}
         if any(one.get("state") != states.STARTED for one in attempt.history):
