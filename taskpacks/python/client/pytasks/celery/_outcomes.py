@@ -62,7 +62,7 @@ def to_result(outcome: Outcome) -> str:
 def to_frame(outcome: Outcome, error: Mapping[str, Any]) -> Dict[str, Any]:
     """Returns an error frame with an outcome. It leaves out what does not fit, the least important first."""
     outcome = {name: value for name, value in outcome.items() if name != "traceback"}
-    described = {**error.get("exception", {}), "celery": outcome}
+    described = {**(error.get("exception") or {}), "celery": outcome}
     if len(json.dumps(described)) > MAX_EXCEPTION:
         described = {"celery": outcome}
     for name in ("history", "extended", "children", "added"):

@@ -39,6 +39,11 @@ class Worker:
         self.concurrency = 1
         self.is_ready, self.ready_lock = False, threading.Lock()
 
+    @property
+    def pool_cls(self) -> str:
+        """The pool of Celery that is most like this process. Its support for Django reads it."""
+        return "threads" if self.concurrency > 1 else "solo"
+
     def run(self) -> Iterator[None]:
         """Sends the signals for the start, yields, and sends those for the end."""
         app = self.app
