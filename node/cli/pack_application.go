@@ -29,6 +29,7 @@ func applicationFlags(cmd *cobra.Command) *packdir.ApplicationOptions {
 	flags.StringVar(&o.Django, "django", "", "Django's settings module, or false (default: from manage.py)")
 	flags.IntVar(&o.Concurrency, "concurrency", 0, "how many calls of the application share a process")
 	flags.StringSliceVar(&o.Extras, "extras", nil, "optional dependencies in pyproject.toml to install, too")
+	flags.StringSliceVar(&o.Groups, "groups", nil, "dependency groups in pyproject.toml to install, too")
 	flags.StringSliceVar(&o.Requirements, "requirements", nil,
 		"files with the application's requirements, or '' to use the packages of the nodes' Python")
 	return o

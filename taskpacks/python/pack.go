@@ -322,7 +322,9 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			check = spec.CheckTagged
 		}
 		if err := check(args, nil); err != nil { // they may have been checked against another release
-			return nil, taskpacks.Permanent(err)
+			return nil, taskpacks.Permanent(&taskpacks.Error{
+				Reason: taskpacks.ReasonError, Type: taskpacks.ErrorType(err), Message: err.Error(), Aborted: true,
+			})
 		}
 		startEnv, err := p.app.startEnv()
 		if err != nil {

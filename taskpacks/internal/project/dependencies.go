@@ -46,7 +46,13 @@ func (p *project) addDependencies() error {
 			return err
 		}
 	}
-	if len(files) == 0 && len(d.lines) > 0 && !p.settings.noLock {
+	for _, group := range p.settings.groups {
+		if err := d.addGroup(pep508.Normalize(group)); err != nil {
+			return fmt.Errorf("%s: %w", pyprojectFile, err)
+		}
+	}
+	if len(files) == 0 && len(d.lines) > 0 {
+		d.reportIndexes()
 		if err := d.addLock(); err != nil {
 			return err
 		}
@@ -61,6 +67,10 @@ func (p *project) addDependencies() error {
 
 // reportUnread warns about files that may list the dependencies of a project that seems to have none.
 func (d *dependencies) reportUnread() {
+	if d.file.Groups != nil && d.file.about().Dependencies == nil {
+		d.warn("no packages are installed, because %s has only dependency groups (%s); name those that tasks need "+
+			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(d.file.Groups))))
+	}
 	var found []string
 	for _, f := range d.files {
 		isList := path.Ext(f.Path) == ".txt" && strings.HasPrefix(f.Path, "requirements")
@@ -73,6 +83,51 @@ func (d *dependencies) reportUnread() {
 		d.warn("no packages are installed, because pytasks has not read %s; name a requirements file with "+
 			"--requirements, or list the dependencies in pyproject.toml", someOf(found))
 	}
+}
+
+// reportIndexes warns if the project's own tool takes packages from an index that nodes may not know.
+func (d *dependencies) reportIndexes() {
+	uv := d.file.Tool.UV
+	isUsed := func(index any) bool {
+		return !at[bool](index, "explicit") && at[string](index, "priority") != "explicit" && at[string](index, "url") != ""
+	}
+	if uv["index-url"] != nil || uv["extra-index-url"] != nil ||
+		slices.ContainsFunc(slices.Concat(listOf(uv["index"]), listOf(d.file.Tool.Poetry["source"])), isUsed) {
+		d.warn("nodes ignore the package indexes in %s, and use those that their pip or uv is configured for", pyprojectFile)
+	}
+}
+
+// addGroup adds an entry of [dependency-groups], as PEP 735 defines them.
+func (d *dependencies) addGroup(group string) (err error) {
+	if d.done["group "+group] {
+		return nil
+	}
+	d.done["group "+group] = true
+	names := slices.Sorted(maps.Keys(d.file.Groups))
+	i := slices.IndexFunc(names, func(name string) bool { return pep508.Normalize(name) == group })
+	if i < 0 {
+		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, names))
+	}
+	for _, item := range listOf(d.file.Groups[names[i]]) {
+		if line, ok := item.(string); ok {
+			err = d.addDeclared(line)
+		} else {
+			err = d.addGroup(pep508.Normalize(at[string](item, "include-group")))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addDeclared adds a requirement in pyproject.toml.
+func (d *dependencies) addDeclared(line string) error {
+	line, err := d.withSource(line)
+	if err != nil {
+		return err
+	}
+	return d.add(line, &d.lines)
 }
 
 // ownFolder matches a line that installs the project itself, such as "-e .[postgres]".
@@ -137,10 +192,7 @@ func (d *dependencies) addProject(extras []string) error {
 		lines, err := d.declared(extra)
 		for _, line := range lines {
 			if err == nil {
-				line, err = d.withSource(line)
-			}
-			if err == nil {
-				err = d.add(line, &d.lines)
+				err = d.addDeclared(line)
 			}
 		}
 		if err != nil {

@@ -25,7 +25,8 @@ const (
 
 // pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.
 type pyproject struct {
-	Project *projectTable `toml:"project"`
+	Project *projectTable  `toml:"project"`
+	Groups  map[string]any `toml:"dependency-groups"`
 	Tool    struct {
 		Pytasks    map[string]any `toml:"pytasks"`
 		Poetry     map[string]any `toml:"poetry"`
@@ -116,12 +117,12 @@ func textsOf(value any) (texts []string, ok bool) {
 
 // settings are the keys under [tool.pytasks]. A list is nil if its key is missing.
 type settings struct {
-	name, celery, django, priorities    string
-	noDjango, noLock                    bool
-	concurrency                         int
-	modules, path, extras, requirements []string
-	env                                 map[string]string
-	queues                              map[string]any
+	name, celery, django, priorities            string
+	noDjango, noLock                            bool
+	concurrency                                 int
+	modules, path, extras, groups, requirements []string
+	env                                         map[string]string
+	queues                                      map[string]any
 }
 
 const dottedName = `[\pL_][\pL\pN_]*(\.[\pL_][\pL\pN_]*)*`
@@ -145,6 +146,7 @@ func (s *settings) keys() map[string]key {
 			return ok && !slices.ContainsFunc(*into, func(text string) bool { return !isValid(text) })
 		}
 	}
+	isName := func(name string) bool { return name != "" }
 	isInside := func(name string) bool { return filepath.IsLocal(path.Clean(name)) && name != "" }
 	return map[string]key{
 		"application": {"true or false", isBool},
@@ -169,7 +171,8 @@ func (s *settings) keys() map[string]key {
 		"modules":      {`names of modules, such as ["shop.tasks"]`, list(&s.modules, moduleName.MatchString)},
 		"path":         {`folders in the project, such as ["src"]`, list(&s.path, isInside)},
 		"requirements": {`files in the project, such as ["requirements/prod.txt"]`, list(&s.requirements, isInside)},
-		"extras":       {`names of extras, such as ["postgres"]`, list(&s.extras, func(name string) bool { return name != "" })},
+		"extras":       {`names of extras, such as ["postgres"]`, list(&s.extras, isName)},
+		"groups":       {`names of dependency groups, such as ["main"]`, list(&s.groups, isName)},
 		"env":          {`a table of strings, such as {TZ = "UTC", DEBUG = "0"}`, s.setEnv},
 		"priorities": {`"redis" or "rabbitmq"`, func(value any) bool {
 			s.priorities = at[string](value)
@@ -226,7 +229,7 @@ func (o *Options) asTable() map[string]any {
 	if o.Django == "false" {
 		table["django"] = false
 	}
-	for name, texts := range map[string][]string{"extras": o.Extras, "requirements": o.Requirements} {
+	for name, texts := range map[string][]string{"extras": o.Extras, "groups": o.Groups, "requirements": o.Requirements} {
 		if texts != nil {
 			items := []any{}
 			for _, text := range texts {

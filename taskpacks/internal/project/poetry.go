@@ -112,6 +112,9 @@ type lockedPackage struct {
 
 // addLock adds the versions in the project's lock file to the constraints.
 func (d *dependencies) addLock() error {
+	if d.settings.noLock {
+		return nil
+	}
 	names := []string{"uv.lock", "poetry.lock", "pdm.lock"}
 	i := slices.IndexFunc(names, d.has)
 	if i < 0 {

@@ -19,6 +19,7 @@ type Options struct {
 	Django       string
 	Concurrency  int
 	Extras       []string
+	Groups       []string
 	Requirements []string
 
 	Local   bool // the folder is the user's own, so the git repository around it counts
@@ -28,7 +29,7 @@ type Options struct {
 // IsSet reports whether an option is set that only applications have.
 func (o *Options) IsSet() bool {
 	return o.Application || o.Celery != "" || o.Django != "" || o.Concurrency != 0 || o.Extras != nil ||
-		o.Requirements != nil
+		o.Groups != nil || o.Requirements != nil
 }
 
 // Packed describes the archive that Pack has written.
@@ -99,7 +100,8 @@ func (p *project) describe() {
 	}
 	if name != "" { // projects ask importlib.metadata for their own version
 		version := cmp.Or(p.app.Version, "0")
-		p.addGenerated(fmt.Sprintf("%s/%s-%s.dist-info/METADATA", taskpacks.ApplicationDir, strings.ToLower(name), version),
+		folder := strings.ToLower(notInName.ReplaceAllString(about.Name, "_")) + "-" + strings.ReplaceAll(version, "-", "_")
+		p.addGenerated(taskpacks.ApplicationDir+"/"+folder+".dist-info/METADATA",
 			fmt.Sprintf("Metadata-Version: 2.1\nName: %s\nVersion: %s", about.Name, version))
 	}
 }

@@ -241,6 +241,11 @@ func TestDependencies(t *testing.T) {
 			"requirements/base.txt": "x # why\r\n-r prod.txt", "pins.txt": "x==1",
 		}, options: Options{Requirements: []string{"requirements/prod.txt"}}, want: "x\na>=1\nb", constraints: "x==1"},
 		"not chosen": {files: files{"requirements/prod.txt": "x", "Pipfile": ""}, warning: "not read Pipfile, requirements/prod.txt"},
+		"groups": {
+			files:   files{pyprojectFile: "[dependency-groups]\nmain = ['x', {include-group = 'Base'}]\nbase = ['y']\ndev = ['z']"},
+			options: Options{Groups: []string{"main"}}, want: "x\ny",
+		},
+		"no group": {files: files{pyprojectFile: "[dependency-groups]\nmain = ['x']"}, warning: "with --groups"},
 		"dynamic": {files: files{
 			pyprojectFile: shop + "dynamic = ['dependencies']\n[tool.setuptools.dynamic]\ndependencies.file = 'in'", "in": "x",
 		}, want: "x"},
