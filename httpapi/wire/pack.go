@@ -42,6 +42,7 @@ type PackTask struct {
 	Returns     json.RawMessage   `json:"returns,omitempty" doc:"JSON Schema of the result; absent if it can be any value."`
 	Code        string            `json:"code,omitempty" doc:"Changes whenever the code that the task uses changes."`
 
+	Priority    *int   `json:"priority,omitempty" doc:"The default of the option priority."`
 	Concurrency int    `json:"concurrency,omitempty" doc:"How many calls share one process."`
 	Release     string `json:"release,omitempty" doc:"latest, if that is the default of the option release."`
 	OnAbort     string `json:"on_abort,omitempty" doc:"The default of the option on_abort."`

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -51,7 +52,7 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 	if r.cacheRule == nil {
 		return nil
 	}
-	if len(spec.Secrets) > 0 && !s.hasLatestEnv { // a key with an old variable would find an old result
+	if (len(spec.Secrets) > 0 || spec.AllSecrets) && !s.hasLatestEnv { // a key with an old variable would find an old result
 		ctx, cancel := context.WithTimeout(ctx, s.rules.Timeout)
 		defer cancel()
 		if s.rules.CatchUpEnv(ctx) != nil {
@@ -104,10 +105,19 @@ func (r *Rules) CacheOf(spec *taskpacks.Spec, release string, options *fsm.Cache
 	}
 }
 
+// variableLister is a part of fsm.State that the released interface State lacks.
+type variableLister interface{ EnvVariables() []*fsm.EnvVariable }
+
 // VariablesOf returns those of a task type's environment variables that are set.
 func (r *Rules) VariablesOf(spec *taskpacks.Spec) (variables []*fsm.EnvVariable) {
 	if r.State == nil {
 		return nil
+	}
+	if all, ok := r.State.(variableLister); ok && spec.AllSecrets {
+		pack := fsm.PackOf(spec.Name)
+		return slices.DeleteFunc(all.EnvVariables(), func(v *fsm.EnvVariable) bool {
+			return r.State.EnvVariable(pack, v.Name).GetPack() != v.Pack
+		})
 	}
 	for _, name := range spec.Secrets {
 		if v := r.State.EnvVariable(fsm.PackOf(spec.Name), name); v != nil {

@@ -76,7 +76,8 @@ func (s *Submitter) setLatest(r *Request, n *fsm.NewTask, spec *taskpacks.Spec) 
 		return refuseOption("release", `the release "latest" cannot be used with the cache, which must know the code `+
 			`that computes a result. Use the release "current".`)
 	default:
-		n.Latest = true
+		// What the caller was checked for. A later release that needs more does not run the task.
+		n.Latest, n.RunsCode, n.Protected = true, spec.RunsCode, spec.Protected
 	}
 	return nil
 }
@@ -136,7 +137,7 @@ func (s *Submitter) setOnAbort(ctx context.Context, r *Request, n *fsm.NewTask, 
 	}
 	n.OnAbort = &fsm.OnAbort{
 		Type: handler.Name, TimeoutMs: defaults.TimeoutMs, Retry: defaults.Retry, Where: defaults.Where,
-		Resources: defaults.Resources,
+		Resources: defaults.Resources, RunsCode: handler.RunsCode, Protected: handler.Protected,
 	}
 	return nil
 }
@@ -151,6 +152,9 @@ func releaseOption(release string) []byte {
 
 // groupOf returns a text that is equal for task types that get the same variables. Only those may share a process.
 func groupOf(spec *taskpacks.Spec) string {
+	if spec.AllSecrets {
+		return "*"
+	}
 	if len(spec.Secrets) == 0 {
 		return ""
 	}

@@ -200,3 +200,6 @@ export const visible = (signal) => new Promise((done) => {
   if (document.hidden) document.addEventListener("visibilitychange", done, { once: true, signal });
   else done();
 });
+
+// inPath writes a name as a part of a path. Names of task types often have a colon, which can stay.
+export const inPath = (name) => encodeURIComponent(name).replaceAll("%3A", ":");

@@ -74,7 +74,7 @@ export const typePart = (filter = "") => filter.match(/^\*([^*]+)\*$/)?.[1];
 
 // inWords says which tasks match: "Failed, type lab.main.train".
 function inWords(query) {
-  const { status, type, since, retried, node, owner, tag, error, cause, id } = query;
+  const { status, type, since, retried, node, owner, tag, error, cause, id, parent } = query;
   const words = [
     status ? statusWord(status) : "Any status",
     type && (typePart(type) ? `type contains “${typePart(type)}”` : "type " + type),
@@ -86,6 +86,7 @@ function inWords(query) {
     error && `error contains “${error}”`,
     cause && "the same cause",
     id && "id begins with " + id,
+    parent && "submitted by the task " + parent,
   ];
   return words.filter(Boolean).join(", ");
 }

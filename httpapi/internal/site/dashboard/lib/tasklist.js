@@ -5,6 +5,7 @@
 // scrolled down. Then a button shows the new tasks.
 
 import { get } from "./api.js";
+import { withoutMessage } from "./celery.js";
 import { h } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { badge, time } from "./ui.js";
@@ -134,8 +135,10 @@ function row(t) {
 }
 
 // argsInWords writes the beginning of a JSON object like the arguments of a call: x=1, name="a".
-export function argsInWords(text) {
-  if (!text) return "large arguments";
+export function argsInWords(preview) {
+  if (!preview) return "large arguments";
+  const text = withoutMessage(preview);
+  if (!text) return "encoded arguments";
   try {
     const args = Object.entries(JSON.parse(text));
     return args.map(([name, value]) => `${name}=${JSON.stringify(value)}`).join(", ") || "no arguments";

@@ -1,6 +1,6 @@
 // What the cluster does now, what it did in the last hour, and what is wrong.
 
-import { address, get, isDefaultAddress } from "../lib/api.js";
+import { address, get, inPath, isDefaultAddress } from "../lib/api.js";
 import "../lib/chart.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, short } from "../lib/format.js";
@@ -30,7 +30,7 @@ export const show = (page) => page.live(async () => {
 // oftenFailing names the types of which more than 20 % failed. A few failures of a few tasks say little.
 const oftenFailing = (types) => types.map(({ type, succeeded, failed }) => ({ type, finished: succeeded + failed, failed }))
   .filter(({ finished, failed }) => finished >= 10 && failed > finished / 5)
-  .map(({ type, finished, failed }) => notice("warning", h("a", { href: "#tasks?status=FAILURE&since=1h&type=" + type },
+  .map(({ type, finished, failed }) => notice("warning", h("a", { href: "#tasks?status=FAILURE&since=1h&type=" + inPath(type) },
     `${Math.round(100 * failed / finished)} % of ${type} failed in the last hour`)));
 
 // queue shows how many tasks are in each state. The finished ones are those of the last hour.
@@ -81,10 +81,10 @@ function types(list) {
     h("thead", {}, h("tr", {}, h("th", {}, "Task"), ["Succeeded", "Failed", "Waited", "Ran", "Slowest 5 %"].map((name) =>
       h("th", { class: "number" }, name)))),
     h("tbody", {}, list.map((t) => h("tr", { key: t.type },
-      h("td", {}, h("a", { href: "#tasks?since=1h&type=" + t.type }, t.type)),
+      h("td", {}, h("a", { href: "#tasks?since=1h&type=" + inPath(t.type) }, t.type)),
       h("td", { class: "number" }, count(t.succeeded)),
       h("td", { class: "number" }, !t.failed ? "0"
-        : h("a", { href: "#tasks?status=FAILURE&since=1h&type=" + t.type }, count(t.failed))),
+        : h("a", { href: "#tasks?status=FAILURE&since=1h&type=" + inPath(t.type) }, count(t.failed))),
       h("td", { class: "number" }, t.wait ? duration(t.wait.median) : "–"),
       h("td", { class: "number" }, t.run ? duration(t.run.median) : "–"),
       h("td", { class: "number" }, t.run ? duration(t.run.p95) : "–")))))));

@@ -1,6 +1,6 @@
 // The packs of the cluster, and one pack: its tasks, variables, releases and nodes.
 
-import { get, post, remove } from "../lib/api.js";
+import { get, inPath, post, remove } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, firstLine, plural } from "../lib/format.js";
 import { acceptDrops, chooseInstall, dropHint, progress, warningsFor } from "../lib/install.js";
@@ -112,9 +112,9 @@ function drawPack(page, pack, variables) {
 const tasksCard = (page, pack) => card(plural(pack.tasks.length, "task"), {
   actions: h("a", { href: `#tasks?type=${pack.name}.*` }, "Past and running tasks"),
 }, h("ul", { class: "packs tasks" }, pack.tasks.map((t) => h("li", { key: t.type },
-  h("a", { href: "#tasks?type=" + t.type }, h("strong", {}, t.type), h("span", { class: "muted" }, firstLine(t.doc))),
+  h("a", { href: "#tasks?type=" + inPath(t.type) }, h("strong", {}, t.type), h("span", { class: "muted" }, firstLine(t.doc))),
   page.can.submit && !t.type.endsWith(".*") &&
-    h("a", { class: "button", href: "#run/" + t.type, "aria-label": "Run " + t.type }, "Run")))));
+    h("a", { class: "button", href: "#run/" + inPath(t.type), "aria-label": "Run " + t.type }, "Run")))));
 
 const nodeStates = {
   preparing: badge("started", "Preparing"), failed: badge("failure", "Failed"), ineligible: badge("", "Cannot run it"),

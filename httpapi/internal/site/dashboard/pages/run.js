@@ -1,10 +1,11 @@
 // Running a task: choose its type, fill in the arguments, and see the result. The page also shows how to
 // make the same call from programs.
 
-import { get, post, queryText } from "../lib/api.js";
+import { get, inPath, post, queryText } from "../lib/api.js";
 import { commandLine, curl, python } from "./run/calls.js";
+import { splitArguments } from "../lib/celery.js";
 import { h } from "../lib/dom.js";
-import { firstLine } from "../lib/format.js";
+import { firstLine, sentence } from "../lib/format.js";
 import { Form } from "./run/form.js";
 import { parse, print } from "../lib/json.js";
 import { chosenOptions, nameAt, optionsOf, requestOf } from "./run/options.js";
@@ -40,7 +41,7 @@ async function showTypes(page) {
         }),
         h("p", { class: "visually-hidden", role: "status" }, search && `${groups.flatMap((p) => p.tasks).length} tasks found`),
         groups.map((p) => card(p.name, { key: p.name }, p.description && h("p", { class: "muted" }, firstLine(p.description)),
-          h("ul", {}, p.tasks.map((t) => h("li", { key: t.type }, h("a", { href: "#run/" + t.type },
+          h("ul", {}, p.tasks.map((t) => h("li", { key: t.type }, h("a", { href: "#run/" + inPath(t.type) },
             h("span", { class: "name" }, t.type), h("span", { class: "muted" }, firstLine(t.doc)))))))),
         !groups.length && h("p", { class: "empty" }, `No task matches “${search}”.`)),
       !hasOwn && !search && addYourOwn(page));
@@ -118,9 +119,9 @@ class RunForm {
 
   constructor(page, task, release, earlier) {
     Object.assign(this, { page, task, release, earlier });
-    if (earlier) this.#options = optionsOf(earlier);
+    if (earlier) this.#options = optionsOf(earlier, task);
     this.#optionsOpen = Object.values(this.#options).some(Boolean);
-    const args = earlier?.args || (page.query.has("args") ? parse(page.query.get("args")) : {});
+    const args = splitArguments(earlier?.args).args || (page.query.has("args") ? parse(page.query.get("args")) : {});
     this.form = new Form(task.schema, args, { changed: () => this.draw(), signal: page.signal });
   }
 
@@ -171,7 +172,7 @@ class RunForm {
     if (!release.startsWith("script+")) return `Runs on the release ${release}.`;
     if (!earlier?.newer_release) return "Runs the same version of the script.";
     const link = (text, other) =>
-      h("a", { href: "#run/" + earlier.type + queryText({ from: earlier.id, release: other }) }, text);
+      h("a", { href: "#run/" + inPath(earlier.type) + queryText({ from: earlier.id, release: other }) }, text);
     return release === earlier.release ? ["Runs the same code again. ", link("Run the newest code", earlier.newer_release)]
       : ["Runs the newest code. ", link("Run the same code again", earlier.release)];
   }
@@ -203,7 +204,7 @@ class RunForm {
 
   #copyLink() {
     const query = queryText({ release: this.release, args: print(this.form.args) });
-    return copy(location.href.split("#")[0] + "#run/" + this.task.type + query);
+    return copy(location.href.split("#")[0] + "#run/" + inPath(this.task.type) + query);
   }
 
   async #run() {
@@ -233,11 +234,12 @@ class RunForm {
   #refuse(err) {
     this.#problem = err;
     if (!Array.isArray(err.errors)) return;
-    for (const e of err.errors.filter((e) => e.code === "option")) {
-      this.#optionProblems[nameAt(e.param)] = `This must be ${e.want}.`;
+    const hasField = (e) => e.code === "option" && options.some(({ name }) => name === nameAt(e.param));
+    for (const e of err.errors.filter(hasField)) {
+      this.#optionProblems[nameAt(e.param)] = e.want ? `This must be ${e.want}.` : sentence(e.message);
       this.#optionsOpen = true;
     }
-    const rest = this.form.refuse(err.errors.filter((e) => e.code !== "option"));
+    const rest = this.form.refuse(err.errors.filter((e) => !hasField(e)));
     this.#problem = rest.length ? { message: rest.map((e) => e.message).join(" ") } : undefined;
   }
 }

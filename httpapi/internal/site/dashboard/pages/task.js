@@ -1,6 +1,7 @@
 // One task: why it failed, what it does, or why it waits.
 
-import { get, lines, post, queryText, remove, text } from "../lib/api.js";
+import { get, inPath, lines, post, queryText, remove, text } from "../lib/api.js";
+import { splitArguments } from "../lib/celery.js";
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/exact.js";
 import { ago, bytes, count, date, duration, plural, sentence } from "../lib/format.js";
@@ -10,19 +11,22 @@ import {
 } from "../lib/ui.js";
 import { copyValue, filesOf } from "../lib/value.js";
 import { items, log } from "./task/output.js";
+import { awaited, children, findChildren, taskLink, trace } from "./task/relatives.js";
 import { search } from "./task/search.js";
 import { endInWords, timeline } from "./task/timeline.js";
 import { failure, stack } from "./task/traceback.js";
 
 const isWaiting = ({ status }) => ["PENDING", "RETRY", "SCHEDULED"].includes(status);
 
-// waitsForOthers reports whether a task waits for other tasks: steps before it, its parts, or an equal task.
-const waitsForOthers = ({ status, due_at: due, node }) => (status === "SCHEDULED" && !due) || (status === "STARTED" && !node);
+// waitsForOthers reports whether a task waits for other tasks: steps before it, its parts, an equal task, or
+// those in its option after.
+const waitsForOthers = ({ status, due_at: due, node, after, pending_reason: reason }) =>
+  (status === "SCHEDULED" && !due) || (status === "STARTED" && !node) || Boolean(after && reason && status !== "PENDING");
 
 export async function show(page) {
   const id = page.path[0] || "";
   if (/^\.{0,2}$|\//.test(id)) return search(page, id); // no task has such an id, and it would change the path
-  const view = { page }; // also has task, args, defaults, result, why (it waits), yields and stack
+  const view = { page }; // also has task, args, defaults, result, why (it waits), yields, stack, data and children
   try {
     await Promise.all([page.live(() => refresh(view, id), 1000), page.live(() => findNewerCode(view), 5000)]);
   } catch (err) {
@@ -34,16 +38,41 @@ export async function show(page) {
 async function refresh(view, id) {
   const { signal } = view.page;
   if (!view.task || !isFinished(view.task)) {
-    // Arguments can be large and never change, so one answer with them is enough.
-    const task = await get("task/" + encodeURIComponent(id), { omit_args: view.args && 1 }, { signal, exact: true });
+    // Arguments can be large, and change only if an attempt asks to run again.
+    const read = (omit) => get("task/" + encodeURIComponent(id), { omit_args: omit && 1 }, { signal, exact: true });
+    let task = await read(view.args);
+    if (view.args && lastAgain(task) !== lastAgain(view.task)) task = await read();
     view.why = task.status === "PENDING" || waitsForOthers(task) ? await get(`task/${id}/explain`, {}, { signal }) : null;
     view.yields ||= task.status === "STARTED" && await hasItems(id, signal);
     if (task.attempt !== view.task?.attempt || isFinished(task)) view.stack = null;
     view.task = task;
-    view.args ||= { value: task.args, fileAt: filesOf(id), isLarge: print(readable(task.args)).length > 300 };
+    if (task.args) view.args = argumentsOf(task);
+    const data = task.progress?.data ?? null;
+    if (!view.data || print(data) !== print(view.data.value)) view.data = { value: data, fileAt: filesOf(id) };
     view.result = { value: task.result, fileAt: filesOf(id) };
   }
   if (!view.defaults) findDefaults(view); // the rest of the page does not wait for them
+  refreshChildren(view); // nor for these
+  draw(view);
+}
+
+const lastAgain = (task) => task.attempts?.findLast(({ reason }) => reason === "again")?.attempt;
+
+function argumentsOf(task) {
+  const { args: value, message, ...rest } = splitArguments(task.args);
+  const fileAt = filesOf(task.id);
+  return { ...rest, value, fileAt, isLarge: print(readable(value)).length > 300, message: message && { value: message, fileAt } };
+}
+
+const childrenPause = 3000; // ms between two searches, which cost a node more than reading one task
+
+async function refreshChildren(view) {
+  const { page, task } = view;
+  const mayList = page.who.user || page.can.read;
+  if (!mayList || (task.attempt === 0 && !task.on_abort) || view.children?.isFinal || Date.now() < view.nextSearch) return;
+  view.nextSearch = Infinity;
+  view.children = await findChildren(task, page.signal).catch(() => view.children); // refresh reports a lost connection
+  view.nextSearch = Date.now() + childrenPause;
   draw(view);
 }
 
@@ -66,7 +95,7 @@ async function findDefaults(view) {
   const pack = await get("packs/" + task.type.split(".")[0], query, { signal, exact: true }).catch(() => null); // it may be gone
   const schema = pack?.tasks.find((t) => t.type === task.type)?.schema;
   view.hasNoForm = pack && !schema; // a call of an Executor or a command
-  view.defaults = Object.entries(schema?.properties || {})
+  view.defaults = Object.entries((args.isComplete && schema?.properties) || {})
     .filter(([name, s]) => s.default !== undefined && !(name in (args.value || {}))).map(([name, s]) => [name, s.default]);
   draw(view);
 }
@@ -92,6 +121,7 @@ function draw(view) {
         task.status === "SUCCESS" && result(view.result),
         view.yields && task.status !== "SUCCESS" && items(page, task.id),
         task.attempt > 0 && timeline(task),
+        view.children && children(task, view.children),
         view.args.isLarge && callArguments(view),
         task.attempt > 0 && log(page, task.id)),
       h("div", { class: "stack" },
@@ -107,7 +137,7 @@ const revokedBecause = {
 
 const stepAddress = ({ workflow, step }) => `#workflow/${workflow}` + queryText({ step });
 
-function heading({ page, task, hasNoForm }) {
+function heading({ page, task, args, hasNoForm }) {
   const { can, who } = page;
   const path = `task/${task.id}/`;
   const mayCancel = can.cancel || (task.owner ? task.owner === who.user : can.submit);
@@ -125,11 +155,11 @@ function heading({ page, task, hasNoForm }) {
   };
   return h("div", { class: "heading" },
     h("h1", {},
-      h("a", { class: "plain", href: "#tasks?type=" + task.type, title: "All tasks of this type" }, task.type), " ",
+      h("a", { class: "plain", href: "#tasks?type=" + inPath(task.type), title: "All tasks of this type" }, task.type), " ",
       badge(task.status)),
     h("div", { class: "actions" },
-      can.submit && !hasNoForm && h("a", {
-        class: "button", href: `#run/${task.type}?from=${task.id}`, title: "Run it with other arguments",
+      can.submit && !hasNoForm && args.isComplete && h("a", {
+        class: "button", href: `#run/${inPath(task.type)}?from=${task.id}`, title: "Run it with other arguments",
       }, "Edit and run"),
       task.workflow && h("a", { class: "button", href: stepAddress(task) }, "Open the workflow"),
       task.retried_as && h("a", { class: "button", href: "#task/" + task.retried_as }, "Retried →"),
@@ -143,6 +173,8 @@ function running(view) {
   const { task, page } = view;
   const { fraction, text: done } = task.progress || {};
   const percent = Math.floor(100 * fraction);
+  const hasData = view.data.value !== null;
+  const hasBar = task.progress && (fraction > 0 || !hasData);
   const look = async () => {
     view.stack = await text(`task/${task.id}/stack`, {}, { signal: page.signal }).then(stack, errorNotice);
     draw(view);
@@ -150,10 +182,13 @@ function running(view) {
   const since = Math.max(0, Date.now() - Date.parse(task.assigned_at)) / 1000;
   return card(`Running for ${duration(since)} on ${task.node}`,
     { actions: actionButton(view.stack ? "Look again" : "Show what it is doing now", {}, look) },
-    task.progress && h("div", { class: "progress" }, 
+    task.cancelling && h("p", {}, "It was cancelled, but may finish this attempt."),
+    hasBar && h("div", { class: "progress" },
       h("div", { class: "bar", role: "progressbar", "aria-label": "Progress", "aria-valuenow": percent },
         h("div", { style: { width: percent + "%" } })),
       h("span", {}, percent + " %"), h("span", { class: "muted" }, done)),
+    !hasBar && done && h("p", {}, done),
+    hasData && h("json-value", { data: view.data }),
     view.stack);
 }
 
@@ -179,9 +214,11 @@ const result = (data) => (isEmpty(data.value) ? card("Result", {}, h("p", { clas
 function callArguments({ args, defaults }) {
   const none = isEmpty(args.value);
   return card("Arguments", { actions: !none && copyValue(args.value) },
-    none ? !defaults.length && h("p", { class: "muted" }, "None.") : h("json-value", { data: args }),
+    none ? !defaults.length && h("p", { class: "muted" }, args.isEncoded ? "They are encoded, or hidden." : "None.")
+      : h("json-value", { data: args }),
     defaults.length > 0 && h("ul", { class: "entries" }, defaults.map(([name, v]) => h("li", { key: name },
-      h("span", { class: "name" }, name), " ", h("code", {}, print(v)), " ", h("span", { class: "muted" }, "(default)")))));
+      h("span", { class: "name" }, name), " ", h("code", {}, print(v)), " ", h("span", { class: "muted" }, "(default)")))),
+    args.message && h("details", {}, h("summary", {}, "Celery message"), h("json-value", { data: args.message })));
 }
 
 function deleteButton({ can, who }, task) {
@@ -207,19 +244,24 @@ function details({ page, task }) {
     ["Id", [h("code", {}, task.id), " ", copyButton(task.id, "Copy id")]],
     ["Step", task.workflow && h("a", { href: stepAddress(task) }, task.step, task.part !== undefined && `, part ${task.part}`)],
     ["Schedule", task.schedule && h("a", { href: "#schedules/" + encodeURIComponent(task.schedule) }, task.schedule)],
+    ["Parent", task.parent && taskLink(task.parent)],
+    ["After", awaited(task)],
+    ["Trace", trace(task)],
     ["Node", task.node && filter("node", task.node)],
     ["Submitted by", task.owner && filter("owner", task.owner)],
     ["Tags", task.tags.length > 0 && task.tags.map((tag) => [filter("tag", tag), " "])],
     ["Created", exactTime(task.created_at)],
     ["Started", exactTime(task.assigned_at || task.started_at)],
     ["Finished", exactTime(task.finished_at)],
-    ["Needs", needs.filter(Boolean).join(", ")],
+    ["Needs", needs.filter(Boolean).join(", ") + (task.concurrency ? `, shared by up to ${count(task.concurrency)} calls` : "")],
     ["Only on nodes with", task.where && Object.entries(task.where).map((label) => label.join("=")).join(", ")],
     ["Priority", task.priority],
     ["Time limit", task.timeout && duration(Number(task.timeout))],
     ["Expires", exactTime(task.expires_at)],
     ["Deadline", exactTime(task.deadline_at)],
-    ["Attempts", retry && `${count(task.attempt)} of ${count(retry.max_attempts)}`],
+    ["Attempts", lastAgain(task) ? count(task.attempt) : retry && `${count(task.attempt)} of ${count(retry.max_attempts)}`],
     ["Tried again after", retry?.on && (retry.on.join(", ") || "nothing: it never runs twice")],
-    ["Release", isScript ? "a script" : task.release && h("a", { href: "#packs/" + pack }, task.release)]));
+    ["On abort", task.on_abort && filter("type", task.on_abort)],
+    ["Release", isScript ? "a script"
+      : task.release && [h("a", { href: "#packs/" + pack }, task.release), task.latest && " (each attempt takes the latest)"]]));
 }

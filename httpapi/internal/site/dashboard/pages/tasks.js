@@ -9,7 +9,9 @@ import { actionButton, field, isFinished, signInTo, statusWord } from "../lib/ui
 import { causes, findCauses } from "./tasks/causes.js";
 
 const statuses = ["", "PENDING", "STARTED", "FAILURE", "SUCCESS", "SCHEDULED", "REVOKED"];
-const filters = ["status", "type", "since", "retried", "node", "owner", "tag", "error", "cause", "id", "workflow", "step"];
+const filters = [
+  "status", "type", "since", "retried", "node", "owner", "tag", "error", "cause", "id", "workflow", "step", "parent",
+];
 const typingPause = 300; // ms without a key until the list follows the fields
 
 let types = []; // names of all task types; kept, so that the filter knows them as soon as the page opens
@@ -93,10 +95,12 @@ function filterForm(view) {
     oninput: ({ target }) => change({ [name]: target.value.trim() }, typingPause), ...props,
   }));
   view.showsMore ||= ["node", "owner", "tag", "error", "id"].some((name) => query[name]); // also after their text is deleted
-  const { workflow, step, cause } = query;
+  const { workflow, step, cause, parent } = query;
   return h("form", { class: "filters", onsubmit: (event) => { event.preventDefault(); change({}); } },
     workflow && h("p", {}, step ? `Only the step ${step} of ` : "Only tasks of ", h("a", { href: "#workflow/" + workflow }, "one workflow"),
       ". ", h("a", { href: "#tasks" }, "Show all tasks")),
+    parent && h("p", {}, "Only tasks that ", h("a", { href: "#task/" + encodeURIComponent(parent) }, "one task"), " has submitted. ",
+      h("a", { href: "#tasks" }, "Show all tasks")),
     cause && h("p", {}, "Only tasks that failed for the same cause. ", h("a", { href: "#tasks?status=FAILURE" }, "Show all failed tasks")),
     text("Task type", "type", {
       list: "types", placeholder: "Any, or part of a name", title: "Press / to go here",

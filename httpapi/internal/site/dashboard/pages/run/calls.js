@@ -1,7 +1,7 @@
 // Writes a call of a task as a command or a program. A call has type, schema, args, options and needsToken.
 // The options have the names of the query parameters of POST /run. Some are lists, the others text.
 
-import { address, isDefaultAddress } from "../../lib/api.js";
+import { address, inPath, isDefaultAddress } from "../../lib/api.js";
 import { hasTagged, print } from "../../lib/json.js";
 import { optionNamed, requestOf, valueOf } from "./options.js";
 import { isObject, kindOf } from "./schema.js";
@@ -16,7 +16,7 @@ export function curl({ type, args, options, needsToken }) {
   const fitsQuery = options.retry_on?.length !== 0;
   const query = new URLSearchParams([["wait", "10s"], ...(fitsQuery ? optionList(options) : [])]);
   return [
-    `curl -s ${quoted(`${address}/${fitsQuery ? "run/" + type : "task"}?${query}`)}`,
+    `curl -s ${quoted(`${address}/${fitsQuery ? "run/" + inPath(type) : "task"}?${query}`)}`,
     needsToken && '-H "Authorization: Bearer $PYTASKS_TOKEN"',
     `-H 'Content-Type: application/json'`,
     hasTagged(args) && "-H 'Pytasks-Values: exact'",
@@ -33,7 +33,7 @@ export function commandLine({ type, schema, args, options }) {
     `--${name.replaceAll("_", "-")}${name === "cache" ? "=" : " "}${quoted(value)}`);
   if (options.retry_on?.length === 0) flags.push("--retry-on ''");
   if (!isDefaultAddress) flags.push("--addr " + address);
-  return ["pytasks run", type, ...values, ...flags, "--wait"].join(" ");
+  return ["pytasks run", quoted(type), ...values, ...flags, "--wait"].join(" ");
 }
 
 // argument writes a value for pytasks run. A text is written without quotes if it cannot be taken for

@@ -11,10 +11,11 @@ const seconds = (value) => (value ? value + "s" : "");
 const moment = (length, time) => seconds(length) || (new Date(time) > Date.now() ? time : "");
 
 // textOf writes the value of an option in a task as the user would.
-function textOf({ name, path, kind, usual }, task) {
-  const value = path.split(".").reduce((object, key) => object?.[key], task);
+function textOf({ name, key, path, kind, usual }, task, type) {
+  const value = path.split(".").reduce((object, part) => object?.[part], task);
   if (kind === "moment") return moment(value, task[name + "_at"]);
-  if (value === undefined || value === usual || name === "id") return ""; // the earlier task keeps its id
+  const isUsual = usual !== undefined && value === (type[key] ?? usual);
+  if (value === undefined || isUsual || name === "id") return ""; // the earlier task keeps its id
   switch (kind) {
     case "duration": return seconds(value);
     case "age": return typeof value === "boolean" ? String(value) : seconds(value);
@@ -26,8 +27,8 @@ function textOf({ name, path, kind, usual }, task) {
   }
 }
 
-// optionsOf returns the options of an earlier task, as texts by name.
-export const optionsOf = (task) => Object.fromEntries(options.map((option) => [option.name, textOf(option, task)]));
+// optionsOf returns the options of an earlier task, as texts by name. type describes its task type.
+export const optionsOf = (task, type) => Object.fromEntries(options.map((o) => [o.name, textOf(o, task, type)]));
 
 // chosenOptions returns the options that the user has filled in, as texts or lists of texts.
 export function chosenOptions(texts) {

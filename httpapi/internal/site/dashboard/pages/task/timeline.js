@@ -15,6 +15,7 @@ const interruptions = {
   cut_off: (node) => `node ${node} lost contact with the cluster`,
   restored: () => "the cluster was restored from a backup",
 };
+const keptAttempts = 20;
 const outcomes = { SUCCESS: "succeeded", REVOKED: "was cancelled", STARTED: "still runs" };
 const colours = { SUCCESS: "success", STARTED: "running", REVOKED: "muted" };
 
@@ -25,6 +26,7 @@ export function endInWords(attempt) {
 }
 
 function ending({ reason, node, message }) {
+  if (reason === "again") return { how: "asked to run again", message, colour: "running" };
   const interruption = interruptions[reason]?.(node);
   return interruption ? { how: "was interrupted", message: message || interruption, colour: "muted" }
     : { how: reasons[reason] || "failed", message, colour: "failure" };
@@ -52,7 +54,10 @@ export function timeline(task) {
   const created = at(task.created_at);
   const end = at(task.finished_at) || Date.now();
   const parts = [];
-  let last = created;
+  // A task keeps only its last attempts. What happened before them is not known.
+  const isCut = task.attempts?.length >= keptAttempts && tried[0].number > 1;
+  const begin = isCut ? tried[0].start : created;
+  let last = begin;
   for (const attempt of tried) {
     parts.push({ start: last, end: attempt.start }, attempt);
     last = attempt.end;
@@ -61,7 +66,8 @@ export function timeline(task) {
   const waited = parts.filter((p) => !p.number).reduce((sum, p) => sum + seconds(p), 0);
   const ran = tried.reduce((sum, a) => sum + seconds(a), 0);
   const summary = `Waited ${duration(waited)}` + (tried.length ? `, ran ${duration(ran)}` : "") +
-    (tried.length > 1 ? ` in ${plural(tried.length, "attempt")}` : "");
+    (isCut ? ` in the last ${tried.length} of ${plural(task.attempt, "attempt")}`
+      : tried.length > 1 ? ` in ${plural(tried.length, "attempt")}` : "");
   const inWords = parts.filter((p) => p.number || seconds(p) >= 1).map(describe).join("; ");
   return card("Timeline", { actions: h("span", { class: "muted" }, summary) },
     h("div", {},
@@ -70,9 +76,9 @@ export function timeline(task) {
           key: i, title: describe(part), class: part.number ? "attempt" : "",
           style: { "flex-grow": String(part.end - part.start), "--colour": `var(--${part.colour || "line"})` },
         }))),
-      h("div", { class: "times muted" }, h("span", { title: date(created) }, clock(created)),
+      h("div", { class: "times muted" }, h("span", { title: date(begin) }, clock(begin)),
         h("span", {}, task.finished_at ? clock(end) : "now"))),
-    tried.length > 1 && attemptTable(tried));
+    tried.length > 1 && attemptTable(tried, isCut));
 }
 
 function describe(part) {
@@ -81,8 +87,9 @@ function describe(part) {
   return `Attempt ${part.number} on ${part.node} ${part.how} after ${time}` + (part.message ? ": " + part.message : "");
 }
 
-const attemptTable = (tried) => h("details", {}, h("summary", {}, "All attempts"), h("div", { class: "table" }, h("table", {},
-  h("thead", {}, h("tr", {}, ["Attempt", "Node", "Started", "Took", "Outcome"].map((name) => h("th", {}, name)))),
-  h("tbody", {}, tried.toReversed().map((a) => h("tr", { key: a.number },
-    h("td", {}, a.number), h("td", {}, a.node), h("td", {}, clock(a.start)), h("td", {}, duration(seconds(a))),
-    h("td", {}, a.how, a.message && h("span", { class: "muted" }, ": ", a.message))))))));
+const attemptTable = (tried, isCut) => h("details", {}, h("summary", {}, isCut ? "The last attempts" : "All attempts"),
+  h("div", { class: "table" }, h("table", {},
+    h("thead", {}, h("tr", {}, ["Attempt", "Node", "Started", "Took", "Outcome"].map((name) => h("th", {}, name)))),
+    h("tbody", {}, tried.toReversed().map((a) => h("tr", { key: a.number },
+      h("td", {}, a.number), h("td", {}, a.node), h("td", {}, clock(a.start)), h("td", {}, duration(seconds(a))),
+      h("td", {}, a.how, a.message && h("span", { class: "muted" }, ": ", a.message))))))));
