@@ -232,14 +232,14 @@ class Backend(BaseBackend):
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, members = header_result_args
-        # If the header is a generator, only reading the members gives them the ids with which they are sent.
-        self.chords[group_id] = [_chords.shape_of(member) for member in members], body
+        self.chords[group_id] = _internals.header_results(members), body
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Celery calls this before it sends the last task of a header. If an earlier one could not be sent, no task
         is left waiting for it."""
         if group_id in self.chords:
-            _chords.submit_join(self, group_id, *self.chords.pop(group_id))
+            members, body = self.chords.pop(group_id)
+            _chords.submit_join(self, group_id, [_chords.shape_of(member) for member in members], body)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         attempt = _attempt.current()

@@ -36,6 +36,14 @@ def extended_fields(backend: Any, request: Any) -> Dict[str, Any]:
     return {name: value for name, value in meta.items() if name not in STANDARD_META}
 
 
+def header_results(members: Any) -> Any:
+    """Returns the results of a chord's header, to be read when its last task is about to be sent.
+
+    If the header is a generator, reading them gives the tasks their ids. Older versions of Celery have begun to do that
+    while they send, and lose tasks if somebody reads ahead. Newer ones leave it to the backend."""
+    return members if getattr(members, "_regen__consumed", None) else list(members)
+
+
 @contextlib.contextmanager
 def as_current_task(app: Any, request: Dict[str, Any]) -> Iterator[None]:
     """Makes a request the parent of the tasks that the block sends."""
