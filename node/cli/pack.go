@@ -90,7 +90,11 @@ func (c *cli) showPack(p *httpapi.PackView) error {
 	table := c.table()
 	table.Row("name", p.Name)
 	table.Row("version", p.Version)
-	table.Row("kind", p.Kind)
+	if p.Application {
+		table.Row("kind", p.Kind+" application")
+	} else {
+		table.Row("kind", p.Kind)
+	}
 	if p.Description != "" {
 		table.Row("description", p.Description)
 	}

@@ -25,7 +25,8 @@ import (
 func applicationFlags(cmd *cobra.Command) *packdir.ApplicationOptions {
 	o, flags := &packdir.ApplicationOptions{Local: true}, cmd.Flags()
 	flags.BoolVar(&o.Application, "application", false, "treat the folder as an application, even if it has a main.py")
-	flags.StringVar(&o.Celery, "celery", "", "the application's Celery app, such as shop.celery:app")
+	flags.StringVar(&o.Celery, "celery", "",
+		"the application's Celery app, such as shop.celery:app (default: the one that imports pytasks.celery)")
 	flags.StringVar(&o.Django, "django", "", "Django's settings module, or false (default: from manage.py)")
 	flags.IntVar(&o.Concurrency, "concurrency", 0, "how many calls of the application share a process")
 	flags.StringSliceVar(&o.Extras, "extras", nil, "optional dependencies in pyproject.toml to install, too")

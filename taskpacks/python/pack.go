@@ -276,7 +276,7 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 	if err != nil {
 		return nil, err
 	}
-	program.Env = append(program.Env, variables...)
+	program.Env = slices.Concat(variables, program.Env)
 	output, err := p.host.RunOnce(ctx, program, nil)
 	if err != nil {
 		return nil, fmt.Errorf("import the pack: %w", err)

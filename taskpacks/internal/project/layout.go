@@ -35,6 +35,7 @@ func (p *project) findLayout() error {
 	if err := p.findPath(manage); err != nil {
 		return err
 	}
+	p.findCelery()
 	if err := p.findSettings(manage); err != nil {
 		return err
 	}
@@ -120,6 +121,37 @@ func (p *project) fileOf(module string) string {
 	return ""
 }
 
+var (
+	createsApp     = regexp.MustCompile(`(?m)^(\w+)\s*(?::[^=\n]*)?=\s*(?:celery\.)?Celery\(`)
+	importsAdapter = regexp.MustCompile(`(?m)^(import\s+pytasks\.celery|from\s+pytasks\.celery\s+import)\b`)
+)
+
+// findCelery finds the Celery app if no option names it. It counts if it is the only one, and its module imports our
+// adapter. Otherwise, the project may still use Celery's own workers.
+func (p *project) findCelery() {
+	if p.app.Celery != "" {
+		return
+	}
+	var apps []string
+	isMoved := false
+	for _, f := range p.files {
+		module, ok := p.moduleOf(f.Path)
+		if !ok || !moduleName.MatchString(module) {
+			continue
+		}
+		if source := p.source(f.Path); strings.Contains(source, "Celery(") {
+			for _, m := range createsApp.FindAllStringSubmatch(source, -1) {
+				apps, isMoved = append(apps, module+":"+m[1]), importsAdapter.MatchString(source)
+			}
+		}
+	}
+	if len(apps) == 1 && isMoved {
+		p.app.Celery = apps[0]
+	} else if len(apps) > 0 {
+		p.warn("Celery's tasks are left out; to install them, pass --celery with the app: %s", someOf(apps))
+	}
+}
+
 // setsSettings matches a line that gives DJANGO_SETTINGS_MODULE a fixed value.
 var setsSettings = regexp.MustCompile(
 	`(?m)^[^#\n]*(?:setdefault\(\s*["']DJANGO_SETTINGS_MODULE["']\s*,|\[["']DJANGO_SETTINGS_MODULE["']\]\s*=)` +
@@ -161,7 +193,6 @@ var (
 		`|\*)|^[^#\n]*\bpytasks\.` + decorators + `|^[ \t]*import\s+pytasks\s+as\b`)
 	hasDecorator = regexp.MustCompile(`(?m)^[ \t]*@\s*(pytasks\.)?task\b`)
 	importsTask  = regexp.MustCompile(`(?m)^[ \t]*from\s+([\w.]+)\s+import\s+(?:\([^)]*|.*)(?:\btask\b|\*)`)
-	createsApp   = regexp.MustCompile(`(?m)^(\w+)\s*=\s*(?:celery\.)?Celery\(`)
 )
 
 // findModules finds the modules with tasks or hooks.
@@ -171,14 +202,8 @@ func (p *project) findModules() error {
 		if !ok {
 			continue
 		}
-		source := p.source(f.Path)
-		if p.app.Celery == "" && strings.Contains(source, "Celery(") {
-			if m := createsApp.FindStringSubmatch(source); m != nil {
-				p.warn("Celery's tasks are left out; to install them, pass --celery %s:%s", module, m[1])
-			}
-		}
 		switch {
-		case !p.definesTasks(source):
+		case !p.definesTasks(p.source(f.Path)):
 		case !moduleName.MatchString(module):
 			p.warn("the tasks in %s are left out, because Python cannot import a file with this path", f.Path)
 		case p.fileOf(module) != f.Path:

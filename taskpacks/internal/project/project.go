@@ -63,7 +63,9 @@ func Pack(w io.Writer, dir string, o Options) (*Packed, error) {
 	if p.settings, err = readSettings(p.file.Tool.Pytasks, &o); err != nil {
 		return nil, err
 	}
-	p.describe()
+	if err := p.describe(); err != nil {
+		return nil, err
+	}
 	if err := p.findLayout(); err != nil {
 		return nil, err
 	}
@@ -82,13 +84,18 @@ func Pack(w io.Writer, dir string, o Options) (*Packed, error) {
 }
 
 var (
+	projectName  = regexp.MustCompile(`^[\w. -]*$`)
 	notInName    = regexp.MustCompile(`[^A-Za-z0-9_]`)
 	notInVersion = regexp.MustCompile(`[^A-Za-z0-9._+-]`)
 )
 
 // describe fills what pyproject.toml says about the project.
-func (p *project) describe() {
+func (p *project) describe() error {
 	about, s := p.file.about(), &p.settings
+	if s.name == "" && !projectName.MatchString(about.Name) { // several such names would give the same pack
+		return fmt.Errorf("%s: the name %.80q is not valid; use ASCII letters, digits and . _ -, or set name under "+
+			"[tool.pytasks]", pyprojectFile, about.Name)
+	}
 	name := notInName.ReplaceAllString(about.Name, "_")
 	if name != "" && name[0] >= '0' && name[0] <= '9' {
 		name = "_" + name
@@ -104,4 +111,5 @@ func (p *project) describe() {
 		p.addGenerated(taskpacks.ApplicationDir+"/"+folder+".dist-info/METADATA",
 			fmt.Sprintf("Metadata-Version: 2.1\nName: %s\nVersion: %s", about.Name, version))
 	}
+	return nil
 }

@@ -225,6 +225,18 @@ func TestLayout(t *testing.T) {
 	}
 }
 
+func TestFindsACeleryAppThatUsesTheAdapter(t *testing.T) {
+	const source = "from celery import Celery\napp = Celery('shop')\n"
+	r := mustPack(t, files{"shop/celery.py": "import pytasks.celery\n" + source}.write(t), Options{})
+	if r.app.Celery != "shop.celery:app" || r.warnings != "" {
+		t.Errorf("with the adapter, got %q and %q", r.app.Celery, r.warnings)
+	}
+	if r = mustPack(t, files{"shop/celery.py": source}.write(t), Options{}); r.app.Celery != "" {
+		t.Errorf("without the adapter, got %q", r.app.Celery)
+	}
+	checkContains(t, r.warnings, "pass --celery with the app: shop.celery:app")
+}
+
 func TestDependencies(t *testing.T) {
 	const project = shop + "dependencies = ['a>=1']\n[project.optional-dependencies]\nPG_3 = ['b']\nall = ['my_shop[pg-3]', 'c']\n"
 	for name, c := range map[string]struct {
@@ -287,6 +299,7 @@ func TestMistakes(t *testing.T) {
 		`"django 4" is not valid`:               {pyprojectFile: shop + "dependencies = ['django 4']"},
 		"an index of its own":                   {pyprojectFile: shop + "dependencies = ['a']\n[tool.uv.sources]\na.index = 'i'"},
 		"cannot follow the versions":            {pyprojectFile: "[tool.poetry.dependencies]\na = '^1 || ^2'"},
+		`the name "商店" is not valid`:            {pyprojectFile: "[project]\nname = '商店'"},
 		"several Django projects":               {"a/manage.py": manageShop, "b/manage.py": manageShop},
 		"pass --django":                         {manageFile: strings.Replace(manageShop, "'shop.dev'", "'shop.' + stage", 1)},
 	} {
