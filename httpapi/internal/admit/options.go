@@ -198,8 +198,11 @@ func (p *optionParser) retry(value []byte, spec *taskpacks.Spec) *fsm.Retry {
 	return r
 }
 
+// maxExceptionName is the longest name of an exception, in characters. In exceptionName, it would take 7 MB.
+const maxExceptionName = 200
+
 // exceptionName matches the name of an exception's class, maybe with its module.
-var exceptionName = regexp.MustCompile(`^[\pL_][\pL\pN_.]{0,199}$`)
+var exceptionName = regexp.MustCompile(`^[\pL_][\pL\pN_.]*$`)
 
 // retryOn reads the failures after which a task is tried again.
 func (p *optionParser) retryOn(value []byte) *fsm.RetryOn {
@@ -218,7 +221,8 @@ func (p *optionParser) retryOn(value []byte) *fsm.RetryOn {
 			p.refuse("retry.on", v, meant)
 			return nil
 		}
-		if !ok || !exceptionName.MatchString(name) || len(names) == wire.MaxRetryOn {
+		isName := ok && utf8.RuneCountInString(name) <= maxExceptionName && exceptionName.MatchString(name)
+		if !isName || len(names) == wire.MaxRetryOn {
 			p.refuse("retry.on", value, want)
 			return nil
 		}
