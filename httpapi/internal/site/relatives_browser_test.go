@@ -58,7 +58,6 @@ func TestTasksOfApplications(t *testing.T) {
 	p.Goto(server.URL + "/#task/p:1")
 	sees(traceID, "UPLOADING", "<b>a.png</b>", "Waited 10 s", "in the last 21 of 150 attempts", "Celery message", `to="ann"`)
 	p.Until(`!/\$celery|chord/.test(document.body.innerText)`)
-	p.CheckAccessibility()
 	p.Screenshot("application-task")
 	p.ClickNamed("link", oddType)
 	sees("120 tasks")

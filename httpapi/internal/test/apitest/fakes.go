@@ -82,6 +82,9 @@ func (f *fakeTasks) WaitEach(ctx context.Context, ids []string, out tasks.TaskRe
 
 func (f *fakeTasks) List(_ context.Context, filter fsm.Filter, c rest.Consistency) (fsm.Page, error) {
 	f.Filter, f.Consistency = filter, c
+	if f.OnList == nil {
+		return fsm.Page{}, nil
+	}
 	return f.OnList(filter)
 }
 
