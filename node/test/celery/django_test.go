@@ -166,7 +166,6 @@ func (s *shop) killFrozenNode() {
 	for len(calls) < len(s.nodes)*cpusOfNode {
 		calls = append(calls, leader.Submit(`{"type": "shop.orders.tasks.call_courier", "args": {}}`))
 	}
-	s.t.Logf("the frozen node has %d tasks", leader.Member(victim.Name).Running)
 	victim.Kill()
 	s.ask("warehouse/start")
 

@@ -68,6 +68,16 @@ def wait_for(self, task_id, then_retry=False):
     return "done"
 
 
+@app.task(bind=True)
+def delegate(self, task_id):
+    raise self.replace(wait_for.s(task_id))
+
+
+@app.task
+def revoke(task_id):
+    app.control.revoke(task_id)
+
+
 @app.task(soft_time_limit=0.05)
 def tidy_up():
     try:

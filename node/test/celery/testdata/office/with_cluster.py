@@ -125,6 +125,18 @@ class Control(Case):
         result.revoke(terminate=True, signal="SIGKILL")
         self.assert_revoked(result)
 
+    def test_terminate_a_task_that_has_replaced_itself(self):
+        result = office.delegate.delay(self.later().id)
+        wait_until(lambda: list(cluster.tasks(type="office.wait_for", status="STARTED")))
+        result.revoke(terminate=True)
+        self.assert_revoked(result)
+        wait_until(lambda: not list(cluster.tasks(type="office.wait_for", status="STARTED")))
+
+    def test_revoke_in_a_task(self):
+        result = self.later()
+        office.revoke.delay(result.id).get(PATIENCE)
+        self.assert_revoked(result)
+
     def test_revoke_a_later_step_of_a_chain(self):
         gate = self.later()
         last = (office.wait_for.s(gate.id) | echo.s()).delay()
@@ -218,6 +230,18 @@ class Beat(Case):
             service.sync()
         sent = submitted() - before
         self.assertEqual([app.AsyncResult(id).get(PATIENCE) for id in sent], ["beat"])
+
+
+class Sharing(Case):
+    """It runs last, because it installs another release."""
+
+    def test_more_tasks_than_cpus(self):
+        cli("pack", "install", ".", "--concurrency", "5")
+        started = [self.running() for _ in range(5)]
+        for result, gate in started:
+            gate.revoke()
+            self.assertEqual(result.get(PATIENCE), "done")
+        self.assertEqual(record(result)["concurrency"], 5)
 
 
 if __name__ == "__main__":

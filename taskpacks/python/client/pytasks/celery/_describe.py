@@ -84,7 +84,7 @@ def rate_of(rate_limit: Any) -> Optional[str]:
     for unit, seconds in (("s", 1), ("m", 60), ("h", 3600)):
         count = per_day * seconds / DAY
         if count.denominator == 1:
-            return "%d/%s" % (count, unit)
+            return "%d/%s" % (count.numerator, unit)
     return "%d/s" % round(per_day / DAY) if per_day > 1000 * DAY else "1/%dms" % round(1000 * DAY / per_day)
 
 
