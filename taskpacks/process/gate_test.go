@@ -114,7 +114,7 @@ func TestWaitForTurn(t *testing.T) {
 	h.starts.limit = 1
 	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
-	busy, _ := p.take(resources{}, "")
+	busy, _ := p.take(kind{})
 	h.cfg.Start = time.Nanosecond
 	other := h.starts.request(p)
 	answer := make(chan string)

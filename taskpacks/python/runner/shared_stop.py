@@ -150,6 +150,7 @@ def waker_for(frame: FrameType) -> Callable[[], object]:
         return lambda: (condition._waiters.remove(waiter), waiter.release())
     for name, owner in innermost(frame):
         if name in ("subprocess.wait", "subprocess.communicate") and getattr(owner, "returncode", 0) is None:
+            owner.send_signal = lambda number: None  # Popen will miss the end of the child, whose id is then free
             return lambda: kill_tree(owner.pid)
         if name == "socket.readinto" and getattr(owner, "_sock", None) is not None:  # an answer over HTTP
             socket = sys.modules["socket"]

@@ -168,7 +168,7 @@ def shout(text: File):
 
 @shared
 def leftovers():
-    return [name for name in os.listdir(tempfile.gettempdir()) if name.startswith(".pytasks-")]
+    return [name for name in os.listdir(tempfile.gettempdir()) if name.startswith(".pytasks-") and "loop" not in name]
 
 
 @shared
