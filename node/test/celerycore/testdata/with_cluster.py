@@ -20,7 +20,7 @@ from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
     picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, unwritable,
 )
-from pytasks.celery import _attempt, _chords, _client, _waiting
+from pytasks.celery import _attempt, _chords, _client, _shortcut, _waiting
 
 PATIENCE = 120  # only a test that fails waits that long
 client = _client.broker_of(app)
@@ -233,6 +233,19 @@ class Callers(unittest.TestCase):
         self.assertEqual(get(result), 3)
         self.assertEqual(finished(result.id)["owner"], "web")
         self.assertRaisesRegex(exceptions.NotRegistered, "has no Celery task", other.send_task, "samples.double")
+
+    def test_lost_answer(self):
+        get(add.delay(1, 1))
+        id, read_answer = new_id(), _shortcut.read_answer
+
+        def lose(sock):
+            self.assertIn(id.encode(), read_answer(sock))
+            finished(id)
+            raise ConnectionResetError
+
+        with mock.patch.object(_shortcut, "read_answer", side_effect=lose) as lost:
+            self.assertEqual(get(count_down.apply_async([1], task_id=id)), "1")
+        self.assertEqual((lost.call_count, len(client.request("GET", "/task?id=" + id)["items"])), (1, 1))
 
     def test_fork(self):
         self.assertEqual(get(add.delay(1, 1)), 2)

@@ -35,7 +35,6 @@ class Backend(BaseBackend):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.target = _url.parse(self.url or "")
-        self.chords: Dict[str, Any] = {}  # the members and the body of those whose header is being sent, by group id
 
     @property
     def client(self) -> _client.Client:
@@ -231,15 +230,10 @@ class Backend(BaseBackend):
     # ---- Chords ----
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        group_id, members = header_result_args
-        self.chords[group_id] = _internals.header_results(members), body
+        _chords.begin(self, *header_result_args, body)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Celery calls this before it sends the last task of a header. If an earlier one could not be sent, no task
-        is left waiting for it."""
-        if group_id in self.chords:
-            members, body = self.chords.pop(group_id)
-            _chords.submit_join(self, group_id, [_chords.shape_of(member) for member in members], body)
+        _chords.before_last_member(group_id)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         attempt = _attempt.current()

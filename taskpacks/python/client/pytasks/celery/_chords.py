@@ -16,6 +16,8 @@ MAX_AFTER = 100_000  # tasks that one task can wait for
 
 Shape = Any  # the id of a member, or a list of shapes for a group whose results the body gets as a list
 
+being_sent: Dict[str, Any] = {}  # the backend, the members and the body of chords, by the id of the header
+
 
 def shape_of(result: Any) -> Shape:
     return [shape_of(member) for member in result.results] if isinstance(result, ResultSet) else str(result.id)
@@ -27,6 +29,28 @@ def ids_in(shape: Shape) -> Iterator[str]:
             yield from ids_in(inner)
     else:
         yield shape
+
+
+def begin(backend: Any, group_id: str, members: Any, body: Any) -> None:
+    """Notes a chord whose header is about to be sent. JOIN follows as late as possible: if a member cannot be sent, no
+    task should be left waiting for it."""
+    if _internals.is_lazy(members):
+        _internals.after_groups(after_header)
+        members = None
+    being_sent[group_id] = backend, members, body
+
+
+def before_last_member(group_id: str) -> None:
+    backend, members, body = being_sent.get(group_id, (None, None, None))
+    if members is not None:
+        del being_sent[group_id]
+        submit_join(backend, group_id, [shape_of(member) for member in members], body)
+
+
+def after_header(group_id: Any, result: Any) -> None:
+    if group_id in being_sent:
+        backend, _, body = being_sent.pop(group_id)
+        submit_join(backend, group_id, list(ids_in(shape_of(result))), body)
 
 
 def submit_join(backend: Any, group_id: str, shapes: List[Shape], body: Any) -> None:

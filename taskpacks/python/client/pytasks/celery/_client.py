@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError
 from .. import _cluster, _runtime
 from .._failures import ClusterError
 from .._http import PATIENCE, VALUES
-from . import _url
+from . import _shortcut, _url
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
 PLAIN = {VALUES: "plain"}  # Celery has its own ways to write values that JSON lacks
@@ -79,8 +79,10 @@ class Client:
 
     def request(self, method: str, path: str, body: Any = None, patience: Optional[float] = None) -> Any:
         data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
+        nodes = self.nodes
         try:
-            return json.loads(self.nodes.read(method, path, data, PLAIN, patience=patience))
+            answer = _shortcut.post_task(nodes, data) if data and path == "/task" else None
+            return json.loads(answer or nodes.read(method, path, data, PLAIN, patience=patience))
         except ClusterError as err:
             raise refused(err) from None
 

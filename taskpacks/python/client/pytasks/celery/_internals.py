@@ -10,6 +10,7 @@ from typing import Any, Callable, ContextManager, Dict, Iterable, Iterator, Opti
 import celery
 from celery import _state
 from celery.app import backends
+from celery.utils import functional
 from kombu import transport
 
 STANDARD_META = ("status", "result", "traceback", "children", "date_done")
@@ -36,12 +37,24 @@ def extended_fields(backend: Any, request: Any) -> Dict[str, Any]:
     return {name: value for name, value in meta.items() if name not in STANDARD_META}
 
 
-def header_results(members: Any) -> Any:
-    """Returns the results of a chord's header, to be read when its last task is about to be sent.
+def is_lazy(members: Any) -> bool:
+    """Reports whether the results of a header come from a generator. Then they need not have the ids with which the
+    tasks are sent, and reading them early loses tasks in some versions of Celery."""
+    return isinstance(members, functional._regen)
 
-    If the header is a generator, reading them gives the tasks their ids. Older versions of Celery have begun to do that
-    while they send, and lose tasks if somebody reads ahead. Newer ones leave it to the backend."""
-    return members if getattr(members, "_regen__consumed", None) else list(members)
+
+@functools.lru_cache(maxsize=None)
+def after_groups(notify: Callable[[Optional[str], Any], None]) -> None:
+    """Calls notify with the id and the result of each group that has been sent."""
+    apply_async = celery.group.apply_async
+
+    @functools.wraps(apply_async)
+    def apply_and_notify(group: Any, *args: Any, **options: Any) -> Any:
+        result = apply_async(group, *args, **options)
+        notify(options.get("task_id"), result)
+        return result
+
+    celery.group.apply_async = apply_and_notify
 
 
 @contextlib.contextmanager

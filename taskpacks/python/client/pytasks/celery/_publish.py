@@ -1,7 +1,6 @@
 # mypy: disable-error-code="import"
 """Submits the messages of Celery as tasks, and the results that are stored for an id from outside of its task."""
 
-import re
 import time
 from typing import Any, Dict, Optional
 
@@ -9,6 +8,7 @@ from celery import states
 
 from .. import _runtime
 from .._forms import parse_time
+from .._tracing import TRACEPARENT, current_traceparent
 from . import _attempt, _ids, _messages, _options, _outcomes
 from ._client import Client, Record, Refused, TaskType, log
 from ._outcomes import FINISHED, Outcome
@@ -16,7 +16,6 @@ from ._payload import KEY
 
 # The types that every pack has beside the tasks of its application, without the name of the pack.
 STORE, JOIN, ABORT = "celery.store_result", "celery.join_chord", "celery.handle_abort"
-TRACEPARENT = re.compile(r"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}")
 KEEP_REVOKED = 3 * 3600  # how long the workers of Celery remember a revoked id, in seconds
 MAX_TRIES = 5  # for an id that others take again and again
 
@@ -47,8 +46,9 @@ def to_task(message: _messages.Message, known: TaskType, id: str, key: str) -> D
     add_context(arguments[KEY], id, key)
     if task["id"] != id:
         arguments[KEY]["id"] = id
-    if TRACEPARENT.fullmatch(str(message.headers.get("traceparent"))):  # from OpenTelemetry
-        task["traceparent"] = message.headers["traceparent"]
+    traceparent = str(message.headers.get("traceparent") or current_traceparent())
+    if TRACEPARENT.fullmatch(traceparent):
+        task["traceparent"] = traceparent
     attempt = _attempt.current()
     # Errbacks and the tasks that on_success sends may read the result, which exists only when the attempt has ended.
     if attempt and attempt.outcome and _outcomes.is_ready(attempt.outcome) and not attempt.replacement:
