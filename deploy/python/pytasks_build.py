@@ -75,7 +75,8 @@ def metadata() -> bytes:
 def client_files() -> dict[str, bytes]:
     """Returns the files that client.go puts into the binary."""
     paths = [path for pattern in ("*.py", "*/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
-    runner = {"pytasks/_runner/" + path.name: path.read_bytes() for path in sorted(CLIENT.parent.glob("runner/[a-z]*.py"))}
+    modules = sorted(CLIENT.parent.glob("runner/[a-z]*.py"))  # for pytasks.testing
+    runner = {"pytasks/_runner/" + path.name: path.read_bytes() for path in modules}
     return {**{path.relative_to(CLIENT).as_posix(): path.read_bytes() for path in sorted(paths)}, **runner}
 
 

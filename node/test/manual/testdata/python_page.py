@@ -20,7 +20,7 @@ SECTIONS = {
     "In a running task": ["current", "Call", "progress"],
     "Hooks": ["on_worker_start", "around_task", "django.setup"],
     "Testing": ["testing.eager", "testing.Eager", "RecordedCall", "testing.EagerTasks"],
-    "Exceptions": ["TaskFailed", "ClusterError", "Retry", "Permanent", "TaskStopped"],
+    "Exceptions": ["TaskFailed", "ClusterError", "Retry", "Permanent", "TaskStopped", "HookError"],
 }
 OTHER_NAMES = {"TaskTimeout", "TaskCancelled"}  # TaskStopped describes them
 HELPERS = {"TYPE_CHECKING", "protect_package", "django", "testing"}  # of __init__.py

@@ -77,7 +77,8 @@ class ImportedTest(unittest.TestCase):
         shutil.copytree("shop/shop", "deployed/shop")
         with open("deployed/shop/tasks.py", "a") as file:
             file.write("@task\ndef new(): pass\n")
-        out = python("from shop.tasks import *; print(plain.remote()); new.submit()", "deployed", PYTASKS_APPLICATION="shop")
+        code = "from shop.tasks import *; print(plain.remote()); new.submit()"
+        out = python(code, "deployed", PYTASKS_APPLICATION="shop")
         self.assertIn("'hooked': True", out)
         self.assertIn("The installed release of shop has no task shop.tasks.new", out)
 
@@ -143,7 +144,8 @@ class SentryTest(unittest.TestCase):
                 retried.exception()
                 failed = task.submit(error="broken")
                 found = events_until(lambda e: e["tags"].get("pytasks.task_id") == failed.id and "exception" not in e)
-                errors = [e for e in found if "exception" in e and e["tags"]["pytasks.task_id"] in (retried.id, failed.id)]
+                ids = retried.id, failed.id
+                errors = [e for e in found if "exception" in e and e["tags"]["pytasks.task_id"] in ids]
                 self.assertEqual([e["exception"]["values"][-1]["value"] for e in errors], ["broken"])
                 self.assertEqual(errors[0]["tags"]["pytasks.task"], "shop.tasks." + task.__name__)
                 self.assertEqual([tag for tag in errors[0]["tags"] if "own." in tag], ["own." + failed.id[-8:]])

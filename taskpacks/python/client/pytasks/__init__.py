@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ._failures import ClusterError as ClusterError, TaskFailed as TaskFailed
     from ._files import File as File
     from ._future import TaskFuture as TaskFuture
-    from ._hooks import around_task as around_task, on_worker_start as on_worker_start
+    from ._hooks import HookError as HookError, around_task as around_task, on_worker_start as on_worker_start
     from ._items import TaskItems as TaskItems
     from ._local import LocalCluster as LocalCluster, local as local
     from ._map import TaskMap as TaskMap
@@ -59,6 +59,7 @@ _LATER = {  # what __getattr__ loads, and from which module
     "TaskFailed": "_failures",
     "File": "_files",
     "around_task": "_hooks",
+    "HookError": "_hooks",
     "on_worker_start": "_hooks",
     "TaskFuture": "_future",
     "TaskItems": "_items",

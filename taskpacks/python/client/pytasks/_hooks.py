@@ -100,6 +100,11 @@ def name_of(hook: Any) -> str:
     return str(getattr(hook, "__name__", None) or repr(hook))
 
 
+def defined_in(scope: dict[str, Any], hooks: list[Any]) -> list[Any]:
+    """Returns the hooks that have a name in a module or notebook."""
+    return [hook for hook in hooks if scope.get(name_of(hook)) is hook]
+
+
 # ---- What the worker calls ----
 
 

@@ -127,8 +127,9 @@ class ApplicationTask(InstalledTask):
             if Nodes.eager is not None:
                 raise
             raise ClusterError(
-                "%s belongs to an application, but the cluster has no pack %s. %s. If the pack has another name, set %s."
-                " In tests, use pytasks.testing." % (self.type, self.pack_name, INSTALL, VARIABLE), "unknown_type", 404,
+                "%s belongs to an application, but the cluster has no pack %s. %s. If the pack has another name, set"
+                " %s. In tests, use pytasks.testing." % (self.type, self.pack_name, INSTALL, VARIABLE),
+                "unknown_type", 404,
             ) from None
         if not pack.has(self.type):
             raise ClusterError(

@@ -156,7 +156,7 @@ def local(**options: object) -> LocalCluster:
             ' put the call below `if __name__ == "__main__":`'
         )
     if Nodes.eager is not None:
-        raise RuntimeError("pytasks.testing starts no node: call pytasks.local() in a test that does not use eager mode")
+        raise RuntimeError("pytasks.testing starts no node: call pytasks.local() outside of the eager mode")
     program = _binary.find()
     if program is None:
         raise ClusterError("pytasks.local() needs the program pytasks. " + _binary.missing())

@@ -1,4 +1,4 @@
-"""Carries a trace from a caller to its tasks. It uses OpenTelemetry and Sentry only if the program has imported them."""
+"""Carries a trace from a caller to its tasks. It uses OpenTelemetry and Sentry only if the program imports them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def of_opentelemetry() -> str:
 
 def parent_context(call: Any) -> Any:
     """Returns OpenTelemetry's context with the span that has submitted a call."""
-    from opentelemetry import context, trace
+    from opentelemetry import context, trace  # type: ignore[import]
 
     if not TRACEPARENT.match(call.traceparent or ""):
         return trace.set_span_in_context(trace.INVALID_SPAN, context.get_current())

@@ -85,7 +85,8 @@ class EagerTest(EagerTasks, unittest.TestCase):
         def charge(order: int):
             return "paid %d" % order
 
-        self.assertRaisesRegex(ClusterError, "has no code for billing.main.charge", cluster.billing.main.charge.submit, 1)
+        with self.assertRaisesRegex(ClusterError, "has no code for billing.main.charge"):
+            cluster.billing.main.charge.submit(1)
         self.tasks.define("billing.main.charge", charge)
         self.assertEqual(pytasks.Cluster("127.0.0.1:1").billing.main.charge.remote(1), "paid 1")
         self.assertRaises(TypeError, cluster.billing.main.charge.submit, "1")

@@ -51,14 +51,15 @@ TYPED = [typed("takes_" + name, annotation) for name, annotation in {
     "anything": None, "int": int, "float": float, "str": str, "bool": bool, "bytes": bytes, "list": list,
     "ints": List[int], "dict": Dict[str, float], "keys": Dict[int, str], "optional": Optional[int], "set": Set[int],
     "union": Union[List[int], str, None], "literal": Literal["a", 1], "time": datetime.datetime, "enum": Color,
-    "date": datetime.date, "pair": Tuple[int, str], "decimal": decimal.Decimal, "point": Point, "row": Row, "file": File,
+    "date": datetime.date, "pair": Tuple[int, str], "decimal": decimal.Decimal, "point": Point, "row": Row,
+    "file": File,
 }.items()]
 
 VALUES = [
-    None, True, 1, 2**70, 1.0, float("nan"), "a", "red", "2024-02-29T12:00:00Z", "2023-02-29", b"\0\xff", [1, 2], [1, "a"],
-    (1, "a"), {1, 2}, {"a": 1}, {1: "a"}, {"x": 1}, {"x": 1, "z": 2}, {"$pytasks": "float", "value": 1}, Point(1, 2.5),
-    Point("1"), {"name": "n", "points": [Point(1), {"y": 1}]}, Color.RED, decimal.Decimal("1.10"), ValueError,
-    datetime.datetime(2024, 2, 29, 12, tzinfo=datetime.timezone.utc), datetime.date(2024, 2, 29),
+    None, True, 1, 2**70, 1.0, float("nan"), "a", "red", "2024-02-29T12:00:00Z", "2023-02-29", b"\0\xff", [1, 2],
+    [1, "a"], (1, "a"), {1, 2}, {"a": 1}, {1: "a"}, {"x": 1}, {"x": 1, "z": 2}, {"$pytasks": "float", "value": 1},
+    Point(1, 2.5), Point("1"), {"name": "n", "points": [Point(1), {"y": 1}]}, Color.RED, decimal.Decimal("1.10"),
+    ValueError, datetime.datetime(2024, 2, 29, 12, tzinfo=datetime.timezone.utc), datetime.date(2024, 2, 29),
 ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 from typing import Any
 
+from .. import _hooks
 from .cells import cells_of, header_in
 from .definitions import Definitions, no_source
 from .reach import UNSET, Reach, Scope
@@ -29,9 +30,10 @@ class Notebook:
         if not any("task" in ast.dump(item) for item in getattr(place[1], "decorator_list", ())):  # as in task(fn)
             found.write('if not hasattr(%s, "remote"): __import__("pytasks._program.state", fromlist=["_"])'
                         ".make_task(%s, *%r)" % (fn.__name__, fn.__name__, options))
-        found.add([])
+        hooks = _hooks.defined_in(self.scope, _hooks.start_hooks + _hooks.task_hooks)
+        found.add((hook.__name__,) for hook in hooks)
         self.reach = Reach(lambda scope: scope is self.scope, self.scope)
-        self.reach.add([fn])
+        self.reach.add([fn, *hooks])
         found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
         for cell in cells:
             found.add_registrations(cell.body, cell, self.reach)

@@ -20,6 +20,7 @@ import sys
 import time
 from typing import Any, Callable
 
+from .. import _hooks
 from .._parts import fingerprint as tree_hash
 from .._runtime import original
 from .._values import encode
@@ -82,7 +83,7 @@ class Look:
         self.secrets = set(settings.task.spec().get("secrets", ()))
         self.packer = Packer(self.main, self.origins.is_sent)
         self.reach = Reach(self.origins.is_sent, self.main)
-        self.reach.add([settings.task.fn])
+        self.reach.add([settings.task.fn, *_hooks.defined_in(self.main, _hooks.task_hooks)])
         if self.cells is not None:
             self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}

@@ -1,7 +1,7 @@
 """Django in the processes that run tasks.
 
-A pack with `django = "shop.settings"` under [tool.pytasks] needs nothing from this module. Other packs call setup before
-they import their models. Database connections are handled in every pack that has imported Django."""
+A pack with `django = "shop.settings"` under [tool.pytasks] needs nothing from this module. Other packs call setup
+before they import their models. Database connections are handled in every pack that has imported Django."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ def setup(settings_module: str = "") -> None:
     if not isinstance(settings_module, str) or "/" in settings_module or settings_module.endswith(".py"):
         raise ValueError('%r is not the name of a settings module: write it like "shop.settings"' % (settings_module,))
     try:
-        import django
+        import django  # type: ignore[import]
     except ModuleNotFoundError as err:
         if err.name != "django":
             raise
         raise ModuleNotFoundError("Django is not installed: add it to the dependencies", name="django") from None
-    from django.apps import apps
-    from django.conf import settings
+    from django.apps import apps  # type: ignore[import]
+    from django.conf import settings  # type: ignore[import]
 
     if settings_module and not os.environ.get(VARIABLE):
         os.environ[VARIABLE] = settings_module

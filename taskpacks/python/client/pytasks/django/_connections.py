@@ -33,7 +33,7 @@ def release(test: bool = False) -> None:
 
 
 def release_one(connection: Any, test: bool) -> None:
-    from django.db import Error
+    from django.db import Error  # type: ignore[import]
 
     try:
         connection.close_if_unusable_or_obsolete()

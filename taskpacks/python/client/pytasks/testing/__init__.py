@@ -13,7 +13,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Callable
 
 if TYPE_CHECKING:
-    from ._node import Node
     from ._records import RecordedCall
 
 __all__ = ["Eager", "EagerTasks", "eager"]
@@ -25,7 +24,7 @@ class Eager:
     def __init__(self, run: bool = True, hooks: bool = True) -> None:
         from ._node import Node  # pytest loads this package in every run, also if no test needs it
 
-        self._node: Node = Node(run, hooks)
+        self._node = Node(run, hooks)
 
     def start(self) -> Eager:
         """Takes the place of every cluster, in all threads, until stop."""
@@ -48,7 +47,7 @@ class Eager:
         return list(self._node.records.values())
 
     def calls_of(self, task: Any) -> list[RecordedCall]:
-        """Returns the calls of a function with @task, of a task of the cluster, or of a type such as "shop.main.pay"."""
+        """Returns the calls of a function with @task, a task of the cluster, or a type such as "shop.main.pay"."""
         wanted = self._node.tasks.resolve(task)
         return [call for call in self.calls if call._code is wanted]
 

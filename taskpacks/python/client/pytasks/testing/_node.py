@@ -85,7 +85,7 @@ class Node:
         future, caller = Future(self.cluster._queue, request, look_again=look_again), self.current()
         while True:
             try:
-                record = self.accept(future.request, caller and caller.record)
+                record = self.accept(future.request, caller.record if caller else None)
                 break
             except ClusterError as err:
                 if not future.refuse(err.with_traceback(None)):
@@ -111,8 +111,8 @@ class Node:
             record.parent, record._generation = parent.id, parent._generation + 1
         if record._generation > MAX_GENERATIONS:
             raise ClusterError(
-                "Tasks have submitted each other %d times in a row, and pytasks.testing does not wait for delays. Replace"
-                " %s with define, or end the chain." % (MAX_GENERATIONS, type), "eager", 400,
+                "Tasks have submitted each other %d times in a row, and pytasks.testing does not wait for delays."
+                " Replace %s with define, or end the chain." % (MAX_GENERATIONS, type), "eager", 400,
             )
         with self.lock:
             known = self.records.setdefault(record.id, record)
@@ -140,7 +140,8 @@ class Node:
 
     def awaited(self, record: RecordedCall) -> list[str]:
         """Returns the ids in the option after whose tasks have not finished."""
-        return [id for id in record.options.get("after", ()) if getattr(self.records.get(id), "status", "") not in FINAL]
+        ids = record.options.get("after", ())
+        return [id for id in ids if getattr(self.records.get(id), "status", "") not in FINAL]
 
     def run_ready(self, only: RecordedCall | None = None) -> None:
         """Runs the calls that wait for nothing, also those that become ready meanwhile."""
@@ -182,7 +183,9 @@ class Node:
                 shown = {key: error[key] for key in ("type", "message", "traceback", "exception") if error.get(key)}
                 self.finish(record, "FAILURE", reason, error=shown)
 
-    def finish(self, record: RecordedCall, status: str, reason: str = "", result: str = "null", error: Any = None) -> None:
+    def finish(
+        self, record: RecordedCall, status: str, reason: str = "", result: str = "null", error: Any = None
+    ) -> None:
         with self.lock:
             if record.status in FINAL:
                 return

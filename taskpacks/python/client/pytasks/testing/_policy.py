@@ -85,7 +85,8 @@ def broken_rules(options: dict[str, Any], spec: dict[str, Any]) -> Iterator[tupl
         for field, value in options.get(option, {}).items():
             values["%s.%s" % (option, field)] = value
             if field not in fields:
-                yield "%s.%s" % (option, field), "left out: %s has %s and %s" % (option, ", ".join(fields[:-1]), fields[-1])
+                known = "%s and %s" % (", ".join(fields[:-1]), fields[-1])
+                yield "%s.%s" % (option, field), "left out: %s has %s" % (option, known)
     for name, (is_valid, want) in RULES.items():
         if name in values and not is_valid(values[name]):
             yield name, want

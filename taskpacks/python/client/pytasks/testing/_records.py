@@ -113,13 +113,14 @@ def refuse(method: str, path: str) -> NoReturn:
     """Raises the error for a request that only a cluster can answer."""
     if path.endswith("/logs") or "/logs?" in path:
         raise ClusterError("pytasks.testing keeps no logs: tasks print to the output of the test.", "eager", 400)
-    if "fields=meta" in path:  # how Celery's transport begins
+    if "fields=meta" in path or (method, path) == ("POST", "/task"):  # only Celery's transport sends these
         raise ClusterError("pytasks.testing cannot run Celery's tasks: set task_always_eager in tests.", "eager", 400)
     what = {"workflows": "run workflows", "schedules": "use schedules", "events": "follow events"}.get(
         re.split("[/?]", path)[1], "send %s %s to a cluster" % (method, path.partition("?")[0])
     )
     raise ClusterError(
-        "pytasks.testing cannot %s. Test that with `with pytasks.local():`, which starts a real node." % what, "eager", 400
+        "pytasks.testing cannot %s. Test that with `with pytasks.local():`, which starts a real node." % what,
+        "eager", 400,
     )
 
 

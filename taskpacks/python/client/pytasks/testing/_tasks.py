@@ -20,7 +20,7 @@ RELEASE = "eager+"  # the releases of scripts begin with it
 
 
 def file_of(task: Task) -> str:
-    file = _runtime.original(task.fn).__globals__.get("__file__")
+    file: str | None = _runtime.original(task.fn).__globals__.get("__file__")
     return os.path.abspath(file) if file and os.path.isfile(file) else ""
 
 
@@ -104,7 +104,9 @@ class Tasks:
         if pack_of(os.path.join(os.getcwd(), _project.PROJECT))[0] == pack:  # its modules need not begin with its name
             modules.append(rest.rpartition(".")[0])
         for module in filter(None, modules):
-            task = task or import_if_there(module) or self.search(type)
+            if task is None:
+                import_if_there(module)
+                task = self.search(type)
         if task is None:
             raise ClusterError(
                 "pytasks.testing has no code for %s. Import the module of the task, or give it a stand-in with"

@@ -34,7 +34,8 @@ def faults_of(params: list[Any], args: dict[str, Any]) -> list[dict[str, str]]:
         if name in others:
             faults += type_fault(name, param["type"], others.pop(name))
         elif param.get("required"):
-            faults.append({"param": name, "code": "missing", "message": "the required param %s was not passed. " % name})
+            message = "the required param %s was not passed. " % name
+            faults.append({"param": name, "code": "missing", "message": message})
     keywords = keywords_of(params)
     for name, value in others.items():
         if keywords is None:
@@ -60,7 +61,7 @@ def type_fault(name: str, of: Type, value: Any) -> list[dict[str, str]]:
 
 
 def untag(value: Any) -> tuple[Any, str]:
-    """Returns a value without the tags around it. If it only stands for the real one, the kind of that comes with it."""
+    """Returns a value without the tags around it. If it only stands for the real one, that one's kind comes too."""
     while kind_of(value) is not None and "value" in value:
         tag, value = value, value["value"]
         if tag.get("as"):

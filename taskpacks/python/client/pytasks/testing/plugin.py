@@ -13,10 +13,10 @@ from . import Eager, eager
 
 
 def pytest_configure(config: Any) -> None:
-    config.addinivalue_line("markers", "eager_tasks(run=True, hooks=True): use the fixture eager_tasks with these options")
+    config.addinivalue_line("markers", "eager_tasks(run=True, hooks=True): use the fixture with these options")
 
 
-@pytest.hookimpl(tryfirst=True)
+@pytest.hookimpl(tryfirst=True)  # type: ignore[misc]
 def pytest_runtest_setup(item: Any) -> None:
     """A test with the marker but without the fixture must not reach a real cluster."""
     names = getattr(item, "fixturenames", None)
