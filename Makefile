@@ -118,6 +118,7 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== workflows on three nodes";       ./deploy/bench-workflows.py
 	@echo "== Python client and others";       ./deploy/bench-python.py
 	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench-values.py
+	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench-celery.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
 	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh
