@@ -126,6 +126,10 @@ func (e *Executor) prepare(ctx context.Context, a *attempt) (code *taskpacks.Fun
 	if code, err = e.cfg.Funcs.Func(a.task.Type, a.task.Release); err != nil {
 		return nil, nil, err
 	}
+	if t := a.task; t.Latest && (code.RunsCode && !t.RunsCode || code.Protected && !t.Protected) {
+		return nil, nil, taskpacks.Permanent(fmt.Errorf("in release %s, the callers of %s need a permission that "+
+			"was not checked when this task was queued: submit it again", t.Release, t.Type))
+	}
 	if len(code.Secrets) > 0 {
 		secrets, err = e.cfg.Secrets.Secrets(ctx, a.noticeIndex, a.task.Type, code.Secrets)
 	}
