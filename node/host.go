@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -76,7 +77,7 @@ func ThisMachine() Host {
 		FreeMemory:  func() int64 { free, _ := readMemory(); return int64(free) },
 		Load:        disk.ReadLoad,
 		Logs:        os.Stderr,
-		Credentials: security.RealCredentials(),
+		Credentials: releasingMemory(security.RealCredentials()),
 		TokenDir:    client.LocalTokenDir(os.Getenv),
 	}
 	if term.IsTerminal(int(os.Stderr.Fd())) {
@@ -113,6 +114,21 @@ func watchMachine(ctx context.Context, setLoad func(load byte), trim func()) {
 		setLoad(byte(min(255, max(cpu, memoryUsed())*255)) &^ 0x0f)
 		trim()
 	}
+}
+
+// releasingMemory returns the memory of each password hash to the system. The node hashes only the first user's
+// password with c, and would otherwise be 40 MB larger for minutes.
+func releasingMemory(c security.Credentials) security.Credentials {
+	newPassword, match := c.NewPassword, c.MatchPassword
+	c.NewPassword = func(ctx context.Context) (text, hash string, err error) {
+		defer debug.FreeOSMemory()
+		return newPassword(ctx)
+	}
+	c.MatchPassword = func(ctx context.Context, hash, text string) bool {
+		defer debug.FreeOSMemory()
+		return match(ctx, hash, text)
+	}
+	return c
 }
 
 // cpuTimes returns the ticks that the machine's CPUs were busy, and the total.

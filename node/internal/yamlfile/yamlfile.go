@@ -256,9 +256,12 @@ func (c *converter) warnAboutWord(n *yaml.Node) {
 
 const maxWarnings = 10
 
+// maxPrefixedDigits limits numbers such as 0xFF. A count in the regular expression would take 2 MB.
+const maxPrefixedDigits = 1000
+
 var (
 	decimal   = regexp.MustCompile(`^([+-]?)(?:([0-9]+)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]+)?$`)
-	prefixed  = regexp.MustCompile(`^[+-]?0([xX][0-9A-Fa-f]{1,1000}|[oO][0-7]{1,1000}|[bB][01]{1,1000})$`)
+	prefixed  = regexp.MustCompile(`^[+-]?0([xX][0-9A-Fa-f]+|[oO][0-7]+|[bB][01]+)$`)
 	octal     = regexp.MustCompile(`^[+-]?0+([1-7][0-7]+)$`) // 07 and 09 have only one reading
 	notFinite = regexp.MustCompile(`^[+-]?\.(inf|Inf|INF|nan|NaN|NAN)$`)
 )
@@ -277,7 +280,7 @@ func jsonNumber(text string) (string, error) {
 	if notFinite.MatchString(text) {
 		return "", fmt.Errorf("JSON has no number %s; write null, or put it in quotes", text)
 	}
-	if prefixed.MatchString(digits) {
+	if prefixed.MatchString(digits) && len(strings.TrimLeft(digits, "+-")) <= len("0x")+maxPrefixedDigits {
 		n, _ := new(big.Int).SetString(digits, 0)
 		return n.String(), nil
 	}
