@@ -126,13 +126,13 @@ func TestProgressData(t *testing.T) {
 					t.Errorf("the data %.10q was accepted", bad)
 				}
 			}
-			err := taskpacks.ProgressData(ctx, 0.5, "half", json.RawMessage(`{"key":"of another task"}`))
+			err := taskpacks.ProgressData(ctx, 0.5, "key of another task", json.RawMessage(`{"key":"of another task"}`))
 			<-h.unblocked
 			return err
 		})
 		task := newTask(1, "f", 1)
 		h.assign(task)
-		want := &fsm.Progress{Fraction: 0.5, Text: "half", Data: []byte(`{"key":"***"}`)}
+		want := &fsm.Progress{Fraction: 0.5, Text: "key ***", Data: []byte(`{"key":"of another task"}`)}
 		if got := h.ProgressOf(fsm.Key(task.Key), 1); !proto.Equal(got, want) {
 			t.Errorf("got the progress %v, want %v", got, want)
 		}

@@ -51,7 +51,7 @@ type attempt struct {
 	requeue  string             // if set, the code was told to stop: requeue the attempt for this reason
 	progress *fsm.TaskProgress  // the latest, never changed; nil if there is none
 
-	progressData json.RawMessage // belongs to progress, and may still contain secrets
+	progressData json.RawMessage // belongs to progress; programs read it, so it is not masked
 }
 
 type attemptState int

@@ -8,6 +8,6 @@
 // one attempt and stops it at its timeout. outcome.go builds the outcome and reports it. stop.go
 // stops and requeues attempts for other reasons, for example when the node shuts down or loses its
 // leader. It also fails attempts whose code does not stop after its timeout. tasklog.go keeps what
-// tasks print.
+// tasks print. room.go counts the free resources, and group.go lets attempts share them.
 // executor.go also has the tokens with which tasks call the cluster.
 package executor

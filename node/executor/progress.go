@@ -50,12 +50,10 @@ func (e *Executor) Progress() []*fsm.TaskProgress {
 // there is no such attempt, or if it has reported none.
 func (e *Executor) ProgressOf(key fsm.Key, number uint32) *fsm.Progress {
 	e.mu.Lock()
+	defer e.mu.Unlock()
 	a := e.attempts[key]
 	if a == nil || a.task.Attempt != number || a.progress == nil {
-		e.mu.Unlock()
 		return nil
 	}
-	p, data, mask := a.progress, a.progressData, a.mask
-	e.mu.Unlock()
-	return &fsm.Progress{Fraction: p.Fraction, Text: p.Text, Data: []byte(mask.hideInJSON(data))}
+	return &fsm.Progress{Fraction: a.progress.Fraction, Text: a.progress.Text, Data: a.progressData}
 }
