@@ -19,7 +19,12 @@ type Func struct {
 	Offline bool // the code cannot use the network, so it gets no token to call the cluster
 	Stacks  bool // Call.Stack can read the stack trace of the running func
 	Tags    bool // the code reads and writes tags, see package rawjson; other code gets the plain view
-	run     Run
+
+	// CallsReady means that the func calls Ready before it runs the task's code. It must limit the time until
+	// then itself, and its context has no deadline.
+	CallsReady bool
+
+	run Run
 }
 
 // NewFunc returns a func that calls run. run gets the arguments as the caller sent them. Spec.Check
@@ -94,6 +99,8 @@ type Call struct {
 	Waiting  func() (resume func(), err error)   // implements Waiting; may be nil
 	Files    Files                               // has the files of the call; may be nil
 
+	Ready func() error // implements Ready; may be nil
+
 	// ProgressData is Progress with a JSON value, which may be nil. It may be nil itself.
 	ProgressData func(fraction float64, text string, data json.RawMessage)
 }
@@ -145,6 +152,16 @@ func ProgressData(ctx context.Context, fraction float64, text string, data json.
 		c.ProgressData(min(1, max(0, fraction)), text, data)
 	} else {
 		Progress(ctx, fraction, text)
+	}
+	return nil
+}
+
+// Ready tells the node that a func with CallsReady has prepared everything, for example started a process,
+// and now runs the task's code. The timeout of the attempt starts here. If Ready returns an error, the func
+// must return without running the code. For other funcs, and after it has succeeded, Ready does nothing.
+func Ready(ctx context.Context) error {
+	if c, ok := CallFrom(ctx); ok && c.Ready != nil {
+		return c.Ready()
 	}
 	return nil
 }

@@ -103,14 +103,7 @@ func TestAgainAfterStop(t *testing.T) {
 				})
 				h.assign(newTask(1, "f", 1))
 				c.stop(h)
-				synctest.Wait()
-				got := fsm.ReasonAgain
-				if len(h.requeued) > 0 {
-					got = h.requeued[0].Reason
-				} else if h.finished[0].Again == nil {
-					got = h.finished[0].Reason
-				}
-				if got != c.want {
+				if got := h.firstReason(); got != c.want {
 					t.Errorf("the attempt ended with %q, want %q", got, c.want)
 				}
 			})
@@ -169,4 +162,64 @@ func TestLatestReleaseNeedsMorePermissions(t *testing.T) {
 			t.Errorf("got %v, want that only the first task is refused", h.finished)
 		}
 	})
+}
+
+// TestReady: the time in which a worker starts counts for the deadline, but not for the timeout.
+func TestReady(t *testing.T) {
+	const start, timeout = time.Minute, time.Second
+	for name, c := range map[string]struct {
+		deadline time.Duration
+		begin    error
+		want     string
+		wantEnd  time.Duration
+	}{
+		"timeout":              {time.Hour, nil, fsm.ReasonTimeout, start + timeout},
+		"deadline in the call": {start + timeout/2, nil, fsm.ReasonDeadline, start + timeout/2},
+		"deadline before it":   {start / 2, nil, fsm.ReasonDeadline, start / 2},
+		"refused":              {time.Hour, fsm.ErrStale, fsm.ReasonNotStarted, start},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testExecutor(t, 1, func(t *testing.T, h *harness) {
+				began, ended := time.Now(), make(chan time.Duration, 1)
+				h.cfg.Begin = func(context.Context, *fsm.Begin) error {
+					if time.Since(began) == 0 {
+						t.Error("the attempt was confirmed before its worker had started")
+					}
+					return c.begin
+				}
+				h.use(func(ctx context.Context) error {
+					defer func() { ended <- time.Since(began) }()
+					select {
+					case <-time.After(start):
+					case <-ctx.Done():
+					}
+					h.failOverdue()
+					if err := taskpacks.Ready(ctx); err != nil {
+						return err
+					}
+					<-ctx.Done()
+					return ctx.Err()
+				}).CallsReady = true
+				task := newTask(1, "f", 1)
+				task.TimeoutMs, task.Unconfirmed = timeout.Milliseconds(), true
+				task.Deadline = &fsm.Moment{TimerMs: began.Add(c.deadline).UnixMilli()}
+				h.assign(task)
+				if end, got := <-ended, h.firstReason(); got != c.want || end != c.wantEnd {
+					t.Errorf("the attempt ended with %q after %v, want %q after %v", got, end, c.want, c.wantEnd)
+				}
+			})
+		})
+	}
+}
+
+// firstReason returns why the only attempt has ended.
+func (h *harness) firstReason() string {
+	synctest.Wait()
+	switch {
+	case len(h.requeued) > 0:
+		return h.requeued[0].Reason
+	case h.finished[0].Again != nil:
+		return fsm.ReasonAgain
+	}
+	return h.finished[0].Reason
 }

@@ -30,6 +30,7 @@ type attempt struct {
 	files       []*fsm.File // that args refer to
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
 	group       groupKey
+	callsReady  bool // see taskpacks.Func.CallsReady
 	log         TaskLog
 	items       *taskpacks.Items // what the code has yielded; apart from the attempt, because recentLogs keeps that
 	started     time.Time        // set before the code starts
@@ -51,6 +52,8 @@ type attempt struct {
 	requeue  string             // if set, the code was told to stop: requeue the attempt for this reason
 	progress *fsm.TaskProgress  // the latest, never changed; nil if there is none
 
+	startTimer   *time.Timer     // ends the code's context; nil unless the code has yet to call Call.Ready
+	notBegun     bool            // Call.Ready has failed
 	progressData json.RawMessage // belongs to progress; programs read it, so it is not masked
 }
 
@@ -62,27 +65,6 @@ const (
 	attemptRunning
 	attemptReporting
 )
-
-// beginRunning starts the timeout of an attempt and returns the context for its code. mu is held.
-func (e *Executor) beginRunning(a *attempt) context.Context {
-	a.state = attemptRunning
-	a.started, a.timeout = time.Now(), e.cfg.Timeout
-	if a.task.TimeoutMs > 0 {
-		a.timeout = time.Duration(a.task.TimeoutMs) * time.Millisecond
-	}
-	if d := a.task.Deadline; d != nil {
-		// Compare milliseconds, because a Duration overflows after 292 years.
-		if left := d.TimerMs - e.cfg.Now(); left <= a.timeout.Milliseconds() {
-			a.timeout, a.toDeadline = time.Duration(max(0, left))*time.Millisecond, true
-		}
-	}
-	if end := a.started.Add(a.timeout); end.After(a.held.lastEnd) {
-		a.held.lastEnd = end
-	}
-	var ctx context.Context
-	ctx, a.cancel = context.WithTimeoutCause(e.base, a.timeout, errTimeout)
-	return ctx
-}
 
 // run runs the code of an attempt and reports the outcome.
 func (e *Executor) run(ctx context.Context, a *attempt) {
@@ -105,7 +87,7 @@ func (e *Executor) run(ctx context.Context, a *attempt) {
 	e.keepLog(a)
 	switch {
 	case !e.wantsOutcome(a):
-	case outcome == nil:
+	case outcome == nil || a.notBegun && outcome.Reason != fsm.ReasonDeadline:
 		e.requeueAttempt(a, fsm.ReasonNotStarted)
 	case a.requeue != "" && a.wasInterrupted(outcome):
 		e.requeueAttempt(a, a.requeue)
@@ -187,6 +169,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		},
 		Items: a.items, Stack: stack, Files: files,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
+		Ready:   func() error { return e.ready(ctx, a) },
 	}), args)
 	log.end()
 	if again := a.againOf(ctx, err); again != nil {

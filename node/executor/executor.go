@@ -272,8 +272,10 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 		}
 		e.drop(k, a.task.Attempt)
 	}
+	code, _ := e.cfg.Funcs.Func(t.Type, t.Release) // prepare handles the error
 	a := &attempt{
-		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{}, group: e.groupOf(t),
+		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{},
+		group: groupOf(t, code), callsReady: code != nil && code.CallsReady,
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(),
 	}
 	e.attempts[k] = a

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"pytasks/fsm"
+	"pytasks/taskpacks"
 )
 
 // The attempts of a group share reservations; see fsm.Group. An attempt never moves to another
@@ -16,13 +17,10 @@ type groupKey struct {
 }
 
 // groupOf returns the group of a task. A task that has moved to another release shares a process only with as
-// many others as that release allows.
-func (e *Executor) groupOf(t *fsm.Task) groupKey {
+// many others as that release allows. code is nil if this node does not have it.
+func groupOf(t *fsm.Task, code *taskpacks.Func) groupKey {
 	key := groupKey{t.Resources.GroupFor(t.Type, t.Release), t.Resources.Needs()}
-	if key.Size == 0 || !t.Latest && t.Step == nil {
-		return key
-	}
-	if code, err := e.cfg.Funcs.Func(t.Type, t.Release); err == nil && code.Concurrency < key.Size {
+	if code != nil && (t.Latest || t.Step != nil) && code.Concurrency < key.Size {
 		if key.Size = code.Concurrency; key.Size < 2 {
 			key.Group = fsm.Group{}
 		}

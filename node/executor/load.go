@@ -36,7 +36,7 @@ type Results interface {
 
 // mustLoad reports whether this node may have to fetch parts of the arguments, or must confirm the attempt.
 func (a *attempt) mustLoad() bool {
-	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed
+	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed && !a.callsReady
 }
 
 // refersToResults reports whether the arguments may refer to the results of other steps.
@@ -70,8 +70,8 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 			err = retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
 		}
 	}
-	if err == nil && a.task.Unconfirmed { // until then, the loss of this node costs the task nothing
-		err = e.cfg.Begin(ctx, &fsm.Begin{Key: a.task.Key, Attempt: a.task.Attempt})
+	if err == nil && !a.callsReady {
+		err = e.confirm(ctx, a)
 	}
 	if ctx = e.endLoading(a, err); ctx != nil {
 		e.run(ctx, a)

@@ -31,7 +31,7 @@ func (e *Executor) failOverdue() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, a := range e.attempts {
-		if e.wantsOutcome(a) && !a.returned && time.Since(a.held.lastEnd) > stopTimeout {
+		if e.wantsOutcome(a) && !a.returned && a.startTimer == nil && time.Since(a.held.lastEnd) > stopTimeout {
 			f := a.timedOut()
 			f.Permanent = true
 			f.Error.Message += fmt.Sprintf(", and its code does not stop; the task will not be retried, "+
