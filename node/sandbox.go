@@ -57,6 +57,7 @@ func (n *Node) openPack(ctx context.Context, dir, name string, packages []string
 			return result, err
 		})
 		funcs[i].Offline, funcs[i].Stacks, funcs[i].Tags = f.Offline, f.Stacks, f.Tags
+		funcs[i].CallsReady = f.CallsReady
 	}
 	opened.Pack.Funcs = funcs
 	return opened, nil

@@ -19,7 +19,7 @@ const stopTimeout = 30 * time.Second
 
 // errTimeout is the cause with which the context of an attempt ends after its timeout, or at the deadline of
 // its task.
-var errTimeout = errors.New("the attempt took longer than its timeout")
+var errTimeout = fmt.Errorf("the attempt took longer than its timeout: %w", context.DeadlineExceeded)
 
 // attempt is one try at running a task on this node.
 type attempt struct {
