@@ -50,7 +50,8 @@ def describe_error(pack, err, whose):
             message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
-            message += SECRETS_HINT % variable
+            is_application = hasattr(pack, "options")  # its tasks get all of its variables
+            message += VARIABLE_HINT % (variable, pack.name) if is_application else SECRETS_HINT % variable
         if isinstance(err, (NameError, TypeError)) and not pack.is_loaded:
             from pytasks._signature import version_note
 
@@ -154,6 +155,7 @@ def is_outside(path):
 
 
 SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task, and read it in the function'
+VARIABLE_HINT = ". To set this environment variable, run: pytasks env set %s --pack %s"
 
 
 def missing_variable(err):
