@@ -75,7 +75,8 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 	m.send(c.number, frameRequest, req.frame(m.w.dir.path, m.w.host.shortTmp(m.w.tmp.path), c.files.paths()))
 
 	end, err := c.await(ctx)
-	c.heldUp = c.heldUp && errors.Is(ctx.Err(), context.DeadlineExceeded) && req.Attempt <= maxHeldUpAttempt
+	isTimeout := errors.Is(errors.Join(ctx.Err(), context.Cause(ctx)), context.DeadlineExceeded)
+	c.heldUp = c.heldUp && isTimeout && req.Attempt <= maxHeldUpAttempt
 	switch {
 	case err != nil:
 		return nil, err

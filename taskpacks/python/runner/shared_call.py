@@ -196,8 +196,6 @@ class SharedCall(_runtime.Scope):
 
     def leave_strand(self) -> None:
         """After this, no TaskStopped is raised in this thread. It may raise one itself, but only once."""
-        if self.worker.forked:  # a thread that does not exist in the child may hold the lock
-            return
         with self.lock:
             self.strands.discard(_thread.get_ident())
             self.targets.discard(_thread.get_ident())

@@ -244,6 +244,7 @@ def adapt_fork() -> None:
         call, output = running.get(), outputs.pop(_thread.get_ident(), None)
         if call is None or output is None:
             return
+        call.lock = threading.RLock()  # a thread that does not exist in the child may hold the old one
         for fd in 1, 2:
             os.dup2(output, fd)
         for name, value in call.variables.items():

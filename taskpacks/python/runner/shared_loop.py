@@ -151,6 +151,7 @@ class Loop:
             exit_process(0, True)
         if self.step_seconds() > LONG > call.blocked:  # after this step, the call has no log
             call.log((NOTE % self.step_seconds()).encode())
+            call.blocked = LONG
         call.finish(frame)
 
     async def run_with_hooks(self, call: SharedCall, task: Any) -> str:
