@@ -161,6 +161,15 @@ class Tasks(unittest.TestCase):
         with self.assertRaisesRegex(OperationalError, "required param y"):
             client.request("POST", "/run/shop.orders.add", {"x": 1})
 
+    def test_workflow(self):
+        steps = [
+            {"name": "a", "type": "shop.orders.stubborn", "args": {"needed": 2}},
+            {"name": "b", "type": "shop.orders.add", "args": {"x": {"$from": "a"}, "y": 1}},
+        ]
+        workflow = client.request("POST", "/workflows", {"steps": steps})["id"]
+        (last,) = client.request("GET", "/task?step=b&workflow=" + workflow)["items"]
+        self.assertEqual(finished(last["id"])["result"], 3)
+
     def test_retry_on_the_dashboard_starts_again(self):
         result = stubborn.delay(3)
         finished(result.id)

@@ -76,6 +76,8 @@ class Worker:
         envelope = self.envelope_of(task, meta, arguments)
         if _runtime.current().attempt == 1:
             envelope = as_first_attempt(envelope)
+        elif KEY not in arguments:
+            self.count_retries(envelope)
         if "follows" in envelope:
             return self.follow(envelope)
         if not self.is_ready:
@@ -90,6 +92,16 @@ class Worker:
         if not isinstance(envelope, dict):
             raise exceptions.InvalidTaskError("the argument %s belongs to Celery: leave it out" % KEY)
         return envelope
+
+    def own_record(self) -> _client.Record:
+        return _client.broker_of(self.app).record(_runtime.current().id, is_latest=True) or {}
+
+    def count_retries(self, envelope: Dict[str, Any]) -> None:
+        """A step of a workflow cannot change its arguments, so only its timeline says how often it was retried."""
+        past = self.own_record().get("attempts", [])  # only the latest
+        retries = [attempt["attempt"] for attempt in past if attempt["reason"] == "again"]
+        envelope["options"]["headers"]["retries"] = _runtime.current().attempt - 1 - (len(past) - len(retries))
+        envelope["round"] = max(retries, default=0)
 
     def follow(self, envelope: Mapping[str, Any]) -> str:
         """Ends a task like its replacement, which has finished."""
@@ -281,6 +293,9 @@ class Delivery:
         eta = _options.read_time("eta", message.headers.get("eta"))
         if eta:
             again["delay"] = max(0.0, (eta - datetime.datetime.now(datetime.timezone.utc)).total_seconds())
+        if KEY not in self.arguments and "workflow" in self.worker.own_record():
+            if _messages.body_of(arguments, arguments[KEY]) == _messages.body_of(self.arguments, before):
+                return again  # otherwise, the cluster says that a step cannot do this
         return {**again, "args": arguments}
 
     def again(self, fields: Dict[str, Any]) -> Ended:
