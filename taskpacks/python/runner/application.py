@@ -30,7 +30,7 @@ class Application(Pack):
     shown_folder = ""
 
     def __init__(self, folder: str, name: str, options: str, describing: bool) -> None:
-        super().__init__(folder, name)  # type: ignore[no-untyped-call]
+        super().__init__(folder, name)
         self.options: Dict[str, Any] = json.loads(options)
         self.describing = describing  # the process ends after the import, and runs no task
         self.modules = ProjectModules(folder, name)
@@ -72,7 +72,7 @@ class Application(Pack):
             os.chdir(start)
         self.is_loaded = True
         for task in list(self.tasks.values()):
-            warning = isinstance(task, Task) and task.find_wrapper(warn)  # type: ignore[no-untyped-call]
+            warning = isinstance(task, Task) and task.find_wrapper(warn)
             if warning:
                 self.warnings.append(warning)
 
@@ -102,4 +102,4 @@ class Application(Pack):
     def add(self, task: Task) -> None:
         if task.path or task.fn.__module__ in self.options.get("modules", ()):  # which may name a library's module
             task.path = task.path or task.fn.__module__
-            super().add(task)  # type: ignore[no-untyped-call]
+            super().add(task)

@@ -40,7 +40,7 @@ def find(file: str) -> Optional[Project]:
     folder = os.path.dirname(os.path.abspath(file))
     if running is not None:
         return running if (folder + os.sep).startswith(running.root + os.sep) else None
-    django = None  # the folder of manage.py, which counts unless a pyproject.toml is above it
+    django: Optional[str] = None  # the folder of manage.py, which counts unless a pyproject.toml is above it
     while os.path.basename(folder) not in ("site-packages", "dist-packages"):
         if os.path.isfile(os.path.join(folder, PROJECT)):
             return project_in(folder) or (project_in(django) if django else None)
