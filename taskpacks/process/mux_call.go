@@ -71,6 +71,9 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 		return nil, errNoSeat
 	}
 	defer c.leave()
+	if err := taskpacks.Ready(ctx); err != nil {
+		return nil, err
+	}
 	defer taskpacks.StackFrom(ctx).Show(c.readStack)()
 	m.send(c.number, frameRequest, req.frame(m.w.dir.path, m.w.host.shortTmp(m.w.tmp.path), c.files.paths()))
 

@@ -46,12 +46,14 @@ func (h *Host) NewPool(program Program) *Pool {
 }
 
 // Call runs a request in an idle worker, or starts a new one, and returns the result. The worker's
-// output goes to the log of ctx's call, and its progress to taskpacks.Progress.
+// output goes to the log of ctx's call, and its progress to taskpacks.Progress. It calls
+// taskpacks.Ready when it has the worker.
 //
 // The error is one of these:
 //   - a *taskpacks.Error from the worker, permanent if the worker says so
 //   - a *taskpacks.Error with ReasonCrash or ReasonMemory if the worker died
 //   - a *StartError
+//   - the error of taskpacks.Ready
 //   - taskpacks.ErrClosed
 //   - an error that wraps ctx.Err(). In this case, Call returns only when the processes are gone,
 //     up to Soft plus Term later.

@@ -54,6 +54,21 @@ func TestAgainAndProgressData(t *testing.T) {
 	}
 }
 
+// A call that is not ready runs no code, and leaves its worker to the next call.
+func TestReady(t *testing.T) {
+	for _, concurrency := range []int{0, 10} {
+		p := newHost(t, Config{}).NewPool(testProgram(t, "worker"))
+		refused := errors.New("the task has moved")
+		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{Ready: func() error { return refused }})
+		if _, err := p.Call(ctx, Request{Task: "wait", Concurrency: concurrency}); !errors.Is(err, refused) {
+			t.Errorf("concurrency %d: error %v, want %v", concurrency, err, refused)
+		}
+		if idle, _ := p.Workers(); idle != 1 {
+			t.Errorf("concurrency %d: %d workers are idle, want 1", concurrency, idle)
+		}
+	}
+}
+
 // The calls that wait for a shared worker get the error of its start, each in a copy of its own.
 func TestSharedWorkerDoesNotStart(t *testing.T) {
 	p := newHost(t, Config{}).NewPool(testProgram(t, "fatal"))

@@ -180,6 +180,10 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 		w.shutDown(nil)
 		return nil, err
 	}
+	if err := taskpacks.Ready(ctx); err != nil {
+		w.log.finishCall()
+		return nil, err
+	}
 	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
 	a, err := w.exchange(ctx, frame)
 	var fileErr error
