@@ -200,8 +200,10 @@ class Delivery:
 
     def run(self) -> str:
         request = self.request
-        if self.attempt.number == 1:
-            request.expires = None  # the cluster has checked it, and a retry on the dashboard has a new one
+        if self.attempt.number == 1 and request.expires:  # the cluster has checked it
+            if request.expires < datetime.datetime.now(datetime.timezone.utc):  # this is a retry on the dashboard
+                request.request_dict["expires"] = None
+            request.expires = None
         signals.task_received.send(sender=self.worker, request=request)
         with contextlib.suppress(exceptions.TaskRevokedError):
             request.execute_using_pool(self)
@@ -224,11 +226,13 @@ class Delivery:
     def abort(self, record: Mapping[str, Any]) -> None:
         described = _outcomes.of_record(record)["result"]["value"]
         error = self.task.backend.exception_to_python(described)
-        if record["status"] == "REVOKED":
-            _internals.announce_revoked(self.request, error.args[0])
-        else:
-            _internals.announce_failure(self.request, error, lambda: self.requeue)
-        self.release_chords(error)
+        try:
+            if record["status"] == "REVOKED":
+                _internals.announce_revoked(self.request, error.args[0])
+            else:
+                _internals.announce_failure(self.request, error, lambda: self.requeue)
+        finally:  # an errback may raise an exception
+            self.release_chords(error)
 
     def release_chords(self, error: BaseException) -> None:
         if self.embed.get("chain") and isinstance(self.task.backend, Backend):
