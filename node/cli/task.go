@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -214,7 +216,7 @@ func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 		for _, t := range page {
 			cells := []string{t.ID, t.Type, t.Status, countOrEmpty(t.Attempt), t.Node, localTime(t.CreatedAt), duration(t)}
 			if wide {
-				cells = append(cells, truncate(readable(t.Args)), truncate(resultOf(t)))
+				cells = append(cells, truncate(readable(withoutMessage(t.Args))), truncate(resultOf(t)))
 			}
 			table.Row(cells...)
 			table.Mark(0, term.LinkTo(c.api.TaskPage(t.ID)))
@@ -222,6 +224,16 @@ func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 		}
 		return table.Flush()
 	}
+}
+
+// withoutMessage removes the rest of Celery's message from the end of a task's arguments, unless it has the
+// arguments themselves.
+func withoutMessage(args []byte) []byte {
+	before, message, found := bytes.Cut(args, []byte(`,"$celery":`))
+	if plain := slices.Concat(before, []byte("}")); found && !bytes.HasPrefix(message, []byte(`{"args"`)) && json.Valid(plain) {
+		return plain
+	}
+	return args
 }
 
 // countOrEmpty returns a number, or "" for 0, which a table shows as a dash.

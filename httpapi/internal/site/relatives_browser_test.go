@@ -26,7 +26,7 @@ func TestTasksOfApplications(t *testing.T) {
 	parent := add("p:1", "test.main.add", `{"x":1,"y":2,"$celery":{"embed":{"chord":"body"}}}`, fsm.Status_STARTED)
 	parent.Attempt, parent.NodeBoot, parent.AssignedMs = 150, &fsm.NodeBoot{Node: 1}, apitest.Created+150_000
 	parent.Trace = &fsm.Trace{Traceparent: "00-" + traceID + "-051581bf3cb55c13-01"}
-	parent.Progress = &fsm.Progress{Text: "UPLOADING", Data: []byte(`{"file":"<b>a.png</b>"}`)}
+	parent.Progress = &fsm.Progress{Text: "UPLOADING", Data: []byte(`{"$celery":{"result":{"value":{"file":"<b>a.png</b>"}}}}`)}
 	for i := int64(130); i < 150; i++ {
 		parent.PastAttempts = append(parent.PastAttempts, &fsm.PastAttempt{
 			Attempt: uint32(i), Node: 1, StartMs: apitest.Created + 1000*i, EndMs: apitest.Created + 1000*i + 500, Reason: fsm.ReasonAgain,

@@ -21,3 +21,6 @@ export function withoutMessage(text) {
   if (!found || found[2] === "args") return text;
   return found[2] === "body" ? null : (text.slice(0, found.index) || "{") + "}";
 }
+
+// progressData returns what a task has reported. For Celery, that is the meta of update_state.
+export const progressData = (data) => (data?.[key] ? data[key].result?.value : data) ?? null;

@@ -1,7 +1,7 @@
 // One task: why it failed, what it does, or why it waits.
 
 import { get, inPath, lines, post, queryText, remove, text } from "../lib/api.js";
-import { splitArguments } from "../lib/celery.js";
+import { progressData, splitArguments } from "../lib/celery.js";
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/exact.js";
 import { ago, bytes, count, date, duration, plural, sentence } from "../lib/format.js";
@@ -47,7 +47,7 @@ async function refresh(view, id) {
     if (task.attempt !== view.task?.attempt || isFinished(task)) view.stack = null;
     view.task = task;
     if (task.args) view.args = argumentsOf(task);
-    const data = task.progress?.data ?? null;
+    const data = progressData(task.progress?.data);
     if (!view.data || print(data) !== print(view.data.value)) view.data = { value: data, fileAt: filesOf(id) };
     view.result = { value: task.result, fileAt: filesOf(id) };
   }
