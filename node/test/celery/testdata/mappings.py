@@ -177,6 +177,8 @@ class Install(unittest.TestCase):
             ({}, "priority 0 goes first, as with Redis"),
             ({"task_queue_max_priority": 9}, "priority 0 goes last, as with RabbitMQ"),
             ({"worker_concurrency": 8}, "worker_concurrency has no effect: .*--cpus"),
+            ({"worker_pool": "threads", "task_time_limit": 9}, "enforces time limits"),
+            ({"worker_pool": "gevent"}, "tasks run in threads"),
             ({"result_expires": 60}, "result_expires has no effect: .*--keep-finished"),
             ({"redis_password": "hunter2", "redis_db": 1}, "redis_db, redis_password have no effect"),
             ({"broker_transport_options": {"visibility_timeout": 9}}, r"'visibility_timeout'\] has no effect"),

@@ -85,6 +85,13 @@ def worker_parts(app: Any) -> List[str]:
     own_strategy = sorted(task.name for task in app.tasks.values() if task.Strategy != Task.Strategy)
     if own_strategy:
         lines.append("the Strategy of %s has no effect" % some(own_strategy))
+    has_limits = app.conf.task_time_limit or app.conf.task_soft_time_limit or any(
+        task.time_limit or task.soft_time_limit for task in app.tasks.values()
+    )
+    if has_limits and re.search("thread|solo", str(app.conf.worker_pool)):
+        lines.append("the cluster enforces time limits, which the worker_pool of this application ignores")
+    if re.search("gevent|eventlet", str(app.conf.worker_pool)):
+        lines.append("tasks run in threads, and nothing patches the standard library for gevent or eventlet")
     silent = [name for name in SILENT_SIGNALS if has_receivers(name)]
     if silent:
         lines.append("the cluster never sends the signal %s" % ", ".join(silent))
