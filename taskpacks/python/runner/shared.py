@@ -36,6 +36,9 @@ if TYPE_CHECKING:
 
 # Only the pages that a thread touches take memory. But from 2 MiB on, Linux may give a stack a huge page.
 STACK_SIZE = (2 << 20) - (64 << 10)
+# How many threads may have a call that they have not begun. Each thread that waits for its turn to run Python code
+# wakes up 200 times a second, so thousands of them would take all CPUs.
+MAX_WAKING = 16
 ASYNC_FLAGS = 0x80 | 0x200  # of the code of coroutines and async generators
 
 
@@ -206,6 +209,9 @@ class Threads:
 
     def __init__(self) -> None:
         self.idle: list[SimpleQueue[Job]] = []
+        self.turns: SimpleQueue[None] = SimpleQueue()  # a semaphore in C
+        for _ in range(MAX_WAKING):
+            self.turns.put(None)
 
     def run(self, job: Job) -> None:
         """Runs a job, and then the function that it returns, which must not block. The thread counts as idle before
@@ -215,15 +221,18 @@ class Threads:
         except IndexError:
             inbox = SimpleQueue()
             start_thread(lambda: self.serve(inbox), "")
+        self.turns.get()
         inbox.put(job)
 
     def serve(self, inbox: SimpleQueue[Job]) -> None:
         threading.current_thread().name = "Task-%d" % _thread.get_native_id()
         while True:
-            finish = inbox.get()()
+            job = inbox.get()
+            self.turns.put(None)
+            finish = job()
             self.idle.append(inbox)
             finish()
-            del finish
+            del job, finish
 
 
 def start_thread(target: Callable[[], object], name: str) -> None:
