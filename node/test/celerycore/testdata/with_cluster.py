@@ -209,6 +209,14 @@ class Canvas(unittest.TestCase):
             self.assertRaises(exceptions.ChordError, get, app.AsyncResult(result.id))
             self.assertEqual(get(app.AsyncResult(id)), "ChordError")
 
+    def test_nested_chords_call_an_errback_once(self):
+        outer = chord([add.s(1, 1), chord([decline.s()], total.s())], total.s())
+        outer.link_error(silent.si("errback"))
+        result = outer.delay()
+        self.assertRaises(exceptions.ChordError, get, app.AsyncResult(result.id))
+        joins = [finished(id)["parent"] for id in (result.id, result.parent[1].id)]
+        self.assertEqual([task["type"] for id in joins for task in children_of(id)].count("shop.orders.silent"), 1)
+
     def test_replace(self):
         result = (spread.s([1, 2]) | add.s(10)).delay()
         self.assertEqual((get(result), get(result.parent)), (15, 5))
@@ -243,7 +251,8 @@ class Callers(unittest.TestCase):
         self.assertEqual(finished(result.id)["owner"], "web")
         self.assertRaisesRegex(exceptions.NotRegistered, "has no Celery task", other.send_task, "samples.double")
 
-    def test_lost_answer(self):
+    @mock.patch.object(client.nodes, "learn")  # its thread may take the idle connection
+    def test_lost_answer(self, _):
         get(add.delay(1, 1))
         id, read_answer = new_id(), _shortcut.read_answer
 

@@ -33,6 +33,7 @@ class Attempt:
         self.outcome: Optional[Dict[str, Any]] = None  # the latest that the task has stored for itself
         self.history: List[Dict[str, Any]] = []  # the states that it has reported before
         self.stored: Set[str] = set()  # the other ids for which it has stored something
+        self.called: List[str] = []  # digests of the errbacks of the chord that it fails
         self.next_message: Any = None  # the one with which it has sent itself again
         self.sent: Counter[str] = collections.Counter()  # by id
 

@@ -97,7 +97,8 @@ class Backend(BaseBackend):
         if self.is_local(id):
             eager_outcomes[id] = outcome
         elif attempt is None or id != attempt.id or attempt.replacement:
-            _publish.store(self.client, self.app, id, outcome, describe(result))
+            called = {"called": attempt.called} if attempt and attempt.called else {}
+            _publish.store(self.client, self.app, id, {**outcome, **called}, describe(result))
             if attempt:
                 attempt.stored.add(id)
         elif attempt.outcome is None or attempt.outcome["state"] != states.SUCCESS:  # as in Redis, a success stays

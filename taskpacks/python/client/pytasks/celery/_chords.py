@@ -2,7 +2,7 @@
 """Joins chords: a task waits in the cluster for the members of the header, and then sends the body."""
 
 import json
-from typing import Any, Dict, Iterable, Iterator, List, Mapping
+from typing import Any, Dict, Iterable, Iterator, List, Mapping, Set
 
 from celery import states
 from celery.exceptions import ChordError
@@ -74,7 +74,7 @@ def submit_join(backend: Any, group_id: str, shapes: List[Shape], body: Any) -> 
 def join(app: Any, accept: Any, arguments: Mapping[str, Any]) -> str:
     """Runs the task JOIN. Returns its result, which is the id of the body."""
     envelope, backend = arguments[KEY], app.backend
-    with _attempt.Attempt(envelope):
+    with _attempt.Attempt(envelope) as attempt:
         body = app.signature(_payload.load(envelope["body"], accept))
         members = Members(backend, envelope)
         members.read(envelope["members"])
@@ -83,22 +83,34 @@ def join(app: Any, accept: Any, arguments: Mapping[str, Any]) -> str:
             "id": last, "root_id": envelope["root_id"] or last, "delivery_info": {"priority": envelope["priority"]},
         }
         with _internals.as_current_task(app, request):  # with Redis, the member that finishes last sends the body
-            send_body(backend, envelope["group"], body, members, envelope["members"])
+            send_body(attempt, body, members)
     return json.dumps(body.id)
 
 
-def send_body(backend: Any, group_id: str, body: Any, members: "Members", shapes: List[Shape]) -> None:
+def send_body(attempt: _attempt.Attempt, body: Any, members: "Members") -> None:
     try:
-        values = members.values(shapes)
+        values = members.values(attempt.envelope["members"])
         try:
             body.delay(values)
         except Exception as err:
             raise ChordError("Callback error: %r" % err) from err
     except Exception as err:
-        log.error("Chord %r raised: %r", group_id, err)
+        log.error("Chord %r raised: %r", attempt.envelope["group"], err)
         error = err if isinstance(err, ChordError) else ChordError("Join error: %r" % err)
-        backend.chord_error_from_stack(body, error)
-        release_chords(backend, [body, *(body.options.get("chain") or ())], error)
+        attempt.called = leave_out_errbacks(body, members.called())
+        _internals.fail_chord(members.backend, body, error)
+        release_chords(members.backend, [body, *(body.options.get("chain") or ())], error)
+
+
+def leave_out_errbacks(body: Any, called: Set[str]) -> List[str]:
+    """Removes the errbacks that a chord in the header has called: Celery copies them there. Returns the digests of
+    these and of the others."""
+    errbacks = body.options.get("link_error") or []
+    errbacks = [errbacks] if isinstance(errbacks, dict) else errbacks
+    digests = [_ids.derived(errback["task"], list(errback["args"]), errback["kwargs"]) for errback in errbacks]
+    if called:
+        body.options["link_error"] = [errback for errback, digest in zip(errbacks, digests) if digest not in called]
+    return sorted(called.union(digests))
 
 
 class Members:
@@ -111,17 +123,18 @@ class Members:
 
     def read(self, shapes: List[Shape]) -> None:
         """Reads the members, and those that they have added. It ends the attempt if it has to wait for more."""
+        client = self.backend.client
         while shapes:
             ids = {_attempt.target_of(id): id for id in ids_in(shapes) if id not in self.records}
             known = self.envelope["awaited"] - len(self.records)
             if len(ids) > known:
                 self.wait_for(list(ids)[known:known + MAX_AFTER])
             shapes = []
-            for record in filter(None, _waiting.records(self.backend.client, ids)):
+            for record in filter(None, _waiting.records(client, ids)):
                 self.records[ids[record["id"]]] = record
             for id in ids.values():
                 record = self.records[id]
-                self.outcomes[id] = _outcomes.of_record(record) if "status" in record else _outcomes.NOTHING
+                self.outcomes[id] = _waiting.outcome_of(client, record) if "status" in record else _outcomes.NOTHING
                 shapes += self.outcomes[id].get("added", ())
 
     def wait_for(self, ids: List[str]) -> None:
@@ -129,6 +142,9 @@ class Members:
         kept = [record["id"] for record in self.records.values()][:MAX_AFTER - len(ids)]  # from being deleted
         again = {"args": {KEY: envelope}, "after": ids + kept}
         raise _attempt.Ended({"type": "Waiting", "message": "the header has %d more tasks" % len(ids), "again": again})
+
+    def called(self) -> Set[str]:
+        return {digest for outcome in self.outcomes.values() for digest in outcome.get("called", ())}
 
     def values(self, shapes: List[Shape]) -> List[Any]:
         values: List[Any] = []

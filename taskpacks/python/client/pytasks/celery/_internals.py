@@ -57,6 +57,15 @@ def after_groups(notify: Callable[[Optional[str], Any], None]) -> None:
     celery.group.apply_async = apply_and_notify
 
 
+def fail_chord(backend: Any, body: Any, error: Exception) -> None:
+    """Fails the body of a chord, and calls its errbacks. Newer versions of Celery first revoke a body that is a group.
+    It was never sent, so all that would do here is to hide the error from those that wait."""
+    if isinstance(body, celery.group):
+        result = body.freeze()
+        result.revoke, body.freeze = lambda: None, lambda: result
+    backend.chord_error_from_stack(body, error)
+
+
 @contextlib.contextmanager
 def as_current_task(app: Any, request: Dict[str, Any]) -> Iterator[None]:
     """Makes a request the parent of the tasks that the block sends."""

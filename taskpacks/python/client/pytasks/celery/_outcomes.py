@@ -7,6 +7,7 @@ An outcome is a dict with the state, the result as a payload, and some of these:
     extended                a payload with the fields of result_extended
     hidden                  the task ignores its result, but its chord needs it
     added                   what the task has added to its chord
+    called                  digests of the errbacks that the failure of a chord has called
     history, number         the latest states before this one, and their order, for on_message
     follows                 the id of the task that has replaced this one
 
@@ -112,7 +113,7 @@ def module_of(error: Mapping[str, Any]) -> str:
 
 
 def why_revoked(record: Mapping[str, Any]) -> str:
-    if record.get("reason") == "expired":
+    if record.get("reason") == "expired" and "revoked" not in record["tags"]:  # see _control.reserve
         return "expired"
     return "terminated" if record.get("assigned_at") else "revoked"
 

@@ -150,10 +150,10 @@ def store(client: Client, app: Any, celery_id: str, outcome: Outcome, error: Dic
         if other is None:
             return
         before = outcome_of(other)
+        # A second failure adds nothing, and the record of a task that has failed itself says more.
         if _outcomes.is_ready(before) and before["state"] in (states.SUCCESS, outcome["state"]):
-            if before["state"] == states.SUCCESS or not is_stored(other) or not remove(client, other):
-                return  # the record of a task that has failed itself says more
-        elif not is_stored(other) and not _outcomes.is_ready(before):
+            return
+        if not is_stored(other) and not _outcomes.is_ready(before):
             id = _ids.beside(id, "state")
     else:
         id = _ids.beside(id, "state")

@@ -41,6 +41,12 @@ def read_one(client: Client, id: str) -> Tuple[Outcome, Optional[Record]]:
     return (_outcomes.of_record(record), record) if record else (_outcomes.NOTHING, None)
 
 
+def outcome_of(client: Client, record: Record) -> Outcome:
+    """Returns the outcome of a finished task. One that only holds a result is cancelled to make room for another."""
+    is_cancelled = record["status"] == "REVOKED" and _publish.is_stored(record)
+    return read_one(client, record["id"])[0] if is_cancelled else _outcomes.of_record(record)
+
+
 def finished(client: Client, ids: List[str], seconds: float, patience: float, query: str = "") -> Iterator[Record]:
     """Yields tasks as they finish, for some seconds. It raises a ConnectionError if the answer ends too early."""
     nodes = client.nodes
@@ -108,7 +114,7 @@ def results(
                 on_tick()
             elif "status" not in record:
                 raise Refused(record["message"])
-            elif _outcomes.is_ready(outcome := _outcomes.of_record(record)):
+            elif _outcomes.is_ready(outcome := outcome_of(client, record)):
                 yield ids[record["id"]], outcome, record
             else:
                 without_result[ids[record["id"]]] = None
