@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import importlib
-import inspect
 import re
 from operator import attrgetter
-from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from pytasks import _hooks
+from pytasks._adapter import KEYWORDS, params_of, summary_of
 
 from .errors import PackError, describe_error
 
-ANY = {"kind": "any"}
-KEYWORDS = {"name": "**", "type": {"kind": "dict", "of": ANY}, "variadic": "kwargs"}
 RUNS_CODE = re.compile("pickle|dill|x-python-serialize", re.IGNORECASE)  # in the names of serializers
 MAX_ATTEMPTS = 100
 # Celery has these only for messages of its old versions, or they are never sent.
@@ -138,18 +136,19 @@ class CeleryTask:
         return self.known_spec
 
     def read_spec(self) -> Dict[str, Any]:
-        from pytasks.celery import _describe, _messages, _publish
+        from pytasks.celery import _describe, _messages, _payload, _publish
 
         app, call = self.worker.app, _messages.describe_call(self.task)
         try:
             spec = _describe.spec_options(app, self.task, self.pack)
         except ValueError as err:
             raise PackError(str(err)) from None
-        spec.update(name=self.name, params=list(params_of(call)), on_abort=self.pack.type_name(_publish.ABORT))
+        params = list(params_of(call, _payload.KEY))
+        spec.update(name=self.name, params=params, on_abort=self.pack.type_name(_publish.ABORT))
         spec["meta"].update(app=app.main, call=call)
-        doc = inspect.cleandoc(self.task.run.__doc__ or "").partition("\n\n")[0]
+        doc = summary_of(self.task.run)
         if doc:
-            spec["doc"] = " ".join(doc.split())
+            spec["doc"] = doc
         if runs_code(app):
             spec["runs_code"] = True
         return spec
@@ -157,19 +156,6 @@ class CeleryTask:
     def run_raw(self, arguments: Dict[str, Any]) -> str:
         result: str = self.worker.execute(self.task, self.spec()["meta"], arguments)
         return result
-
-
-def params_of(call: Dict[str, Any]) -> Iterator[Dict[str, Any]]:
-    """Yields the parameters of a type. Celery does not check the types of arguments."""
-    from pytasks.celery._payload import KEY
-
-    for name in call["named"]:
-        yield {"name": name, "type": ANY, "required": name in call["required"]}
-    if call["rest"]:
-        yield {"name": call["rest"], "type": {"kind": "list", "of": ANY}, "variadic": "args"}
-    yield {"name": KEY, "type": ANY}
-    if call["any"]:
-        yield KEYWORDS
 
 
 class OwnTask:

@@ -14,6 +14,7 @@ from celery.result import ResultSet, result_from_tuple
 from kombu.utils.functional import LRUCache
 
 from .. import _runtime
+from .._adapter import Record
 from . import _attempt, _chords, _client, _ids, _internals, _outcomes, _publish, _url, _waiting
 from ._outcomes import Outcome
 from ._payload import KEY
@@ -66,7 +67,7 @@ class Backend(BaseBackend):
         if self.app.conf.task_always_eager:
             sent_though_eager[task_id] = True
 
-    def read(self, id: str) -> Tuple[Outcome, Optional[_client.Record]]:
+    def read(self, id: str) -> Tuple[Outcome, Optional[Record]]:
         if self.is_local(id):
             return eager_outcomes.get(id, _outcomes.NOTHING), None
         return _waiting.read(self.client, id)
@@ -231,7 +232,8 @@ class Backend(BaseBackend):
     # ---- Chords ----
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        _chords.begin(self, *header_result_args, body)
+        group_id, members = header_result_args
+        _chords.begin(self, group_id, members, body)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         _chords.before_last_member(group_id)
@@ -269,7 +271,7 @@ class Messages:
                 if not _outcomes.is_ready(outcome):
                     self.send(id, outcome, record)
 
-    def send(self, id: str, outcome: Outcome, record: Optional[_client.Record]) -> None:
+    def send(self, id: str, outcome: Outcome, record: Optional[Record]) -> None:
         if id not in self.latest or self.on_message is None:
             return
         for one in [*outcome.get("history", ()), outcome]:

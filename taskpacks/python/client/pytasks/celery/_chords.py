@@ -8,8 +8,9 @@ from celery import states
 from celery.exceptions import ChordError
 from celery.result import ResultSet
 
+from .._adapter import Record
 from . import _attempt, _ids, _internals, _options, _outcomes, _payload, _publish, _waiting
-from ._client import Record, log
+from ._client import log
 from ._payload import KEY
 
 MAX_AFTER = 100_000  # tasks that one task can wait for

@@ -4,35 +4,19 @@
 import functools
 import json
 import logging
-import time
-from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Dict, List, Optional, Tuple
 
 from celery import current_app
 from celery.exceptions import NotRegistered
 from kombu.exceptions import OperationalError
 
-from .. import _cluster, _runtime
+from .. import _adapter, _cluster, _runtime
+from .._adapter import PLAIN, TaskType, own_cluster
 from .._failures import ClusterError
-from .._http import PATIENCE, VALUES
+from .._http import PATIENCE
 from . import _shortcut, _url
 
-KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
-PLAIN = {VALUES: "plain"}  # Celery has its own ways to write values that JSON lacks
-
-Record = Dict[str, Any]  # a task, as the API sends it
-
 log = logging.getLogger("pytasks.celery")
-own_cluster = _cluster.Cluster()  # of the running task, whatever the application has passed to pytasks.connect
-
-
-class TaskType(NamedTuple):
-    name: str  # in the cluster
-    release: str
-    meta: Dict[str, Any]
-
-    @property
-    def pack(self) -> str:
-        return self.name.partition(".")[0]
 
 
 class Refused(OperationalError):
@@ -54,22 +38,21 @@ def refused(err: ClusterError) -> Refused:
     return error
 
 
-class Client:
-    """A cluster. All threads may share it, and it keeps working after a fork."""
+class Client(_adapter.Client):
+    """The cluster of a URL."""
+
+    name_field, log = "name", log
 
     def __init__(self, target: _url.Target, wait: Any) -> None:
+        super().__init__()
         self.pack = target.pack
         self.cluster = _cluster.cluster
         if target[:-1] != _url.Target()[:-1] or wait is not None:
             wait = PATIENCE if wait is None else wait
             self.cluster = _cluster.Cluster(target.address, target.token, target.user, target.password, wait)
-        self.known: Dict[str, List[TaskType]] = {}  # by their names in Celery
-        self.known_until = 0.0
-        self.warned: Set[str] = set()
 
     @property
     def nodes(self) -> Any:
-        """The pytasks._http.Nodes for the next request. In a worker, each task has its own token."""
         if _runtime.runtime.importing:
             raise Refused(
                 "the cluster imports this application, so it cannot send tasks or read results yet: move the call into"
@@ -85,36 +68,6 @@ class Client:
             return json.loads(answer or nodes.read(method, path, data, PLAIN, patience=patience))
         except ClusterError as err:
             raise refused(err) from None
-
-    def record(self, id: str, with_args: bool = False, is_latest: bool = False) -> Optional[Record]:
-        """Returns a task, or None. Without is_latest, it may be a moment old."""
-        query = "omit_args=%d%s" % (not with_args, "&consistency=linearizable" if is_latest else "")
-        try:
-            record: Record = self.request("GET", "/task/%s?%s" % (id, query))
-        except Refused as err:
-            if err.code != "not_found":
-                raise
-            return None
-        return record
-
-    def submit(self, task: Dict[str, Any], known: TaskType) -> None:
-        """Returns when a task is on disk. It has an id, so the cluster recognises a repeated request."""
-        answer = self.request("POST", "/task", task)
-        if answer.get("release", known.release) != known.release:
-            self.known_until = 0.0
-        for warning in set(answer.get("warnings", ())) - self.warned:
-            self.warned.add(warning)
-            log.warning("%s: %s", task["type"], warning)
-
-    def types(self, fresh: bool = False, patience: Optional[float] = None) -> Dict[str, List[TaskType]]:
-        if fresh or time.monotonic() > self.known_until:
-            known: Dict[str, List[TaskType]] = {}
-            for name, fields in self.request("GET", "/tasks?fields=meta", patience=patience).items():
-                meta = fields.get("meta")
-                if isinstance(meta, dict) and "call" in meta and "name" in meta:
-                    known.setdefault(meta["name"], []).append(TaskType(name, fields.get("release", ""), meta))
-            self.known, self.known_until = known, time.monotonic() + KEEP_TYPES
-        return self.known
 
     def find(self, name: str, app: Any = None) -> TaskType:
         """Returns the type for the name of a task."""

@@ -85,6 +85,10 @@ def prepare_worker(app: Any, hostname: str, may_block: bool) -> None:
 
     trace.setup_worker_optimizations(app, hostname)
     _state._set_task_join_will_block(not may_block)
+    # Each thread gets its own backend. To find its class, Celery reads the entry points of all installed packages.
+    extensions = backends.load_extension_class_names
+    backends.load_extension_class_names = functools.lru_cache(maxsize=None)(lambda name: list(extensions(name)))
+    backends.by_name(loader=app.loader)
 
 
 def around_replace(block: Callable[[], ContextManager[None]]) -> None:

@@ -16,7 +16,7 @@ _attempt.py adds what a task keeps between its attempts. A call without an envel
 
 import inspect
 import json
-from typing import Any, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 import kombu
 from celery.exceptions import InvalidTaskError
@@ -24,6 +24,8 @@ from celery.utils.saferepr import saferepr
 from kombu import compression, serialization
 from kombu.utils import json as kombu_json
 
+from .. import _adapter
+from .._adapter import Call, bind
 from . import _payload
 from ._payload import JSON, KEY, Payload
 
@@ -37,8 +39,6 @@ USUAL_HEADERS = {
 }
 USUAL_PROPERTIES = {"delivery_mode": 2, "priority": 0}
 USUAL_DELIVERY = {"exchange": "", "routing_key": "celery"}
-
-Call = Mapping[str, Any]  # the parameters of a task, see describe_call
 
 
 class Message(NamedTuple):
@@ -54,23 +54,9 @@ class Message(NamedTuple):
 
 
 def describe_call(task: Any) -> Dict[str, Any]:
-    """Returns the parameters of a task. Decorators may pass other arguments than they get. Then the names still help
-    a reader, but none is required, and any keyword is accepted."""
+    """Returns the parameters of a task. None is required unless Celery checks that, too."""
     run = getattr(task, "_orig_run", task.run)  # without the wrapper of autoretry_for
-    try:
-        inner, outer = (inspect.signature(run, follow_wrapped=follow) for follow in (True, False))
-    except (TypeError, ValueError):
-        return {"positional": [], "named": [], "required": [], "rest": None, "any": True}
-    params = list(inner.parameters.values())
-    is_exact = list(inner.parameters) == list(outer.parameters) and task.typing and hasattr(task, "__header__")
-    named = [p for p in params if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
-    return {
-        "positional": [p.name for p in named if p.kind != p.KEYWORD_ONLY],
-        "named": [p.name for p in named],
-        "required": [p.name for p in named if is_exact and p.default is p.empty],
-        "rest": next((p.name for p in params if p.kind == p.VAR_POSITIONAL), None),
-        "any": not is_exact or any(p.kind == p.VAR_KEYWORD for p in params),
-    }
+    return _adapter.describe_call(run, bool(task.typing and hasattr(task, "__header__")))
 
 
 def to_arguments(message: Message, call: Call) -> Dict[str, Any]:
@@ -112,24 +98,6 @@ def as_bytes(data: _payload.Data) -> bytes:
 
 def without(values: Mapping[str, Any], usual: Mapping[str, Any]) -> Dict[str, Any]:
     return {name: value for name, value in values.items() if name not in usual or usual[name] != value}
-
-
-def bind(call: Call, args: List[Any], kwargs: Dict[str, Any], envelope: Dict[str, Any]) -> Optional[Dict[str, Any]]:
-    """Returns the arguments by name, or None if they do not fit. Then the task raises the TypeError, as in Celery."""
-    names, rest = call["positional"][:len(args)], args[len(call["positional"]):]
-    arguments = dict(zip(names, args))
-    if rest and not call["rest"] or any(name in arguments or name == call["rest"] for name in kwargs):
-        return None
-    if not call["any"] and any(name not in call["named"] for name in kwargs):
-        return None
-    arguments.update(kwargs)
-    if any(name not in arguments for name in call["required"]):
-        return None
-    if names:
-        envelope["positional"] = names
-    if rest:
-        arguments[call["rest"]], envelope["rest"] = rest, call["rest"]
-    return arguments
 
 
 def unusual_options(message: Message, headers: Dict[str, Any]) -> Any:

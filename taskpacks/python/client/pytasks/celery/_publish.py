@@ -7,10 +7,11 @@ from typing import Any, Dict, Optional
 from celery import states
 
 from .. import _runtime
+from .._adapter import Record, TaskType
 from .._forms import parse_time
 from .._tracing import TRACEPARENT, current_traceparent
 from . import _attempt, _ids, _messages, _options, _outcomes
-from ._client import Client, Record, Refused, TaskType, log
+from ._client import Client, Refused, log
 from ._outcomes import FINISHED, Outcome
 from ._payload import KEY
 

@@ -11,9 +11,10 @@ from typing import Any, Callable, Dict, Generator, Iterable, Iterator, List, Opt
 from celery.exceptions import TimeoutError
 
 from .. import _backoff, _runtime
+from .._adapter import PLAIN, Record
 from .._failures import ClusterError
 from . import _ids, _outcomes, _publish
-from ._client import PLAIN, Client, Record, Refused, refused
+from ._client import Client, Refused, refused
 from ._outcomes import FINISHED, Outcome
 
 MAX_IDS = 10_000  # of one request

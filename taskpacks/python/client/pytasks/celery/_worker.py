@@ -14,6 +14,7 @@ from celery import exceptions, signals, states
 from kombu import serialization
 
 from .. import _runtime
+from .._adapter import Record
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _options, _outcomes, _payload, _waiting
 from ._attempt import Attempt, Ended
 from ._backend import Backend
@@ -93,7 +94,7 @@ class Worker:
             raise exceptions.InvalidTaskError("the argument %s belongs to Celery: leave it out" % KEY)
         return envelope
 
-    def own_record(self) -> _client.Record:
+    def own_record(self) -> Record:
         return _client.broker_of(self.app).record(_runtime.current().id, is_latest=True) or {}
 
     def count_retries(self, envelope: Dict[str, Any]) -> None:
