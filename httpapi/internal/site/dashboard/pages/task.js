@@ -46,7 +46,7 @@ async function refresh(view, id) {
     view.yields ||= task.status === "STARTED" && await hasItems(id, signal);
     if (task.attempt !== view.task?.attempt || isFinished(task)) view.stack = null;
     view.task = task;
-    if (task.args) view.args = argumentsOf(task);
+    if (task.args) view.args = argumentsOf(task, filesOf(id));
     const data = progressData(task.progress?.data);
     if (!view.data || print(data) !== print(view.data.value)) view.data = { value: data, fileAt: filesOf(id) };
     view.result = { value: task.result, fileAt: filesOf(id) };
@@ -58,9 +58,8 @@ async function refresh(view, id) {
 
 const lastAgain = (task) => task.attempts?.findLast(({ reason }) => reason === "again")?.attempt;
 
-function argumentsOf(task) {
+function argumentsOf(task, fileAt) {
   const { args: value, message, ...rest } = splitArguments(task.args);
-  const fileAt = filesOf(task.id);
   return { ...rest, value, fileAt, isLarge: print(readable(value)).length > 300, message: message && { value: message, fileAt } };
 }
 
