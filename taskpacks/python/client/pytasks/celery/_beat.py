@@ -9,8 +9,9 @@ from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
 
 from celery import Task, schedules, signals
 
+from .._adapter import digest, shorten
 from . import _routing, _url
-from ._options import digest, for_message, shorten
+from ._options import for_message
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
 CLEANUP = "celery.backend_cleanup"

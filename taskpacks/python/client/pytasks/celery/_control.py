@@ -10,8 +10,9 @@ from celery import current_app, signals
 from celery.app.control import Control
 from celery.utils.time import rate
 
+from .._adapter import queue_tag
 from . import _client, _inspect
-from ._options import EARLIEST, queue_tag
+from ._options import EARLIEST
 
 STOP_SIGNALS = ("TERM", "KILL", "INT", "QUIT", "15", "9", "2", "3")
 

@@ -8,8 +8,9 @@ from typing import Any, Dict, List, Optional
 import celery
 from celery.utils.time import rate
 
+from .._adapter import queue_labels, shorten
 from . import _beat, _routing
-from ._options import priority_of, shorten, timeout_of
+from ._options import priority_of, timeout_of
 
 MAX_ATTEMPTS = 100
 MAX_CONCURRENCY = 10_000
@@ -27,7 +28,7 @@ def spec_options(app: Any, task: Any, pack: Any) -> Dict[str, Any]:
     """Returns the fields of the task's Spec that follow from its settings. Celery has already applied the defaults of
     the application and task_annotations to the task, except for the time limits."""
     meta: Dict[str, Any] = {"name": task.name, "priorities": _routing.priority_order(app, pack.options)}
-    labels = _routing.queue_labels(pack.options)
+    labels = queue_labels(pack.options)
     if labels:
         meta["queues"] = labels
     concurrency = concurrency_of(app, pack)

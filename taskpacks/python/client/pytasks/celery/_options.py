@@ -3,14 +3,13 @@
 
 import bisect
 import datetime
-import hashlib
 from typing import Any, Dict, Mapping, Optional
 
 from celery.utils.time import maybe_iso8601
 
+from .._adapter import NO_TIME_LIMIT, queue_tag
+
 NORMAL, HIGHEST = 5, 9  # priorities of the cluster
-NO_TIME_LIMIT = 10 * 365 * 24 * 3600  # the longest timeout that the cluster accepts, in seconds
-MAX_TAG = 64
 EARLIEST = datetime.datetime(1970, 1, 2, tzinfo=datetime.timezone.utc)
 
 
@@ -81,17 +80,3 @@ def read_time(option: str, value: Any) -> Optional[datetime.datetime]:
     if moment.utcoffset() is None:
         moment = moment.replace(tzinfo=datetime.timezone.utc)
     return max(moment, EARLIEST).astimezone(datetime.timezone.utc)
-
-
-def queue_tag(queue: str) -> str:
-    """Returns the tag of the tasks that were sent to a queue."""
-    return shorten("queue:" + queue, MAX_TAG)
-
-
-def shorten(name: str, most: int) -> str:
-    """Limits a name to most characters. Different names stay different."""
-    return name if len(name) <= most else name[:most - 9] + "-" + digest(name)
-
-
-def digest(name: str) -> str:
-    return hashlib.sha256(name.encode("utf-8", "replace")).hexdigest()[:8]

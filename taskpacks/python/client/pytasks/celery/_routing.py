@@ -1,6 +1,5 @@
 """Finds out how an application uses queues and priorities."""
 
-import re
 from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Set
 
 from ._options import HIGHEST
@@ -30,22 +29,6 @@ def highest_priority(app: Any) -> int:
 
 def declared(app: Any) -> List[Any]:
     return list(app.amqp.queues.values())
-
-
-def queue_labels(options: Mapping[str, Any]) -> Dict[str, Dict[str, str]]:
-    """Returns the labels that a node needs for the tasks of each queue."""
-    queues = options.get("queues") or {}
-    if not isinstance(queues, dict) or not all(map(are_labels, queues.values())):
-        raise ValueError('queues = %r: give the labels of the nodes for each queue, such as '
-                         'queues = {video = {gpu = "yes"}}' % (queues,))
-    return queues
-
-
-def are_labels(labels: Any) -> bool:
-    return isinstance(labels, dict) and len(labels) <= 8 and all(
-        isinstance(text, str) and re.fullmatch(r"[A-Za-z0-9._/-]{1,63}", text)
-        for label in labels.items() for text in label
-    )
 
 
 def routers(app: Any) -> Sequence[Any]:

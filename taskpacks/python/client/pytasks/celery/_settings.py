@@ -106,8 +106,7 @@ def has_receivers(name: str) -> bool:
 
 def routing(app: Any, options: Mapping[str, Any]) -> List[str]:
     lines = []
-    queues = _routing.known_queues(app)
-    anywhere = sorted(queues - set(_routing.queue_labels(options)) - {app.conf.task_default_queue})
+    anywhere = sorted(_routing.known_queues(app) - {app.conf.task_default_queue})
     if anywhere and "queues" not in options:
         lines.append("the tasks of all queues (%s) share all nodes; to keep them apart, give the labels of their nodes "
                      "under queues in [tool.pytasks]" % some(anywhere))
