@@ -8,7 +8,9 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"sync"
 	"syscall"
+	"time"
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
@@ -21,6 +23,10 @@ import (
 // much short-lived garbage. Measured with 200, batches run a fifth faster and take 20 MB more
 // memory.
 const gcPercent = 200
+
+// frugalGCPercent replaces gcPercent while more than callsPerCPU tasks run for each CPU. Their goroutines make the
+// heap several times larger, and tasks that share a CPU mostly wait, so there is time to collect more often.
+const frugalGCPercent, callsPerCPU = 40, 32
 
 // memoryLimit is the process size in bytes above which the garbage collector runs more often. Large
 // requests are copied several times on their way, and this keeps the copies from piling up. It is a
@@ -78,6 +84,39 @@ func runMain(host func() Host, packs []taskpacks.Pack) {
 
 // programNode is a node that the command line has opened.
 type programNode struct{ *Node }
+
+// Run runs the node, and adapts the garbage collector of the process to its load.
+func (n programNode) Run(ctx context.Context) error {
+	if os.Getenv("GOGC") == "" {
+		var tuning sync.WaitGroup
+		defer tuning.Wait()
+		ctx, stop := context.WithCancel(ctx)
+		defer stop()
+		tuning.Go(func() { n.tuneGC(ctx) })
+	}
+	return n.Node.Run(ctx)
+}
+
+// tuneGC switches between gcPercent and frugalGCPercent until ctx ends.
+func (n programNode) tuneGC(ctx context.Context) {
+	tick := time.NewTicker(250 * time.Millisecond)
+	defer tick.Stop()
+	for current := gcPercent; ; {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		percent := gcPercent
+		if running, _, waiting := n.exec.Usage(); running+waiting > callsPerCPU*n.cfg.CPUs {
+			percent = frugalGCPercent
+		}
+		if percent != current {
+			current = percent
+			debug.SetGCPercent(percent)
+		}
+	}
+}
 
 // LookUpSecrets makes tasks get the secrets that the cluster lacks from a function.
 func (n programNode) LookUpSecrets(lookup func(name string) (string, bool)) { n.env.Fallback = lookup }
