@@ -42,8 +42,9 @@
 //	      {"stack": "text"}
 //	l   bytes for the call's log
 //	e   the answer; after "stop", only when nothing that the call has started still runs
+//	M, E   like m and e, but the bytes after the length come on descriptor 6
 //
-// Such a worker gets no signals, and does not use descriptors 5 and 6. If a call does not stop, its worker gets no
+// Such a worker gets no signals, and does not use descriptor 5. If a call does not stop, its worker gets no
 // new calls, and is killed when the others have finished. A stopped call returns when it has ended in either way.
 //
 // A worker is started for a number of threads, a memory limit and certain GPUs, and runs only calls that

@@ -14,6 +14,10 @@ const (
 	frameMessage = 'm' // JSON about a running call, in either direction
 	frameLog     = 'l' // bytes that the call has printed
 	frameEnd     = 'e' // the result or the error; the call's code no longer runs
+
+	// These are frameMessage and frameEnd with their content on descriptor 6. So the worker can write all frames on
+	// descriptor 4 without a lock: the system does not mix short writes to a pipe.
+	frameLongMessage, frameLongEnd = 'M', 'E'
 )
 
 // Notes in the log of a call, about output that the worker has not assigned to one.
@@ -169,16 +173,21 @@ func (m *mux) readFrame() error {
 		return io.EOF
 	}
 	kind, size := header[4], int64(binary.BigEndian.Uint32(header[5:]))
-	if kind != frameMessage && kind != frameLog && kind != frameEnd {
+	content := m.w.answers
+	switch kind {
+	case frameMessage, frameLog, frameEnd:
+	case frameLongMessage, frameLongEnd:
+		content = m.w.stack.answers
+	default:
 		return badFrame("%w: it has the kind %q", errFrame, kind)
 	}
 	m.mu.Lock()
 	c := m.calls[binary.BigEndian.Uint32(header[:])]
 	m.mu.Unlock()
 
-	limit, r := m.w.host.cfg.MaxResult, &received{isEnd: kind == frameEnd}
+	limit, r := m.w.host.cfg.MaxResult, &received{isEnd: kind == frameEnd || kind == frameLongEnd}
 	if c == nil || size > limit+frameSlack {
-		if _, err := io.CopyN(io.Discard, m.w.answers, size); err != nil {
+		if _, err := io.CopyN(io.Discard, content, size); err != nil {
 			return io.EOF
 		}
 		if c != nil {
@@ -188,7 +197,7 @@ func (m *mux) readFrame() error {
 		return nil
 	}
 	text := make([]byte, size)
-	if _, err := io.ReadFull(m.w.answers, text); err != nil {
+	if _, err := io.ReadFull(content, text); err != nil {
 		return io.EOF
 	}
 	if kind == frameLog {

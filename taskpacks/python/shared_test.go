@@ -302,6 +302,9 @@ func TestSharedValues(t *testing.T) {
 	if got, want := files.texts(t, c.result), `["loud.txt: HI","code.txt: `; !strings.HasPrefix(got, want) {
 		t.Errorf("got %.100s, want %s...", got, want)
 	}
+	if c := s.run("large", `{"size":300000}`); len(c.result) != 300002 {
+		t.Errorf("a long result has %d bytes, error %v", len(c.result), c.err)
+	}
 	for name, want := range map[string]string{"leftovers": "[]", "count_async": "[0,1,2]"} {
 		if c := s.run(name, `{}`); c.result != want {
 			t.Errorf("%s returned %s, %v; want %s", name, c.result, c.err, want)

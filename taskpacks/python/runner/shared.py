@@ -2,11 +2,11 @@
 
 One thread reads the requests. Ordinary functions run in threads that are used again, and async functions on the event
 loop of the main thread, where a signal can interrupt one that blocks. The other files named shared_*.py have one call,
-the event loop, the way in which calls are stopped, and what makes the process look like each call's own."""
+the threads, the event loop, the way in which calls are stopped, and what makes the process look like each
+call's own."""
 
 from __future__ import annotations
 
-import _thread
 import contextvars
 import json
 import os
@@ -20,25 +20,20 @@ from pytasks._project import is_exact_folder
 from pytasks._values import SIMPLIFIERS, decode_request, message_of, to_json
 
 from . import protocol, shared_children, shared_process, shared_stop
-from .channel import Channel
+from .channel import Channel, move_away, write_all
 from .errors import ArgumentError, describe_error
 from .pack import Task
 from .process import exit_process
 from .shared_call import END, MESSAGE, SharedCall, Waiting, running
+from .shared_threads import Threads, start_thread
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable
+    from typing import Any
 
     from .shared_loop import Loop
 
-    Job = Callable[[], Callable[[], object]]
-
-# Only the pages that a thread touches take memory. But from 2 MiB on, Linux may give a stack a huge page.
-STACK_SIZE = (2 << 20) - (64 << 10)
-# How many threads may have a call that they have not begun. Each thread that waits for its turn to run Python code
-# wakes up 200 times a second, so thousands of them would take all CPUs.
-MAX_WAKING = 16
+HEAD = 9  # the bytes before the content of a frame
 ASYNC_FLAGS = 0x80 | 0x200  # of the code of coroutines and async generators
 
 
@@ -57,9 +52,10 @@ class SharedWorker(_runtime.Runtime):
         self.loop_lock = threading.Lock()  # held while the loop is created
         self.for_main: SimpleQueue[SimpleQueue[object] | None] = SimpleQueue()  # asks for the loop; None for the end
         self.channel = Channel(3, 4)
-        for fd in 5, 6:  # stack traces go through the channel
-            os.close(fd)
-        self.out = open(self.channel.fds[1], "wb", closefd=False)
+        os.close(5)  # stack traces go through the channel
+        self.contents = move_away(6)  # of long frames
+        self.short = os.fpathconf(self.contents, "PC_PIPE_BUF") - HEAD  # the longest content of a short frame
+        self.long_lock = threading.Lock()  # held while a long frame is written
         self.process = shared_process.SharedProcess(self)
 
     # ---- What the package pytasks calls ----
@@ -128,6 +124,8 @@ class SharedWorker(_runtime.Runtime):
 
     def after_fork(self) -> None:
         """Runs in a child process that the pack's code forked. The child must not talk to the node."""
+        if not self.forked:
+            os.close(self.contents)
         self.channel.close()
         self.forked = True
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -135,15 +133,22 @@ class SharedWorker(_runtime.Runtime):
     # ---- The channel ----
 
     def send(self, number: int, kind: bytes, data: bytes) -> None:
-        """Sends a frame. The stream has a lock and writes in C, so no TaskStopped can cut a frame in two."""
-        if not self.forked:
-            self.out.write(b"".join((number.to_bytes(4, "big"), kind, len(data).to_bytes(4, "big"), data)))
-            self.out.flush()
+        """Sends a frame. The system writes a short one in one piece, so it needs no lock, for which thousands of
+        threads would queue. The content of a long one goes through a pipe of its own."""
+        if self.forked:
+            return
+        frames, call, size = self.channel.fds[1], number.to_bytes(4, "big"), len(data).to_bytes(4, "big")
+        if len(data) <= self.short:
+            os.write(frames, b"".join((call, kind, size, data)))
+            return
+        with self.long_lock:
+            os.write(frames, call + kind.upper() + size)
+            write_all(self.contents, data)
 
     def read_requests(self) -> None:
         requests = open(self.channel.fds[0], "rb", buffering=1 << 16, closefd=False)
         try:
-            while len(head := requests.read(9)) == 9:
+            while len(head := requests.read(HEAD)) == HEAD:
                 self.handle(int.from_bytes(head[:4], "big"), head[4:5], requests.read(int.from_bytes(head[5:], "big")))
         except BaseException:  # without this thread, all calls would wait for their timeouts
             sys.excepthook(*sys.exc_info())
@@ -201,45 +206,3 @@ def is_async(task: Any) -> bool:
     returns a coroutine, that still runs on the event loop."""
     flags = getattr(getattr(getattr(task, "fn", None), "__code__", None), "co_flags", 0)
     return bool(flags & ASYNC_FLAGS) and not protocol.is_adapter(task) and not getattr(task, "call_wrapper", None)
-
-
-class Threads:
-    """The threads of calls. They stay, because libraries keep a connection for each. The one that was used last is
-    next, so that there are no more connections than necessary."""
-
-    def __init__(self) -> None:
-        self.idle: list[SimpleQueue[Job]] = []
-        self.turns: SimpleQueue[None] = SimpleQueue()  # a semaphore in C
-        for _ in range(MAX_WAKING):
-            self.turns.put(None)
-
-    def run(self, job: Job) -> None:
-        """Runs a job, and then the function that it returns, which must not block. The thread counts as idle before
-        that: the answer to one call brings the next."""
-        try:
-            inbox = self.idle.pop()
-        except IndexError:
-            inbox = SimpleQueue()
-            start_thread(lambda: self.serve(inbox), "")
-        self.turns.get()
-        inbox.put(job)
-
-    def serve(self, inbox: SimpleQueue[Job]) -> None:
-        threading.current_thread().name = "Task-%d" % _thread.get_native_id()
-        while True:
-            job = inbox.get()
-            self.turns.put(None)
-            finish = job()
-            self.idle.append(inbox)
-            finish()
-            del job, finish
-
-
-def start_thread(target: Callable[[], object], name: str) -> None:
-    """Starts a thread that belongs to no call. It is no daemon, because the threads that it starts would inherit
-    that."""
-    thread = threading.Thread(target=target, name=name or None, daemon=False)
-    threading.stack_size(STACK_SIZE)
-    if hasattr(thread, "_started"):  # start would wait until the thread gets a CPU, and all other requests with it
-        getattr(thread, "_started").wait = lambda: True
-    contextvars.Context().run(thread.start)

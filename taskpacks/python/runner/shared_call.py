@@ -21,11 +21,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
-    from .shared import SharedWorker
-    from .shared_children import ChildOutput
-
 MESSAGE, LOG, END = b"m", b"l", b"e"  # kinds of frames
-MAX_LOG_FRAME = 32 << 10  # in bytes
 
 # The call to which the running code belongs. Threads and asyncio tasks get it from the code that starts them.
 running: contextvars.ContextVar[SharedCall | None] = contextvars.ContextVar("pytasks_shared_call", default=None)
@@ -34,7 +30,7 @@ running: contextvars.ContextVar[SharedCall | None] = contextvars.ContextVar("pyt
 class SharedCall(_runtime.Scope):
     """A call, and all that it has started."""
 
-    def __init__(self, worker: SharedWorker, number: int, request: dict[str, Any], has_tags: bool) -> None:
+    def __init__(self, worker: Any, number: int, request: dict[str, Any], has_tags: bool) -> None:
         super().__init__()
         self.worker, self.number, self.request = worker, number, request
         self.has_tags = has_tags and bool(request.get("tags"))
@@ -45,7 +41,7 @@ class SharedCall(_runtime.Scope):
         self.held_up = self.blocked = 0.0  # see Loop.holds_up
         self.asyncio_task: Any = None  # the one to cancel; only the main thread uses it
         self.watched: dict[str, Any] = {}  # see shared_process.CallWatcher
-        self.output: ChildOutput | None = None  # None until it starts a process
+        self.output: Any = None  # a shared_children.ChildOutput; None until it starts a process
         self.helpers: set[ref[Any]] = set()  # the threads, processes, asyncio tasks and futures that it has started
 
         self.lock = threading.RLock()  # guards the following; __del__ may print while a thread holds it
@@ -167,8 +163,9 @@ class SharedCall(_runtime.Scope):
 
     def log(self, data: bytes) -> None:
         if not self.has_ended:
-            for start in range(0, len(data), MAX_LOG_FRAME):
-                self.worker.send(self.number, LOG, data[start:start + MAX_LOG_FRAME])
+            short = self.worker.short
+            for start in range(0, len(data), short):
+                self.worker.send(self.number, LOG, data[start:start + short])
 
     def send_item(self, item: Any) -> None:
         self.report('{"item":%s}' % self.encode(item, continues=True))

@@ -154,7 +154,7 @@ def open_output(call: SharedCall) -> int:
         if call.output is None and call.has_returned:
             return os.open(os.devnull, os.O_WRONLY)
         call.output = call.output or ChildOutput(call)
-    return call.output.open()
+    return int(call.output.open())
 
 
 def call_of_parent() -> SharedCall | None:

@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 import types
-from typing import TYPE_CHECKING, Any, Callable, Coroutine
+from typing import Any, Callable, Coroutine
 
 from pytasks import TaskStopped, _hooks, _runtime
 
@@ -21,9 +21,6 @@ from .loops import cancel_all, event_loop
 from .process import exit_process
 from .shared_call import SharedCall, running
 from .shared_stop import is_safe
-
-if TYPE_CHECKING:
-    from .shared import SharedWorker
 
 BLOCKS = 0.1  # a step of the loop that takes longer blocks it, in seconds
 LONG = 1.0  # a step that takes longer gets a note in the log, in seconds
@@ -38,7 +35,7 @@ NOTE = (
 class Loop:
     """The event loop of the main thread."""
 
-    def __init__(self, worker: SharedWorker) -> None:
+    def __init__(self, worker: Any) -> None:
         self.worker, self.loop, self.thread = worker, event_loop(), _thread.get_ident()
         self.is_stopping = False
         self.tasks: set[asyncio.Task[None]] = set()  # the loop has only weak references to them

@@ -17,8 +17,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterator
 
-    from .shared import SharedWorker
-
 TOKEN = "PYTASKS_TOKEN"
 OWN_VARIABLES = (b"PYTASKS_TOKEN", b"PYTASKS_TASK_ID", b"PYTASKS_ATTEMPT")  # the only ones that differ between calls
 
@@ -26,7 +24,7 @@ OWN_VARIABLES = (b"PYTASKS_TOKEN", b"PYTASKS_TASK_ID", b"PYTASKS_ATTEMPT")  # th
 class SharedProcess:
     """Prepares the process for its calls. The node sends it only calls with the same secrets and settings."""
 
-    def __init__(self, worker: SharedWorker) -> None:
+    def __init__(self, worker: Any) -> None:
         self.worker, self.pack = worker, worker.pack
         self.watcher: Watcher | None = None
         self.folder = self.temporary = ""  # the working directory and TMPDIR; "" before the first call
