@@ -148,7 +148,7 @@ func (b *builder) installRequirements(ctx context.Context) error {
 		create, install = b.pipCommands(constraints)
 	}
 	install = append(install,
-		"-r", filepath.Join(dir, b.file), "-c", fileURL(filepath.Join(b.input, constraintsFile)))
+		"-r", filepath.Join(dir, b.file()), "-c", fileURL(filepath.Join(b.input, constraintsFile)))
 	if b.hasWheels() {
 		install = append(install, "--no-index", "--find-links", fileURL(filepath.Join(b.dir, wheelsDir)))
 	}

@@ -20,7 +20,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
 )
 
@@ -65,9 +64,9 @@ type recipe struct {
 	packages []string // the versions to install; nil means the newest that the requirements allow
 	local    bool     // the requirements name files of the pack, such as ./lib
 
-	file        string   // the requirements file in dir
-	constraints []string // of an application
-	lacking     string   // why the node's own Python is not enough for an application
+	isApplication bool
+	constraints   []string // of an application
+	lacking       string   // why the node's own Python is not enough for an application
 
 	requirements packRequirements // set by key
 }
@@ -80,12 +79,12 @@ type recipe struct {
 func openEnvironment(ctx context.Context, base interpreter, o *Options) (environment, error) {
 	r := recipe{pack: o.Manifest.Name, host: o.Host, base: base, dir: o.Dir}
 	r.packages = slices.DeleteFunc(slices.Clone(o.Packages), isClient) // old releases took it from an index
-	r.file, r.required = requirementsFile, requirementsFile
+	r.required = requirementsFile
 	if o.Manifest.Script != "" {
 		r.required = "the dependencies of " + o.Manifest.Script
 	}
 	if o.Manifest.Application != nil {
-		r.file, r.required = taskpacks.ApplicationRequirements, "the dependencies of the project"
+		r.isApplication, r.required = true, "the dependencies of the project"
 		if env, ok, err := r.openApplication(ctx); ok || err != nil {
 			return env, err
 		}
@@ -277,11 +276,11 @@ func exists(path string) bool {
 // key identifies an environment by everything that affects its contents, except for the chosen
 // versions. It is "" if the pack has no requirements.
 func (r *recipe) key() (string, error) {
-	required, err := requirements(filepath.Join(r.dir, r.file))
+	required, err := requirements(filepath.Join(r.dir, r.file()))
 	if err != nil || len(required) == 0 {
 		return "", err
 	}
-	if r.requirements, err = readRequirements(r.dir, r.file); err != nil {
+	if r.requirements, err = readRequirements(r.dir, r.file()); err != nil {
 		return "", err
 	}
 	sum := sha256.New()

@@ -56,7 +56,7 @@ type installedPackage struct {
 // openApplication reads the constraints of an application. ok is true if it needs no virtual environment. Then
 // env has no path.
 func (r *recipe) openApplication(ctx context.Context) (env environment, ok bool, err error) {
-	listed, err := readRequirements(r.dir, r.file)
+	listed, err := readRequirements(r.dir, r.file())
 	if err != nil {
 		return env, false, err
 	}
@@ -151,11 +151,17 @@ func (in *installed) applies(marker, extra string) (applies, ok bool) {
 	return (&pep508.Machine{Variables: variables, Matches: pep440.Matches}).Applies(marker)
 }
 
-func (r *recipe) isApplication() bool { return r.file == taskpacks.ApplicationRequirements }
+// file returns the path of the requirements file in the pack.
+func (r *recipe) file() string {
+	if r.isApplication {
+		return taskpacks.ApplicationRequirements
+	}
+	return requirementsFile
+}
 
 // shownSource returns what messages call a requirements file.
 func (r *recipe) shownSource(file string) string {
-	if r.isApplication() {
+	if r.isApplication {
 		return "the project"
 	}
 	return file
@@ -163,7 +169,7 @@ func (r *recipe) shownSource(file string) string {
 
 // namesFile is like the function namesFile, but knows that the requirements of an application include no files.
 func (r *recipe) namesFile(line string) bool {
-	if required, ok := pep508.Parse(line); ok && r.isApplication() && required.Versions != "" {
+	if required, ok := pep508.Parse(line); ok && r.isApplication && required.Versions != "" {
 		return false
 	}
 	return namesFile(line)
@@ -171,7 +177,7 @@ func (r *recipe) namesFile(line string) bool {
 
 // hashPack writes something that changes with each file of the pack.
 func (r *recipe) hashPack(to io.Writer) error {
-	if !r.isApplication() {
+	if !r.isApplication {
 		return archive.Pack(to, r.dir)
 	}
 	// It may have more files than archive.Pack allows.
