@@ -93,18 +93,29 @@ def is_library_file(module: "ModuleType") -> bool:
     return (folder + os.sep).startswith(FOLDER + os.sep) and "site-packages" not in folder
 
 
-def import_everything() -> None:
+def import_package(package: str) -> None:
     import importlib
     import pkgutil
 
-    package = __name__.rpartition(".")[0]
-    for module in pkgutil.walk_packages(sys.modules[package].__path__, package + "."):
+    # These load a library that the program may not use, or need the finished package.
+    left_out = ("__main__", "celery", "django", "testing", "_runner")
+    for module in pkgutil.iter_modules(sys.modules[package].__path__):
+        name = package + "." + module.name
+        if module.name in left_out:
+            continue
         try:
-            if module.name != package + ".__main__":
-                importlib.import_module(module.name)
+            importlib.import_module(name)
         except ImportError as err:
-            if (err.name or package).partition(".")[0] == package:  # else it is for a library that is not installed
+            if (err.name or __package__).partition(".")[0] == __package__:  # else its library is not installed
                 raise
+        if module.ispkg and name in sys.modules:
+            import_package(name)
+
+
+def import_everything() -> None:
+    import importlib
+
+    import_package(__package__)
     for name in ON_DEMAND:
         try:
             importlib.import_module(name)
