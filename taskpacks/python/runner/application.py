@@ -93,9 +93,12 @@ class Application(Pack):
             _modules.load(__name__.rpartition(".")[0] + ".celery_app").load(self, self.options["celery"])
         for name in self.options.get("modules", ()):
             _modules.load(name)
+        if "django" in self.options:
+            _modules.load(__name__.rpartition(".")[0] + ".django_tasks").load(self)
         if not self.tasks:
             raise PackError(
                 "the application has no tasks: for Celery, pass --celery with its app, such as shop.celery:app; "
+                'for django.tasks, set the BACKEND in TASKS to "pytasks.django.tasks.Backend"; '
                 "otherwise, add the decorator @task (from pytasks import task) to a function"
             )
 
