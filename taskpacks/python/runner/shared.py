@@ -186,7 +186,8 @@ class SharedWorker(_runtime.Runtime):
             self.threads.run(lambda: context.run(call.run))
         except RuntimeError as err:  # a later attempt may find an idle thread
             message = "%s: the node does not allow a thread for each call; lower concurrency= in @task" % err
-            call.answer(to_json({"error": {"type": "RuntimeError", "message": message, "retry": True, "aborted": True}}))
+            failure = {"type": "RuntimeError", "message": message, "retry": True, "aborted": True}
+            call.answer(to_json({"error": failure}))
 
     def read_stack(self, call: SharedCall) -> str:
         try:

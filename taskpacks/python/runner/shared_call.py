@@ -35,7 +35,7 @@ class SharedCall(_runtime.Scope):
         self.worker, self.number, self.request = worker, number, request
         self.has_tags = has_tags and bool(request.get("tags"))
         self.call = protocol.call_of(request)
-        self.variables = worker.process.variables_for(request)  # its own part of os.environ
+        self.variables: dict[bytes, bytes] = worker.process.variables_for(request)  # its own part of os.environ
         self.arrived = time.monotonic()
         self.is_on_loop = False  # whether it runs on the event loop, or waits for that
         self.held_up = self.blocked = 0.0  # see Loop.holds_up
