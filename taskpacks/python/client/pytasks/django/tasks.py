@@ -34,7 +34,7 @@ from ._task_values import to_arguments
 
 __all__ = ["Backend", "NotInstalled", "TaskAborted"]
 
-ID = re.compile(r"(?!\.+$)[\w.:@=+~-]{1,200}", re.ASCII)  # other texts would not stay one part of a URL
+ID = re.compile(r"(?!\.+$)[A-Za-z0-9._:-]{1,128}")  # the cluster has no other ids
 EARLIEST = datetime(1970, 1, 2, tzinfo=timezone.utc)
 
 defined: Dict[str, Any] = {}  # the tasks that a Backend has seen in this process, by module_path
