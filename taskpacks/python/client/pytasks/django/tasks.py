@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import re
 import uuid
@@ -151,7 +152,11 @@ def submission(result: Any, known: TaskType) -> Dict[str, Any]:
 
 def aliases() -> List[str]:
     """Returns the names in TASKS that have this backend."""
-    return [alias for alias in task_backends if isinstance(task_backends[alias], Backend)]
+    found = []
+    for alias in task_backends:
+        with contextlib.suppress(InvalidTaskBackend):  # as in Django, it fails only for those who use it
+            found += [alias] if isinstance(task_backends[alias], Backend) else []
+    return found
 
 
 def address_of(backend: Backend) -> str:
