@@ -33,7 +33,7 @@ func TestBackend(t *testing.T) {
 
 	harness.CheckContains(t, cli("pack", "install", dir), "tasks with the priorities 10 and 20 start in the order")
 	harness.CheckContains(t, cli("run", "shop.orders.tasks.add", "a=2", "b=40", "--wait"), "42")
-	harness.CheckContains(t, cli("run", "shop.jobs.join", "separator=-", `parts=["a","b"]`, "--wait"), `"a-b"`)
+	harness.CheckContains(t, cli("run", "shop.jobs.join", "separator=+", `parts=["a","b"]`, "--wait"), `"a+b"`)
 
 	tests := exec.CommandContext(t.Context(), python, "-B", "manage.py", "test")
 	tests.Dir = dir
