@@ -9,7 +9,8 @@ from pathlib import Path
 
 from django.conf import settings
 from django.core import checks
-from django.tasks import default_task_backend, task
+from django.tasks import default_task_backend
+from django.tasks import task as django_task
 from django.tasks.exceptions import InvalidTaskBackend, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import SimpleTestCase, override_settings
 from django.utils import timezone
@@ -23,7 +24,7 @@ from . import tasks
 logging.getLogger("django.tasks").disabled = True
 
 
-@task
+@django_task
 def not_installed():
     pass
 
