@@ -82,8 +82,8 @@ def task_modules(pack: Any) -> List[str]:
         for name, file in modules_in(root, ""):
             if matches(file, IMPORTS_TASK):
                 names.setdefault(os.path.realpath(file), name)
-    loaded = {os.path.realpath(file) for _, scope in scopes() for file in [scope.get("__file__")]
-              if isinstance(file, str) and os.path.basename(file) in map(os.path.basename, names)}
+    wanted, files = {os.path.basename(file) for file in names}, [str(scope.get("__file__")) for _, scope in scopes()]
+    loaded = {os.path.realpath(file) for file in files if os.path.basename(file) in wanted}
     return [name for file, name in names.items() if file not in loaded]
 
 
@@ -160,16 +160,16 @@ class DjangoTask:
         from pytasks.django._task_values import KEY
 
         task, call = self.task, call_of(self.task)
-        optional = {
+        optional: Dict[str, Any] = {
             "doc": _adapter.summary_of(task.func), "where": self.queues.get(task.queue_name), **self.pack.defaults(),
         }
-        return {
+        spec = {
             "name": self.name, "params": list(_adapter.params_of(call, KEY)), "priority": priority_of(task.priority),
             # Django's tasks have no time limit, and do not expect to run twice.
             "release": "latest", "timeout": _adapter.NO_TIME_LIMIT * 10**9, "retry_on": [],
             "meta": {"django": task.module_path, "variable": self.variable, "call": call, "queues": self.queues},
-            **{field: value for field, value in optional.items() if value},
         }
+        return {**spec, **{field: value for field, value in optional.items() if value}}
 
     def run_raw(self, arguments: Dict[str, Any]) -> Any:
         from pytasks.django._task_worker import Attempt

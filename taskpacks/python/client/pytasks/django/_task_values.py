@@ -117,7 +117,7 @@ def from_arguments(arguments: Mapping[str, Any], envelope: Mapping[str, Any]) ->
         return decode(envelope["args"]), decode(envelope["kwargs"])
     order = [name for name in (*envelope.get("keywords", ()), *arguments) if name in arguments and name != KEY]
     kwargs = {name: decode(arguments[name]) for name in dict.fromkeys(order)}
-    args = []
+    args: List[Any] = []
     for name in envelope.get("positional", ()):
         if name not in kwargs:
             return args, kwargs
