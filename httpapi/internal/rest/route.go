@@ -131,8 +131,11 @@ func Shared(p openapi.Param) openapi.Param {
 func OptionParams() (params []openapi.Param) {
 	for _, o := range wire.OptionsIn(wire.InQuery) {
 		p := InQuery(o.Param(), o.TextDescription(), o.QuerySchema())
-		p.Many = o.Repeats()
-		params = append(params, Shared(p))
+		p.Many, p.Shared = o.Repeats(), p.Name
+		if p.Name == "after" { // the routes of events share another parameter with this name
+			p.Shared = "after_tasks"
+		}
+		params = append(params, p)
 	}
 	return params
 }
