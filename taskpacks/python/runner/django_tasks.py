@@ -174,4 +174,8 @@ class DjangoTask:
     def run_raw(self, arguments: Dict[str, Any]) -> Any:
         from pytasks.django._task_worker import Attempt
 
-        return Attempt(self.task, arguments, self.aliases, lambda err: describe_error(self.pack, err, "the task")).run()
+        return Attempt(self.task, arguments, self.aliases, self.describe).run()
+
+    def describe(self, err: BaseException) -> Dict[str, Any]:
+        frame: Dict[str, Any] = describe_error(self.pack, err, "the task")
+        return frame
