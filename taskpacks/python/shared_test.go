@@ -82,6 +82,18 @@ func (c *sharedCall) logged() string {
 	return c.log.String()
 }
 
+// awaitStack returns the call's stack trace as soon as it contains a text.
+func (c *sharedCall) awaitStack(t *testing.T, want string) (text string) {
+	t.Helper()
+	for !strings.Contains(text, want) {
+		if c.Err() != nil {
+			t.Fatalf("the stack never had %q; the last one is:\n%s", want, text)
+		}
+		text, _ = c.stack.Read(t.Context())
+	}
+	return text
+}
+
 // start returns when a call has reported progress, or has ended.
 func (s *sharing) start(name, args string, changes ...func(*taskpacks.Call)) *sharedCall {
 	s.calls++
@@ -135,11 +147,8 @@ func TestSharedCallsKeepTheirLogsAndTokens(t *testing.T) {
 		calls = append(calls, s.start("talk", `{}`), s.start("talk_async", `{}`))
 	}
 	for i, want := range []string{"released.wait()", "await asyncio.sleep(0.005)"} {
-		for text := ""; !strings.Contains(text, want) && calls[i].Err() == nil; {
-			text, _ = calls[i].stack.Read(t.Context())
-			if strings.Count(text, ", in talk") > 1 {
-				t.Fatalf("the stack shows other calls:\n%s", text)
-			}
+		if text := calls[i].awaitStack(t, want); strings.Count(text, ", in talk") != 1 {
+			t.Errorf("the stack must show this call and no other:\n%s", text)
 		}
 	}
 	s.release(calls...)
@@ -176,16 +185,21 @@ func TestSharedNativeOutputReachesNoOtherUser(t *testing.T) {
 func TestSharedCallsStopAlone(t *testing.T) {
 	s := openSharing(t, time.Minute)
 	neighbours := []*sharedCall{s.start("hold", `{}`), s.start("hold_async", `{}`)}
-	for name, ways := range map[string]string{
-		"wait": "sleep spin chatter queue socket child pool own_loop", "wait_async": "await thread sleep spin chatter",
+	for _, tt := range []struct{ name, way, stack string }{
+		{"wait", "sleep", "sleep(600)"}, {"wait", "spin", "in spin"}, {"wait", "chatter", "in chatter"},
+		{"wait", "queue", "in get"}, {"wait", "socket", "in readinto"}, {"wait", "child", "in run"},
+		{"wait", "pool", "in result"}, {"wait", "own_loop", "in select"},
+		{"wait_async", "await", "asyncio.sleep(600)"}, {"wait_async", "thread", "run_in_executor"},
+		{"wait_async", "sleep", "sleep(600)"}, {"wait_async", "spin", "in spin"}, {"wait_async", "chatter", "in chatter"},
 	} {
-		for w := range strings.FieldsSeq(ways) {
-			c := s.start(name, way(w))
-			c.stack.Read(t.Context()) // usually, the code gets from its report to its wait meanwhile
-			c.timeOut()
-			if err := c.wait().err; !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(c.logged(), "cleaned up") {
-				t.Errorf("%s %s: error %v, log %.200q; want it to clean up", name, w, err, c.logged())
-			}
+		c := s.start(tt.name, way(tt.way))
+		c.awaitStack(t, tt.stack)
+		c.timeOut()
+		if err := c.wait().err; !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(c.logged(), "cleaned up") {
+			t.Errorf("%s %s: error %v, log %.200q; want it to clean up", tt.name, tt.way, err, c.logged())
+		}
+		if neighbours[0].Err() != nil {
+			t.Fatalf("%s %s has not stopped before its neighbours", tt.name, tt.way)
 		}
 	}
 	s.release(neighbours...)
@@ -197,12 +211,12 @@ func TestSharedCallThatDoesNotStop(t *testing.T) {
 			s := openSharing(t, 20*time.Millisecond)
 			once := func(c *taskpacks.Call) { c.Repeatable = false }
 			neighbour, stuck := s.start("hold", `{}`, once), s.start("wait", way(w))
-			stuck.stack.Read(t.Context())
+			stuck.awaitStack(t, `"`+w+`": lambda`)
 			stuck.timeOut()
 			for !strings.Contains(stuck.logged(), "does not stop") {
 				select {
 				case <-stuck.done:
-					t.Skip("the stop came before the call reached its wait")
+					t.Fatalf("the call has returned %v, but its code still runs", stuck.err)
 				case <-time.After(5 * time.Millisecond):
 				}
 			}
@@ -225,19 +239,20 @@ func TestSharedCallThatDoesNotStop(t *testing.T) {
 }
 
 func TestSharedBlockedLoopCostsNoAttempt(t *testing.T) {
-	s := openSharing(t, time.Minute)
+	s := openSharing(t, 500*time.Millisecond)
+	s.run("count_async", `{}`) // starts the worker
+	began := time.Now()
 	again := s.start("hold_async", `{}`)
 	once := s.start("hold_async", `{}`, func(c *taskpacks.Call) { c.Repeatable = false })
-	began := time.Now()
 	blocker := s.start("wait_async", way("sleep"))
-	time.Sleep(200*time.Millisecond + time.Since(began)) // only a long step counts as blocking
+	again.awaitStack(t, "Another call blocks the event loop")
+	time.Sleep(time.Since(began) / 2) // so that the loop is blocked for more than a tenth of the neighbours' time
 	for _, c := range []*sharedCall{again, once} {
 		c.timeOut()
 	}
-	if text, _ := again.stack.Read(t.Context()); !strings.Contains(text, "Another call blocks the event loop") {
-		t.Errorf("the stack is %q", text)
+	for !strings.Contains(again.logged(), "does not stop") || !strings.Contains(once.logged(), "does not stop") {
+		time.Sleep(5 * time.Millisecond) // then the worker has got both stops
 	}
-	time.Sleep(200 * time.Millisecond)
 	blocker.timeOut()
 	if err := again.wait().err; !isHeldUp(err) {
 		t.Errorf("a neighbour has the error %v, want it to run again", err)
@@ -252,9 +267,7 @@ func TestSharedBlockedLoopCostsNoAttempt(t *testing.T) {
 func TestSharedFrozenProcessCostsNoAttempt(t *testing.T) {
 	s := openSharing(t, 100*time.Millisecond)
 	neighbour, hog := s.start("hold", `{}`), s.start("wait", way("native"))
-	for text := ""; !strings.Contains(text, "does not answer") && hog.Err() == nil; {
-		text, _ = hog.stack.Read(t.Context())
-	}
+	hog.awaitStack(t, "does not answer")
 	hog.timeOut()
 	if err := hog.wait().err; isHeldUp(err) || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("the busy call has the error %v, want a timeout", err)

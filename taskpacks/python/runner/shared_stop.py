@@ -29,6 +29,7 @@ OWN = os.path.dirname(__file__) + os.sep
 # An exception in these places could leave a lock held that other calls need, or a module half imported.
 UNSAFE_MODULES = ("logging", "importlib", "_frozen_importlib", "_frozen_importlib_external")
 UNSAFE_FUNCTIONS = ("acquire", "release", "__enter__", "__exit__", "_acquire_restore", "_release_save")
+CHILD_WAITS = ("subprocess.wait", "subprocess.communicate")
 
 
 class Sleep:
@@ -63,7 +64,19 @@ def is_safe(frame: FrameType) -> bool:
         return True
     if code.co_filename.startswith(OWN) or code.co_name in UNSAFE_FUNCTIONS:
         return False
-    return str(frame.f_globals.get("__name__")).partition(".")[0] not in UNSAFE_MODULES
+    module = str(frame.f_globals.get("__name__")).partition(".")[0]
+    if module == "subprocess" and not any(name in CHILD_WAITS for name, _ in innermost(frame)):
+        return False
+    return module not in UNSAFE_MODULES and not is_starting(frame)
+
+
+def is_starting(frame: FrameType | None) -> bool:
+    """Reports whether a thread is starting a process or another thread, which nobody would end after an exception."""
+    while frame is not None:
+        if frame.f_code.co_filename.startswith(OWN):  # the function of shared_children.py, or what runs the call
+            return frame.f_code.co_name in ("__init__", "start", "submit")
+        frame = frame.f_back
+    return False
 
 
 def is_wait(frame: FrameType) -> bool:
@@ -149,7 +162,7 @@ def waker_for(frame: FrameType) -> Callable[[], object]:
         condition, waiter = frame.f_locals["self"], frame.f_locals["waiter"]
         return lambda: (condition._waiters.remove(waiter), waiter.release())
     for name, owner in innermost(frame):
-        if name in ("subprocess.wait", "subprocess.communicate") and getattr(owner, "returncode", 0) is None:
+        if name in CHILD_WAITS and getattr(owner, "returncode", 0) is None:
             owner.send_signal = lambda number: None  # Popen will miss the end of the child, whose id is then free
             return lambda: kill_tree(owner.pid)
         if name == "socket.readinto" and getattr(owner, "_sock", None) is not None:  # an answer over HTTP

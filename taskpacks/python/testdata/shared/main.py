@@ -20,6 +20,8 @@ shared = task(concurrency=50)
 released = threading.Event()
 pool = concurrent.futures.ThreadPoolExecutor(1)
 local = threading.local()
+locked = threading.Lock()
+locked.acquire()
 
 
 @shared
@@ -122,7 +124,7 @@ WAYS = {
     "child": lambda: subprocess.run(["sleep", "600"]),
     "pool": lambda: pool.submit(time.sleep, 600).result(),
     "own_loop": lambda: asyncio.run(asyncio.sleep(600)),
-    "lock": lambda: [lock.acquire() for lock in [threading.Lock()] * 2],
+    "lock": lambda: locked.acquire(),
     "daemon": lambda: [threading.Thread(target=time.sleep, args=[600], daemon=True).start(), progress(0), sleep(600)],
     "native": lambda: sum(range(1 << 60)),
 }
