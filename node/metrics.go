@@ -20,11 +20,9 @@ func (n *Node) openMetrics() error {
 	}
 	gauge("pytasks_node_slots", "CPUs that this node has for tasks.",
 		func() float64 { return float64(n.cfg.CPUs) })
-	gauge("pytasks_node_slots_busy", "Tasks that run on this node, without those that wait for other tasks.",
-		func() float64 {
-			busy, _, _ := n.exec.Usage()
-			return float64(busy)
-		})
+	gauge("pytasks_node_slots_busy",
+		"Tasks that run on this node, without those that wait for other tasks. Calls that share a process count once.",
+		func() float64 { return float64(n.exec.Busy()) })
 	gauge("pytasks_node_attempts_queued", "Attempts assigned to this node for which there is no room yet.",
 		func() float64 {
 			_, queued, _ := n.exec.Usage()

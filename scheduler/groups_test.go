@@ -188,3 +188,19 @@ func TestOnlyTasksThatFailWithTheirNodeAreConfirmed(t *testing.T) {
 		}
 	})
 }
+
+func TestDeadlockEndsAWholeProcess(t *testing.T) {
+	serveGroups(t, []float64{2}, func(f *factory) {
+		held := &fsm.Resources{CpuMilli: 1000, Memory: amounts(0, 6, 0).Memory, Concurrency: 4}
+		callers := f.batch("ann", "p.caller", 3, time.Hour, func(n *fsm.NewTask) { n.Resources = held })
+		called := f.submit("p.called", time.Hour, needing(amounts(1, 6, 0)))
+		for range deadlockAfter/time.Second + 2 {
+			if err := f.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, Lending: held}); err != nil {
+				f.t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+		f.is(fsm.Status_FAILURE, callers...)
+		f.is(fsm.Status_STARTED, called)
+	})
+}

@@ -46,6 +46,9 @@ func TestGroupFillsItsFullestReservation(t *testing.T) {
 		if h.wantTogether("b", "c", "d") == h.wantTogether("e", "f", "g") {
 			t.Error("six calls share one reservation for three")
 		}
+		if got := h.Busy(); got != 2 {
+			t.Errorf("%d reservations are busy, want 2", got)
+		}
 		h.revoke(tasks[0], tasks[1], tasks[2])
 		h.wantStarted("bcdefgh")
 		h.revoke(tasks[3])

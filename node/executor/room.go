@@ -27,6 +27,7 @@ type room struct {
 	gpus     []string       // names of the free GPUs
 	running  int            // attempts that have a reservation, except those that wait for other tasks
 	waits    int            // attempts that wait for other tasks
+	held     int            // reservations
 	lent     int            // reservations whose attempts all wait for other tasks
 	maxLent  int            // limit for lent
 	resuming []*reservation // those that need their CPUs back, in order
@@ -69,6 +70,7 @@ func (r *room) take(a *attempt) bool {
 			return false
 		}
 		s = &reservation{group: group, gpus: slices.Clone(r.gpus[:group.needs.GPUs])}
+		r.held++
 		r.free = r.free.Minus(group.needs)
 		r.gpus = slices.Delete(r.gpus, 0, int(group.needs.GPUs))
 		if s.isShared() {
@@ -94,6 +96,7 @@ func (r *room) giveBack(a *attempt) {
 	if r.updateLending(s); s.attempts > 0 {
 		return
 	}
+	r.held--
 	back := s.group.needs
 	if s.resumed != nil {
 		r.stopResuming(s)
@@ -261,6 +264,13 @@ func (e *Executor) Usage() (running, queued, waiting int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.room.running, len(e.waiting), e.room.waits
+}
+
+// Busy is the first result of Usage, except that attempts that share their resources count once.
+func (e *Executor) Busy() int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.room.held - e.room.lent
 }
 
 // startAttempts starts the attempts for which there is room. Those that continue after they waited for
