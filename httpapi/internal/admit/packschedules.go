@@ -64,7 +64,8 @@ func (p *Planner) WarningsFor(pack string, now time.Time) (warnings []string) {
 			warnings = append(warnings, "calls of "+spec.Name+" will be refused: "+faults[0].Message)
 		}
 		if _, _, exists := p.Catalog.Spec(spec.OnAbort); spec.OnAbort != "" && !exists {
-			warnings = append(warnings, "calls of "+spec.Name+" will be refused: its on_abort, "+spec.OnAbort+", does not exist")
+			warnings = append(warnings,
+				"calls of "+spec.Name+" will be refused: its on_abort, "+spec.OnAbort+", does not exist")
 		}
 	}
 	if !hasSchedules {

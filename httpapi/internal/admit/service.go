@@ -120,7 +120,8 @@ func (s *Submitter) setOnAbort(ctx context.Context, r *Request, n *fsm.NewTask, 
 		handler, _ = s.rules.Catalog.SpecIn(name, n.Release)
 	}
 	if handler == nil {
-		return refuseOption("on_abort", "on_abort names "+problem.Clipped([]byte(name))+", but the pack has no such task type.")
+		return refuseOption("on_abort",
+			"on_abort names "+problem.Clipped([]byte(name))+", but the pack has no such task type.")
 	}
 	// Whoever may run a type may run the handler that its author chose, unless that would let them send code.
 	if name != spec.OnAbort || handler.RunsCode && !spec.RunsCode {

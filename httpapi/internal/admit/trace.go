@@ -86,7 +86,8 @@ func (s *Submitter) setOrigin(r *Request, n *fsm.NewTask) {
 	case strings.HasPrefix(around.GetTraceparent(), n.Trace.Traceparent[:traceIDEnd]): // another span of that trace
 		n.Trace.Tracestate, n.Trace.Baggage = around.Tracestate, around.Baggage
 	}
-	if s.traceBytes += len(n.Trace.GetTracestate()) + len(n.Trace.GetBaggage()); s.traceBytes > maxTraceBytes && n.Trace != nil {
+	s.traceBytes += len(n.Trace.GetTracestate()) + len(n.Trace.GetBaggage())
+	if s.traceBytes > maxTraceBytes && n.Trace != nil {
 		n.Trace = &fsm.Trace{Traceparent: n.Trace.Traceparent}
 		s.Warn("some tasks have no tracestate and baggage, because their copies would take more than 1 MiB")
 	}

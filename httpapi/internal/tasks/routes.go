@@ -249,7 +249,8 @@ var (
 		`{"type":"string","enum":["stop","finish"],"default":"stop"}`)
 	typesParams = []openapi.Param{
 		rest.Text("type", "Only this type. `*` stands for any text."),
-		rest.Text("fields", "With `meta`, list only the types that you may submit, and add `release`, `runs_code` and `meta`."),
+		rest.Text("fields",
+			"With `meta`, list only the types that you may submit, and add `release`, `runs_code` and `meta`."),
 	}
 	retryReleaseParam = rest.Text("release",
 		"The release to run the tasks on. By default, tasks of scripts run the same version again, and other tasks run "+
