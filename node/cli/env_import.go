@@ -48,6 +48,10 @@ standard input. Other variables of the pack stay as they are.`,
 			c.warn(fmt.Sprintf(`the cluster stores no empty values, so it has not changed %s; if an application needs `+
 				`such a variable, add env.%s = "" under [tool.pytasks]`, strings.Join(empty, ", "), empty[0]))
 		}
+		if plain := notSecret(variables); plain != nil {
+			c.warn("logs and exceptions of tasks show *** wherever the value of " + strings.Join(plain, ", ") + " occurs; " +
+				"if it is no secret, remove it with `pytasks env rm`, and put it into env under [tool.pytasks]")
+		}
 		if c.json {
 			return c.printJSON(map[string]any{"pack": pack, "variables": append([]string{}, names...)})
 		}
@@ -55,6 +59,21 @@ standard input. Other variables of the pack stay as they are.`,
 		return err
 	})
 	return cmd
+}
+
+var (
+	plainValue = regexp.MustCompile(`^([A-Za-z]+([./_-][A-Za-z]+)*|[\d.]+)$`) // such as a word, a host or a number
+	secretName = regexp.MustCompile(`(?i)secret|pass|pwd|key|token|salt`)
+)
+
+// notSecret returns the names of the variables that get masked, although other text is likely to contain their values.
+func notSecret(variables []variable) (names []string) {
+	for _, v := range variables {
+		if len(v.value) >= taskpacks.MinMaskedSecret && plainValue.MatchString(v.value) && !secretName.MatchString(v.name) {
+			names = append(names, v.name)
+		}
+	}
+	return names
 }
 
 // variable is an entry of a .env file.

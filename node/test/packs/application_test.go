@@ -30,6 +30,7 @@ func shopProject() fstest.MapFS {
 		"src/shop/__init__.py": file(""),
 		"src/shop/settings.py": link("base.py"),
 		"src/shop/base.py": file("import os\nSITE = os.environ['SITE'] + ' ' + os.environ['REGION']\n" +
+			"open('started.log', 'w').write(open('pyproject.toml').read())\n" +
 			"if 'broken' in SITE: raise ValueError('no such site: ' + SITE)\n"),
 		"src/shop/tasks.py": file("from importlib.metadata import version\nfrom pytasks import task\n" +
 			"from shop import settings\n@task\ndef about() -> str: return ' '.join([__name__, version('shop'), settings.SITE])\n"),
@@ -62,7 +63,8 @@ func TestApplication(t *testing.T) {
 	}
 	harness.CheckContains(t, out, "no such site: *** eu", `File "src/shop/settings.py"`, "left out .env")
 
-	harness.CheckContains(t, p.CLI("env", "import", dir+"/.env", "--pack", "shop"), "left out PYTHONUNBUFFERED", "set 1 variable")
+	harness.CheckContains(t, p.CLI("env", "import", dir+"/.env", "--pack", "shop"), "left out PYTHONUNBUFFERED", "set 1 variable",
+		"show *** wherever the value of SITE occurs")
 	release := regexp.MustCompile(`release 1\.2\+\w+`).FindString(p.CLI("pack", "install", dir))
 	checkAbout("1.2 first-site eu")
 	setSite("second-site")

@@ -123,7 +123,7 @@ func (p *project) fileOf(module string) string {
 
 var (
 	createsApp     = regexp.MustCompile(`(?m)^(\w+)\s*(?::[^=\n]*)?=\s*(?:celery\.)?Celery\(`)
-	importsAdapter = regexp.MustCompile(`(?m)^(import\s+pytasks\.celery|from\s+pytasks\.celery\s+import)\b`)
+	importsAdapter = regexp.MustCompile(`(?m)^[ \t]*(import\s+pytasks\.celery|from\s+pytasks\.celery\s+import)\b`)
 )
 
 // findCelery finds the Celery app if no option names it. It counts if it is the only one, and its module imports our

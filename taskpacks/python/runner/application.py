@@ -35,6 +35,7 @@ class Application(Pack):
         self.describing = describing  # the process ends after the import, and runs no task
         self.modules = ProjectModules(folder, name)
         self.modules.roots = [os.path.normpath(os.path.join(folder, path)) for path in self.options["path"]]
+        self.home = folder  # the working directory of the import; see link_files
         self.dotted: Dict[str, str] = {}  # by task type
         _application.running = _application.Project(name, folder, self.options)
 
@@ -57,7 +58,9 @@ class Application(Pack):
         return {}  # frameworks load settings, templates and plugins by name, so each file may matter
 
     def prepare(self, settings: object, task: object = None) -> None:
-        """Has nothing to do, because the variables were there before the import."""
+        """Gives the tasks of adapters the working directory that their own workers have."""
+        if getattr(task, "is_adapter", False):
+            os.chdir(self.home)
 
     def import_late_tasks(self) -> None:
         """Has nothing to do, because all modules with tasks are imported at the start."""
@@ -65,7 +68,8 @@ class Application(Pack):
     def load(self, warn: bool = False) -> None:
         self.check_names()
         start = os.getcwd()
-        os.chdir(self.folder)  # settings may read files with relative paths
+        self.home = self.link_files(os.path.join(start, self.name))
+        os.chdir(self.home)
         try:
             self.import_tasks()
         finally:
@@ -75,6 +79,18 @@ class Application(Pack):
             warning = isinstance(task, Task) and task.find_wrapper(warn)
             if warning:
                 self.warnings.append(warning)
+
+    def link_files(self, target: str) -> str:
+        """Creates a folder that looks like the project, so that relative paths work, but in which code can also create
+        files. Returns the place in it where people start the project: beside manage.py, or at the top."""
+        source, first = self.folder, self.modules.roots[0]
+        has_manage = first != source and os.path.isfile(os.path.join(first, "manage.py"))
+        for inner in [*(os.path.relpath(first, source).split(os.sep) if has_manage else ()), ""]:
+            os.mkdir(target)
+            for name in set(os.listdir(source)) - {inner, _application.FOLDER}:
+                os.symlink(os.path.join(source, name), os.path.join(target, name))
+            source, target = os.path.join(source, inner), os.path.join(target, inner)
+        return os.path.normpath(target)
 
     def check_names(self) -> None:
         """Warns about modules that "import" does not find in a worker, unlike in other programs."""
