@@ -18,7 +18,7 @@ from kombu.utils import json as kombu_json
 import samples
 from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
-    picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, unwritable,
+    picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, unwritable, watched,
 )
 from pytasks.celery import _attempt, _chords, _client, _shortcut, _waiting
 
@@ -233,7 +233,8 @@ class Canvas(unittest.TestCase):
         result = (crash.s().on_error(note_error.s(id=id)) | add.s(1)).delay()
         self.assertRaises(exceptions.WorkerLostError, get, app.AsyncResult(result.id))
         self.assertEqual(get(app.AsyncResult(id)), "WorkerLostError")
-        self.assertEqual(get(app.AsyncResult(result.parent.id + "-request")), "on_failure")
+        self.assertEqual(get(app.AsyncResult(result.parent.id + "-request")), "lost")
+        self.assertEqual(get(app.AsyncResult(watched.delay().id + "-request")), "Declined")
 
     def test_repeated_attempt_sends_nothing_twice(self):
         result = (shaky.s().set(link=[add.s(10), add.s(20) | add.s(30)]) | add.s(100)).delay()
@@ -280,6 +281,9 @@ class Callers(unittest.TestCase):
         result = samples.double.delay(fractions.Fraction(1, 3))
         self.assertEqual(get(result), fractions.Fraction(2, 3))
         self.assertEqual((result.name, list(result.args)), ("samples.double", [fractions.Fraction(1, 3)]))
+        result = samples.double.apply_async([1], expires=-1, serializer="json")
+        self.assertRaises(exceptions.TaskRevokedError, get, result)
+        self.assertEqual((result.name, result.args, result.queue), ("samples.double", [1], "celery"))
         types = client.request("GET", "/tasks?fields=meta")
         self.assertEqual({name.partition(".")[0] for name in types if types[name].get("runs_code")}, {"lab"})
 

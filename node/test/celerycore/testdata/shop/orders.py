@@ -46,6 +46,11 @@ def echo(first=None, *rest, **named):
     return [first, list(rest), named]
 
 
+@task(Request="orders:Watched")
+def watched():
+    raise Declined
+
+
 @task
 def decline(*reasons):
     raise Declined(*reasons)
@@ -150,7 +155,7 @@ def leave():
 class Watched(Request):
     def on_failure(self, exc_info, **options):
         super().on_failure(exc_info, **options)
-        note(self.id + "-request", "on_failure")
+        note(self.id + "-request", type(exc_info.exception).__name__ if options.get("return_ok") else "lost")
 
 
 @task(Request=Watched)

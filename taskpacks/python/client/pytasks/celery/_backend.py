@@ -15,7 +15,7 @@ from kombu.utils.functional import LRUCache
 
 from .. import _runtime
 from .._adapter import Record
-from . import _attempt, _chords, _client, _ids, _internals, _outcomes, _publish, _url, _waiting
+from . import _attempt, _chords, _client, _ids, _internals, _messages, _outcomes, _publish, _url, _waiting
 from ._outcomes import Outcome
 from ._payload import KEY
 
@@ -153,7 +153,27 @@ class Backend(BaseBackend):
         attempt = _attempt.current()
         if attempt and attempt.outcome and str(task_id) == attempt.id:
             return _outcomes.to_meta(self, task_id, attempt.outcome)
-        return _outcomes.to_meta(self, task_id, *self.read(task_id))
+        return self.to_meta(task_id, *self.read(task_id))
+
+    def to_meta(self, id: str, outcome: Outcome, record: Optional[Record]) -> Meta:
+        """Takes the fields of result_extended from the record if no worker could store them."""
+        meta = _outcomes.to_meta(self, id, outcome, record)
+        is_missing = meta["status"] in states.PROPAGATE_STATES and "name" not in meta
+        if record and is_missing and self.app.conf.result_extended:
+            meta.update(self.extended_fields(self.client.record(record["id"], with_args=True) or record))
+        return meta
+
+    def extended_fields(self, record: Record) -> Meta:
+        names = [name for name, found in self.client.types().items() for one in found if one.name == record["type"]]
+        if not names or "revoked" in record["tags"]:  # it only stands for a task, see _control.reserve
+            return {}
+        _, args, kwargs = _messages.call_of(self.app, record)
+        options = _messages.options_of(record.get("args", {}).get(KEY) or {})
+        return {
+            "name": names[0], "args": args, "kwargs": kwargs, "retries": options.get("headers", {}).get("retries", 0),
+            "queue": {**_messages.USUAL_DELIVERY, **options.get("delivery", {})}["routing_key"],
+            "worker": "celery@" + record["node"] if "node" in record else None,
+        }
 
     def wait_for_pending(
         self, result: Any, timeout: Optional[float] = None, on_message: OnMessage = None, on_interval: Any = None,
@@ -227,7 +247,7 @@ class Backend(BaseBackend):
             for id, outcome, record in stream:
                 messages.send(id, outcome, record)
                 for result in waiting[id]:
-                    yield result, _internals.set_meta(result, _outcomes.to_meta(self, id, outcome, record))
+                    yield result, _internals.set_meta(result, self.to_meta(id, outcome, record))
 
     # ---- Chords ----
 

@@ -124,6 +124,8 @@ def trace(request: Any) -> Tuple[Optional[str], Any, Tuple[int, Any, Any]]:
     value, info, runtime, text = trace.trace_task(
         request.task, request.id, args, kwargs, fields, app=app, loader=app.loader, hostname=request.hostname
     )
+    if info and type(value.exception).__name__ == "ExceptionWithTraceback":
+        value.exception = value.exception.exc  # in Celery's pool, pickling unwraps it
     return (info.state, info.retval, (1, value, runtime)) if info else (None, value, (0, text, runtime))
 
 

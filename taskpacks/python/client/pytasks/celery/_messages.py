@@ -184,14 +184,17 @@ def body_of(arguments: Mapping[str, Any], envelope: Mapping[str, Any]) -> Payloa
     return {"value": [args, kwargs, {**NO_EMBED, **envelope.get("embed", {})}]}
 
 
+def options_of(envelope: Mapping[str, Any]) -> Dict[str, Any]:
+    options = envelope.get("options", {})
+    return dict(kombu_json.loads(options if isinstance(options, str) else json.dumps(options)))
+
+
 def to_message(
     app: Any, name: str, id: str, arguments: Mapping[str, Any], envelope: Mapping[str, Any], accept: Any
 ) -> Any:
     """Returns the kombu.Message that a worker of Celery would get. It has decoded its payload, or raised an error if
     accept does not allow that."""
-    options = envelope.get("options", {})
-    options = kombu_json.loads(options if isinstance(options, str) else json.dumps(options))
-    body = body_of(arguments, envelope)
+    options, body = options_of(envelope), body_of(arguments, envelope)
     headers = app.amqp.as_task_v2(id, name, origin="pytasks", argsrepr="", kwargsrepr="").headers
     headers.update(options.get("headers", ()), id=id, task=name)
     delivery = {**USUAL_DELIVERY, **options.get("delivery", {})}
