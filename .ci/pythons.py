@@ -39,7 +39,7 @@ ALL = [[*GO_TEST, RUNNER, CLIENT]]
 # A program with the Python in PYTASKS_TEST_CALLER calls a node that has the python3 on the PATH.
 MIXED = [*GO_TEST, "./node/test/packs", "./node/test/executor", "-run", "^TestCallerWithAnotherPython$"]
 # The nodes and the programs of these tests use the Python in PYTASKS_TEST_PYTHON.
-ADAPTERS = [*GO_TEST, "./node/test/celery", "./node/test/celerycore", "./node/test/djangotasks"]
+ADAPTERS = [*GO_TEST, *("./node/test/" + name for name in ("celery", "celerycore", "djangotasks"))]
 LIBRARIES = ["python3-" + name for name in ("celery", "django", "msgpack", "psycopg2", "pytest", "sentry-sdk")]
 
 

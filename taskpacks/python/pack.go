@@ -322,7 +322,9 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		if call.Tagged {
 			check = spec.CheckTagged
 		}
-		if err := check(args, nil); err != nil { // they may have been checked against another release
+		// They may have been checked against another release. The tasks of adapters pass them by position, so a new
+		// name of a parameter does not matter, and Python reports other differences.
+		if err := check(args, nil); err != nil && len(spec.Meta) == 0 {
 			return nil, taskpacks.Permanent(&taskpacks.Error{
 				Reason: taskpacks.ReasonError, Type: taskpacks.ErrorType(err), Message: err.Error(), Aborted: true,
 			})
