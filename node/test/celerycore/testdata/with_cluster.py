@@ -18,7 +18,7 @@ from kombu.utils import json as kombu_json
 import samples
 from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
-    picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, unwritable, watched,
+    picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
 )
 from pytasks.celery import _attempt, _chords, _client, _shortcut, _waiting
 
@@ -134,6 +134,18 @@ class Tasks(unittest.TestCase):
         self.assertEqual((result.state, result.info), ("PARKED", "for a webhook"))
         app.backend.mark_as_done(result.id, "paid")
         self.assertEqual(get(result), "paid")
+
+    def test_the_latest_state_counts(self):
+        result = until_aborted.delay()
+        wait_until(lambda: result.state == "STARTED")
+        result.abort()
+        self.assertIs(get(result), False)
+
+    def test_queue_length(self):
+        task = {"type": "shop.orders.echo", "args": {}, "where": {"no": "node"}, "tags": ["queue:slow"]}
+        client.request("POST", "/tasks/batch", {"tasks": [task, task]})
+        with app.connection() as connection:
+            self.assertEqual(connection.default_channel.queue_declare("slow", passive=True).message_count, 2)
 
     def test_ignored_result(self):
         id = silent.delay("large").id

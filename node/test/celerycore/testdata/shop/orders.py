@@ -7,6 +7,7 @@ import sys
 import time
 
 from celery import Celery, Task, group, signals
+from celery.contrib.abortable import AbortableTask
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
 from celery.worker.request import Request
@@ -99,6 +100,14 @@ def report(self, release):
     while not app.AsyncResult(release).ready():
         time.sleep(0.02)
     return "done"
+
+
+@task(bind=True, base=AbortableTask, track_started=True)
+def until_aborted(self):
+    while not self.is_aborted():
+        time.sleep(0.02)
+    self.update_state(state="STOPPING")
+    return self.is_aborted()
 
 
 @task(bind=True)

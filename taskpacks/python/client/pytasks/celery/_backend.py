@@ -38,7 +38,7 @@ class Backend(BaseBackend):
         self.target = _url.parse(self.url or "")
 
     @property
-    def client(self) -> _client.Client:
+    def cluster(self) -> _client.Client:
         """The connection of the broker, unless the URL says more than pytasks://."""
         if not _client.uses_pytasks(self.app):
             raise ImproperlyConfigured(
@@ -48,6 +48,10 @@ class Backend(BaseBackend):
         if self.target == _url.Target():
             return broker
         return _client.client_of(self.url, bool(self.app.conf.broker_use_ssl))
+
+    def __getattr__(self, name: str) -> Any:
+        hint = _client.NOT_REDIS if name in ("client", "get", "set", "mget", "delete", "incr", "expire") else ""
+        raise AttributeError("the result backend pytasks:// has no attribute %r%s" % (name, hint))
 
     def as_uri(self, include_password: bool = False) -> str:
         url = self.url or "pytasks://"
@@ -70,7 +74,7 @@ class Backend(BaseBackend):
     def read(self, id: str) -> Tuple[Outcome, Optional[Record]]:
         if self.is_local(id):
             return eager_outcomes.get(id, _outcomes.NOTHING), None
-        return _waiting.read(self.client, id)
+        return _waiting.read(self.cluster, id)
 
     # ---- Storing ----
 
@@ -99,7 +103,7 @@ class Backend(BaseBackend):
             eager_outcomes[id] = outcome
         elif attempt is None or id != attempt.id or attempt.replacement:
             called = {"called": attempt.called} if attempt and attempt.called else {}
-            _publish.store(self.client, self.app, id, {**outcome, **called}, describe(result))
+            _publish.store(self.cluster, self.app, id, {**outcome, **called}, describe(result))
             if attempt:
                 attempt.stored.add(id)
         elif attempt.outcome is None or attempt.outcome["state"] != states.SUCCESS:  # as in Redis, a success stays
@@ -113,7 +117,7 @@ class Backend(BaseBackend):
         numbered = {**outcome, "number": [attempt.number, number]}
         size = len(json.dumps(numbered))
         if size > MAX_PROGRESS:
-            _publish.store(self.client, self.app, attempt.id, outcome, {})
+            _publish.store(self.cluster, self.app, attempt.id, outcome, {})
         shown = {**numbered, "history": attempt.history} if size <= MAX_PROGRESS else _outcomes.NOTHING
         _runtime.runtime.progress(fraction_of(info), str(outcome["state"]), {KEY: shown})
         kept = numbered if size <= MAX_IN_HISTORY else {"number": numbered["number"]}
@@ -125,16 +129,16 @@ class Backend(BaseBackend):
             return
         id = _ids.cluster_id(task_id)
         for one in (id, _ids.beside(id, "state")):
-            record = self.client.record(one, is_latest=True)
+            record = self.cluster.record(one, is_latest=True)
             if record is not None and (record["status"] in _outcomes.FINISHED or _publish.is_stored(record)):
-                if not _publish.remove(self.client, record):
+                if not _publish.remove(self.cluster, record):
                     _client.log.warning("keeping the result of %s, because a chord or a workflow needs it", task_id)
 
     def _save_group(self, group_id: str, result: Any) -> Any:
         id, outcome = _ids.beside(group_id, "group"), self.to_outcome(result.as_tuple(), states.SUCCESS, None, None)
         if self.is_local(id):
             eager_outcomes[id] = outcome
-        elif _publish.put(self.client, self.app, id, outcome, {}, replace=True) is not None:
+        elif _publish.put(self.cluster, self.app, id, outcome, {}, replace=True) is not None:
             raise _client.Refused("cannot save the group %s, because a task has the id %s" % (group_id, id))
         return result
 
@@ -152,7 +156,12 @@ class Backend(BaseBackend):
     def _get_task_meta_for(self, task_id: str) -> Meta:
         attempt = _attempt.current()
         if attempt and attempt.outcome and str(task_id) == attempt.id:
-            return _outcomes.to_meta(self, task_id, attempt.outcome)
+            own, newer = attempt.outcome, None
+            if own["state"] not in states.READY_STATES and attempt.history:  # as for AbortableTask.is_aborted
+                newer = _waiting.state_from_outside(self.cluster, attempt.task_id, attempt.history[-1]["number"])
+            return _outcomes.to_meta(self, task_id, newer[0] if newer else own)
+        if attempt and str(task_id) == attempt.id:
+            return self.to_meta(task_id, *_waiting.read(self.cluster, task_id, attempt.task_id))
         return self.to_meta(task_id, *self.read(task_id))
 
     def to_meta(self, id: str, outcome: Outcome, record: Optional[Record]) -> Meta:
@@ -160,11 +169,11 @@ class Backend(BaseBackend):
         meta = _outcomes.to_meta(self, id, outcome, record)
         is_missing = meta["status"] in states.PROPAGATE_STATES and "name" not in meta
         if record and is_missing and self.app.conf.result_extended:
-            meta.update(self.extended_fields(self.client.record(record["id"], with_args=True) or record))
+            meta.update(self.extended_fields(self.cluster.record(record["id"], with_args=True) or record))
         return meta
 
     def extended_fields(self, record: Record) -> Meta:
-        names = [name for name, found in self.client.types().items() for one in found if one.name == record["type"]]
+        names = [name for name, found in self.cluster.types().items() for one in found if one.name == record["type"]]
         if not names or "revoked" in record["tags"]:  # it only stands for a task, see _control.reserve
             return {}
         _, args, kwargs = _messages.call_of(self.app, record)
@@ -243,7 +252,7 @@ class Backend(BaseBackend):
                 on_tick()
 
         seconds = MESSAGE_TICK if on_message else 1.0 if on_tick else math.inf
-        with contextlib.closing(_waiting.results(self.client, waiting, timeout, seconds, tick)) as stream:
+        with contextlib.closing(_waiting.results(self.cluster, waiting, timeout, seconds, tick)) as stream:
             for id, outcome, record in stream:
                 messages.send(id, outcome, record)
                 for result in waiting[id]:

@@ -55,7 +55,7 @@ def after_header(group_id: Any, result: Any) -> None:
 
 
 def submit_join(backend: Any, group_id: str, shapes: List[Shape], body: Any) -> None:
-    app, client = backend.app, backend.client
+    app, client = backend.app, backend.cluster
     ids = list(dict.fromkeys(map(_attempt.target_of, ids_in(shapes))))
     parent = app.current_worker_task
     serializer = body.options.get("serializer") or getattr(app.tasks.get(body.task), "serializer", None)
@@ -124,7 +124,7 @@ class Members:
 
     def read(self, shapes: List[Shape]) -> None:
         """Reads the members, and those that they have added. It ends the attempt if it has to wait for more."""
-        client = self.backend.client
+        client = self.backend.cluster
         while shapes:
             ids = {_attempt.target_of(id): id for id in ids_in(shapes) if id not in self.records}
             known = self.envelope["awaited"] - len(self.records)

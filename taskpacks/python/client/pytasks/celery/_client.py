@@ -16,6 +16,8 @@ from .._failures import ClusterError
 from .._http import PATIENCE
 from . import _shortcut, _url
 
+NOT_REDIS = ": for locks and other data in Redis, connect to it with redis.Redis.from_url"
+
 log = logging.getLogger("pytasks.celery")
 
 
@@ -78,6 +80,12 @@ class Client(_adapter.Client):
             raise Refused(
                 "the packs %s have a Celery task %s: name one in the URL, as in pytasks:///%s"
                 % (" and ".join(other.pack for other in found), name, found[0].pack)
+            )
+        packs = {one.pack for ones in self.known.values() for one in ones if self.pack in ("", one.pack)}
+        if name == "celery.accumulate" and packs:
+            raise Refused(
+                "chords, revoking and stored results need the tasks PACK.celery.*, which your login may not submit:"
+                " allow it %s" % " or ".join("'%s.*'" % pack for pack in sorted(packs))
             )
         raise NotInstalled(
             "%s has no Celery task %s that you may submit: install the application with `pytasks pack install"

@@ -9,12 +9,13 @@ An outcome is a dict with the state, the result as a payload, and some of these:
     added                   what the task has added to its chord
     called                  digests of the errbacks that the failure of a chord has called
     history, number         the latest states before this one, and their order, for on_message
+    over                    for a state from outside of its task: the position of the task's own state before it
     follows                 the id of the task that has replaced this one
 
 The outcome of a task is in its result, its error or its progress. A plain result stands for SUCCESS with that value."""
 
 import json
-from typing import Any, Dict, Mapping, Optional
+from typing import Any, Dict, List, Mapping, Optional
 
 from celery import exceptions, states
 
@@ -24,6 +25,7 @@ from ._payload import JSON, KEY
 FINISHED = ("SUCCESS", "FAILURE", "REVOKED")  # in the cluster
 MAX_EXCEPTION = 19 << 10  # the cluster keeps 20 KiB about an exception
 MAX_SHORTENED = 1000  # characters of the message that stands for a larger exception
+END_OF_ATTEMPT = 1 << 50
 
 Outcome = Dict[str, Any]
 
@@ -116,6 +118,12 @@ def why_revoked(record: Mapping[str, Any]) -> str:
     if record.get("reason") == "expired" and "revoked" not in record["tags"]:  # see _control.reserve
         return "expired"
     return "terminated" if record.get("assigned_at") else "revoked"
+
+
+def position(outcome: Outcome, record: Mapping[str, Any]) -> List[int]:
+    """Returns the place of a task's own state among all that it has had. Clocks of different machines could not tell
+    whether a state from outside is newer."""
+    return list(outcome.get("number") or (record["attempt"] - (record["status"] == "STARTED"), END_OF_ATTEMPT))
 
 
 def is_ready(outcome: Outcome) -> bool:

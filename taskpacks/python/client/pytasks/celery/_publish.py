@@ -2,7 +2,7 @@
 """Submits the messages of Celery as tasks, and the results that are stored for an id from outside of its task."""
 
 import time
-from typing import Any, Dict, Optional
+from typing import Any, Dict, Optional, Tuple
 
 from celery import states
 
@@ -155,11 +155,20 @@ def store(client: Client, app: Any, celery_id: str, outcome: Outcome, error: Dic
         if _outcomes.is_ready(before) and before["state"] in (states.SUCCESS, outcome["state"]):
             return
         if not is_stored(other) and not _outcomes.is_ready(before):
-            id = _ids.beside(id, "state")
+            id, outcome = beside_task(client, id, outcome)
     else:
-        id = _ids.beside(id, "state")
+        id, outcome = beside_task(client, id, outcome)
     if put(client, app, id, outcome, error, replace=True) is not None:
         raise Refused("cannot store a result for %s, because other tasks wait for the one that it has" % celery_id)
+
+
+def beside_task(client: Client, id: str, outcome: Outcome) -> Tuple[str, Outcome]:
+    """Returns where and how to store a state that counts until the task has a newer one."""
+    record = client.record(id)
+    own = _outcomes.of_record(record) if record else _outcomes.NOTHING
+    if "follows" in own:
+        return beside_task(client, own["follows"], outcome)
+    return _ids.beside(id, "state"), {**outcome, "over": _outcomes.position(own, record)} if record else outcome
 
 
 def put(

@@ -2,12 +2,14 @@
 """The transport of kombu for pytasks://. It only publishes: the nodes run the tasks."""
 
 from typing import Any, Dict, NoReturn, Optional
+from urllib.parse import urlencode
 
 from celery import current_app
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
 from .. import _runtime, _version
+from .._adapter import queue_tag
 from .._connection import is_temporary
 from . import _client, _control, _publish, _url
 from ._messages import Message
@@ -48,6 +50,20 @@ class Channel(virtual.Channel):
                 % (routing_key, " and ".join(queues))
             )
         return str(queues[0]) if queues else routing_key
+
+    def queue_declare(self, queue: Optional[str] = None, passive: bool = False, **options: Any) -> Any:
+        """Says how many tasks wait for a node, unless kombu only declares the queue before it publishes."""
+        declared = super().queue_declare(queue, passive, **options)
+        if not passive and "nowait" in options:
+            return declared
+        pack = self.connection.cluster.find("celery.accumulate").pack
+        query = urlencode({"type": pack + ".*", "status": "PENDING", "tag": queue_tag(declared.queue)})
+        count = self.connection.cluster.request("GET", "/tasks/count?" + query)["total"]
+        return declared._replace(message_count=count)
+
+    @property
+    def client(self) -> NoReturn:
+        raise AttributeError("the broker pytasks:// has no attribute 'client'" + _client.NOT_REDIS)
 
     def _purge(self, queue: str) -> int:
         return _control.purge_queue(queue)

@@ -15,7 +15,7 @@ from .._adapter import PLAIN, Record
 from .._failures import ClusterError
 from . import _ids, _outcomes, _publish
 from ._client import Client, Refused, refused
-from ._outcomes import FINISHED, Outcome
+from ._outcomes import Outcome
 
 MAX_IDS = 10_000  # of one request
 LONGEST_REQUEST = 60.0  # seconds; between requests, the client renews its token
@@ -28,10 +28,16 @@ def read(client: Client, celery_id: str, id: str = "") -> Tuple[Outcome, Optiona
     outcome, record = read_one(client, id)
     if "follows" in outcome:
         return read(client, celery_id, outcome["follows"])
-    if "result" in outcome and (_outcomes.is_ready(outcome) or record and record["status"] not in FINISHED):
+    if _outcomes.is_ready(outcome):
         return outcome, record
-    stored = read_one(client, _ids.beside(id, "state"))
-    return stored if stored[1] is not None else (outcome, record)
+    position = _outcomes.position(outcome, record) if record and "result" in outcome else []
+    return state_from_outside(client, id, position) or (outcome, record)
+
+
+def state_from_outside(client: Client, id: str, position: List[int]) -> Optional[Tuple[Outcome, Record]]:
+    """Returns what somebody else has stored for a task, unless the task's own state at a position is newer."""
+    outcome, record = read_one(client, _ids.beside(id, "state"))
+    return (outcome, record) if record and outcome.get("over", []) >= position else None
 
 
 def read_one(client: Client, id: str) -> Tuple[Outcome, Optional[Record]]:
