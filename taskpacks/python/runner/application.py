@@ -70,15 +70,26 @@ class Application(Pack):
         start = os.getcwd()
         self.home = self.link_files(os.path.join(start, self.name))
         os.chdir(self.home)
+        self.share_path()
+        argv = sys.argv  # multiprocessing needs ours later
+        if "celery" in self.options:  # settings look here to tell a worker from a web server
+            sys.argv = ["celery", "-A", self.options["celery"], "worker"]
         try:
             self.import_tasks()
         finally:
+            sys.argv = argv
             os.chdir(start)
         self.is_loaded = True
         for task in list(self.tasks.values()):
             warning = isinstance(task, Task) and task.find_wrapper(warn)
             if warning:
                 self.warnings.append(warning)
+
+    def share_path(self) -> None:
+        """Lets the Python programs that tasks start, such as manage.py, import pytasks and the project."""
+        client = os.path.dirname(os.path.dirname(_application.__file__))
+        paths = [path for path in (client, *self.modules.roots) if os.pathsep not in path]
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [*paths, os.environ.get("PYTHONPATH")]))
 
     def link_files(self, target: str) -> str:
         """Creates a folder that looks like the project, so that relative paths work, but in which code can also create
