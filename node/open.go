@@ -113,6 +113,7 @@ func (n *Node) openScheduler() error {
 		State: n.state,
 	})
 	n.sched = scheduler.New(scheduler.Config{
+		Self: n.dir.ID, WarmProcesses: func(q fsm.QueueKey) int { return n.exec.WarmProcesses(q) },
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,
 		Packs:        func(r *fsm.Node) []string { return packs.Keys(r, n.log) },
 		Schedules:    n.planner,

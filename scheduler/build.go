@@ -133,7 +133,7 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		for _, n := range k.Submit.Tasks {
 			n.NodeBoot = nil // a repeated command may still have the node of the first try
 			t.assignNow(e, nodes, n)
-			n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(n.Retry)
+			n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(nodes, t.queueOf(n), n.NodeBoot, n.Retry)
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)
@@ -293,12 +293,6 @@ func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	}
 }
 
-// mustConfirm reports whether a node must confirm an attempt before it runs the code. That costs a write, so it
-// is only for tasks that would fail with their node: they must not if they have only been assigned to it.
-func (t *term) mustConfirm(r *fsm.Retry) bool {
-	return !r.Allows(fsm.ReasonWorkerLost, "WorkerLost") && t.cfg.State.Level() >= fsm.Level3
-}
-
 // assignFirst chooses a node for a task that has just become ready, nil if it must wait.
 func (e *entry) assignFirst(
 	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, files []*fsm.File,
@@ -333,7 +327,8 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			continue
 		}
 		t.assigned++
-		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot, Unconfirmed: t.mustConfirm(task.Retry)}
+		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot}
+		assign.Unconfirmed = t.mustConfirm(nodes, r.Queue, boot, task.Retry)
 		if task.Latest { // a Tick may move it to a release that the node does not have
 			assign.Pack = r.Queue.Pack
 		}

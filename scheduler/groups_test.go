@@ -204,3 +204,20 @@ func TestDeadlockEndsAWholeProcess(t *testing.T) {
 		f.is(fsm.Status_STARTED, called)
 	})
 }
+
+func TestLeaderWithAWarmWorkerConfirmsNothing(t *testing.T) {
+	serveGroups(t, []float64{2, 2}, func(f *factory) {
+		f.end()
+		f.cfg.Self, f.cfg.WarmProcesses = "id1", func(fsm.QueueKey) int { return 1 }
+		f.lead()
+		confirmed := map[uint32]int{}
+		for _, k := range f.batch("ann", "p.f", 4, time.Hour, retries(&fsm.Retry{MaxAttempts: 1, On: &fsm.RetryOn{}})) {
+			if task := f.record(k); !task.Unconfirmed {
+				confirmed[task.NodeBoot.GetNode()]++
+			}
+		}
+		if len(confirmed) != 1 || confirmed[1] != 1 {
+			t.Errorf("these many tasks need no confirmation, by node: %v; want one on node 1", confirmed)
+		}
+	})
+}

@@ -114,6 +114,10 @@ type Config struct {
 	MaxQueuedBytes int64
 	// Lease is how long a node may be silent before its tasks are requeued. 0 means 15 seconds.
 	Lease time.Duration
+	// Self is the id of this node. WarmProcesses returns how many of its processes could start a task from a
+	// queue at once if they were free. nil means none.
+	Self          string
+	WarmProcesses func(fsm.QueueKey) int
 	// Registered reports whether the cluster has registered this boot of the node. nil means no.
 	Registered func() bool
 	// Now returns the time of this node's clock. The leader uses it until other nodes have reported

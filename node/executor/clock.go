@@ -85,5 +85,6 @@ func (e *Executor) ready(ctx context.Context, a *attempt) error {
 	e.setTimeout(a)
 	timer.Reset(a.timeout)
 	a.startTimer = nil
+	e.noteReady(a)
 	return nil
 }

@@ -1,12 +1,14 @@
 package executor
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/taskpacks"
 )
 
 // sharing returns tasks of one group, of which size share a CPU and a GPU.
@@ -132,5 +134,27 @@ func TestLatestReleaseWithoutConcurrency(t *testing.T) {
 		if got := h.callOf("b").Concurrency; got != 0 {
 			t.Errorf("the call has the concurrency %d, want 0", got)
 		}
+	})
+}
+
+func TestWarmProcesses(t *testing.T) {
+	testExecutor(t, 2, func(t *testing.T, h *harness) {
+		want := func(n int, when string) {
+			t.Helper()
+			synctest.Wait()
+			if got := h.WarmProcesses(fsm.QueueKey{Pack: "p", Needs: fsm.Amounts{CPU: 1000}}); got != n {
+				t.Errorf("%s, %d processes are warm, want %d", when, got, n)
+			}
+		}
+		h.use(func(ctx context.Context) error {
+			<-h.unblocked
+			return taskpacks.Ready(ctx)
+		}).CallsReady = true
+		h.assign(newTask(1, "f", 1))
+		want(0, "while one starts")
+		h.unblock()
+		want(1, "after its call")
+		time.Sleep(2 * warmFor)
+		want(0, "much later")
 	})
 }

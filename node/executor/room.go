@@ -34,13 +34,15 @@ type room struct {
 
 	groups  map[groupKey][]*reservation // those that attempts may share
 	numbers []bool                      // which values of reservation.number are in use, from 1
-	changed bool                        // the leader does not know the latest Lending or Groups yet
+	warm    map[warmKey]warmth
+	changed bool // the leader does not know the latest Lending or Groups yet
 }
 
 // reservation has the resources that one attempt holds on its node, or several attempts of a group.
 type reservation struct {
 	group  groupKey // has the amounts, even if the attempt belongs to no group
 	gpus   []string // names of its GPUs
+	pack   string   // its fsm.PackKey, once room.warm counts it
 	number uint64   // see taskpacks.Call.Reservation
 
 	attempts int           // that hold it
@@ -52,7 +54,7 @@ type reservation struct {
 
 func newRoom(capacity fsm.Amounts, gpus []string) room {
 	return room{
-		free: capacity, gpus: slices.Clone(gpus), groups: map[groupKey][]*reservation{},
+		free: capacity, gpus: slices.Clone(gpus), groups: map[groupKey][]*reservation{}, warm: map[warmKey]warmth{},
 		maxLent: int(max(minWaits, minWaitsPerCPU*capacity.CPU/1000, min(capacity.Memory, fsm.MaxMemory)/memoryPerWait)),
 	}
 }
@@ -97,6 +99,9 @@ func (r *room) giveBack(a *attempt) {
 		return
 	}
 	r.held--
+	if s.pack != "" {
+		r.countWarm(s, -1)
+	}
 	back := s.group.needs
 	if s.resumed != nil {
 		r.stopResuming(s)
