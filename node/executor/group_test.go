@@ -153,6 +153,8 @@ func TestWarmProcesses(t *testing.T) {
 		h.assign(newTask(1, "f", 1))
 		want(0, "while one starts")
 		h.unblock()
+		want(2, "while its outcome is reported")
+		h.setStatus(newTask(1, "f", 1), fsm.Status_SUCCESS)
 		want(1, "after its call")
 		time.Sleep(2 * warmFor)
 		want(0, "much later")

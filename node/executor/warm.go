@@ -7,8 +7,12 @@ import (
 	"pytasks/fsm"
 )
 
-// warmFor is how long a process that has run a call is assumed to be ready for the next.
-const warmFor = 2 * time.Second
+const (
+	// warmFor is how long a process that has run a call is assumed to be ready for the next.
+	warmFor = 2 * time.Second
+	// maxScanned is how many attempts WarmProcesses looks at. It is called for each assignment.
+	maxScanned = 64
+)
 
 // warmKey is equal for attempts that can use the same processes.
 type warmKey struct {
@@ -45,7 +49,8 @@ func (r *room) countWarm(s *reservation, by int) {
 }
 
 // WarmProcesses returns how many processes for the tasks of a queue have most likely started already, busy or
-// not. It returns 0 while attempts wait on this node, because a new one would not start at once.
+// not. A process counts twice while the leader still counts its last attempt, although that has ended. The
+// result is 0 while attempts wait on this node, because a new one would not start at once.
 func (e *Executor) WarmProcesses(queue fsm.QueueKey) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -55,6 +60,14 @@ func (e *Executor) WarmProcesses(queue fsm.QueueKey) int {
 		return 0
 	case time.Since(w.peakAt) > warmFor:
 		return w.now
+	case queue.Group.Size > 0 || len(e.attempts) > maxScanned:
+		return w.peak
 	}
-	return w.peak
+	ended := 0
+	for _, a := range e.attempts {
+		if a.state == attemptReporting && a.held == nil && a.group == (groupKey{needs: queue.Needs}) {
+			ended++
+		}
+	}
+	return w.peak + ended
 }
