@@ -2,6 +2,7 @@
 
 import datetime
 import fractions
+import gc
 import json
 import math
 import os
@@ -20,7 +21,7 @@ from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
     picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
 )
-from pytasks.celery import _attempt, _chords, _client, _shortcut, _waiting
+from pytasks.celery import _ahead, _attempt, _chords, _client, _shortcut, _waiting
 
 PATIENCE = 120  # only a test that fails waits that long
 client = _client.broker_of(app)
@@ -275,8 +276,23 @@ class Callers(unittest.TestCase):
             raise ConnectionResetError
 
         with mock.patch.object(_shortcut, "read_answer", side_effect=lose) as lost:
-            self.assertEqual(get(count_down.apply_async([1], task_id=id)), "1")
+            result = count_down.apply_async([1], task_id=id)
+        self.assertEqual(get(result), "1")
         self.assertEqual((lost.call_count, len(client.request("GET", "/task?id=" + id)["items"])), (1, 1))
+
+    def test_reads_ahead(self):
+        app.backend.unread = _ahead.Unread()
+        results = [add.delay(n, 0) for n in range(20)] + [decline.delay(), add.apply_async([1, 1], countdown=3600)]
+        list(_waiting.records(client, [result.id for result in results[:21]], PATIENCE))
+        with mock.patch.object(_ahead, "GATHER", PATIENCE):
+            self.assertEqual(get(results[0]), 0)
+        self.assertIn(results[1].id, app.backend.unread.records)
+        self.assertEqual([get(result) for result in results[:20]], list(range(20)))
+        self.assertRaises(Declined, get, results[20])
+        self.assertRaises(exceptions.TimeoutError, results[21].get, timeout=0.01)
+        id = results.pop().id
+        gc.collect()
+        self.assertNotIn(id, app.backend.unread)
 
     def test_fork(self):
         self.assertEqual(get(add.delay(1, 1)), 2)

@@ -5,6 +5,7 @@ import collections
 import contextlib
 import json
 import math
+import time
 from typing import Any, Callable, Deque, Dict, Iterable, Iterator, List, Optional, Tuple
 
 from celery import states
@@ -16,6 +17,7 @@ from kombu.utils.functional import LRUCache
 from .. import _runtime
 from .._adapter import Record
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _outcomes, _publish, _url, _waiting
+from ._ahead import Unread
 from ._outcomes import Outcome
 from ._payload import KEY
 
@@ -36,6 +38,7 @@ class Backend(BaseBackend):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.target = _url.parse(self.url or "")
+        self.unread = Unread()
 
     @property
     def cluster(self) -> _client.Client:
@@ -70,6 +73,14 @@ class Backend(BaseBackend):
     def on_task_call(self, producer: Any, task_id: str) -> None:
         if self.app.conf.task_always_eager:
             sent_though_eager[task_id] = True
+        if not _runtime.runtime.current():  # a task that waits has to lend its CPU
+            self.unread.add(task_id)
+        _internals.declare_once(producer)
+
+    def remove_pending_result(self, result: Any) -> Any:
+        """An AsyncResult calls this when it is ready, and when it is deleted."""
+        self.unread.discard(result.id)
+        return result
 
     def read(self, id: str) -> Tuple[Outcome, Optional[Record]]:
         if self.is_local(id):
@@ -124,6 +135,7 @@ class Backend(BaseBackend):
         attempt.history = [*attempt.history[1 - MAX_HISTORY:], kept]
 
     def _forget(self, task_id: str) -> None:
+        self.unread.discard(task_id)
         if self.is_local(task_id):
             eager_outcomes.pop(task_id, None)
             return
@@ -191,6 +203,13 @@ class Backend(BaseBackend):
         """AsyncResult.get passes an on_interval that reads the results of all parents, to raise their errors. So this
         waits for the parents as well, and calls it when one has failed. The caller's own part of it runs only once."""
         self._ensure_not_eager()
+        if result.id in self.unread and not on_message and result.parent is None:
+            began = time.monotonic()
+            record = self.unread.take(self.cluster, result.id, max(min(timeout or 1.0, 1.0), 0.001))
+            if record and _outcomes.is_ready(outcome := _waiting.outcome_of(self.cluster, record)):
+                _internals.set_meta(result, self.to_meta(result.id, outcome, record))
+                return result.maybe_throw(propagate=propagate, callback=callback)
+            timeout = timeout and max(timeout - (time.monotonic() - began), 0.001)
         parents = list(leaves(parents_of(result))) if propagate else []
         intervals = [on_interval] if on_interval else []
 

@@ -66,7 +66,7 @@ class Client(_adapter.Client):
         data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
         nodes = self.nodes
         try:
-            answer = _shortcut.post_task(nodes, data) if data and path == "/task" else None
+            answer = _shortcut.exchange(nodes, method, path, data) if data and path == "/task" else None
             return json.loads(answer or nodes.read(method, path, data, PLAIN, patience=patience))
         except ClusterError as err:
             raise refused(err) from None

@@ -22,6 +22,22 @@ def register(schemes: Iterable[str], transport_class: str, backend_class: str) -
         backends.BACKEND_ALIASES[scheme] = backend_class
 
 
+def declare_once(producer: Any) -> None:
+    """Keeps a producer from copying the queue for each message, only to find that it is declared."""
+    if "maybe_declare" in vars(producer):
+        return
+    declare = producer.maybe_declare
+    declared: Dict[str, Tuple[Any, Any]] = {}  # the entity and the channel, by name
+
+    def maybe_declare(entity: Any, *args: Any, **options: Any) -> None:
+        known, channel = declared.get(getattr(entity, "name", ""), (None, None))
+        if known is not entity or channel is not producer.channel:
+            declare(entity, *args, **options)
+            declared[getattr(entity, "name", "")] = entity, producer.channel
+
+    producer.maybe_declare = maybe_declare
+
+
 def cached_meta(result: Any) -> Optional[Dict[str, Any]]:
     meta: Optional[Dict[str, Any]] = result._cache
     return meta

@@ -93,7 +93,8 @@ def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str
     if other is not None:
         envelope = task["args"][KEY]
         envelope["id"] = celery_id
-        try_submit(client, {**task, "id": _ids.beside(task["id"], envelope["key"])}, known)
+        tags = [*task.get("tags", ()), "reused-id"]  # for _control.revoke
+        try_submit(client, {**task, "id": _ids.beside(task["id"], envelope["key"]), "tags": tags}, known)
 
 
 def is_revoked(record: Record) -> bool:

@@ -1,4 +1,4 @@
-"""Sends the usual request of delay without http.client, which takes a third of its time."""
+"""Sends the usual requests of delay and get without http.client, which takes a third of their time."""
 
 import functools
 import re
@@ -11,13 +11,14 @@ from .._connection import ANSWER_TIMEOUT
 from .._http import local_token
 
 MAX_SIZE = 64 << 10  # of the request and of the answer, in bytes
-HEAD = "POST %s/task HTTP/1.1\r\nHost: %s\r\n%sContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
+HEAD = "%s %s HTTP/1.1\r\nHost: %s\r\n%sContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
 LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)\r\n")
+SUCCESS = (b"http/1.1 200 ", b"http/1.1 202 ")
 
 
-def post_task(nodes: Any, body: bytes) -> Optional[bytes]:
-    """Submits a task on an idle connection of a pytasks._http.Nodes, and returns the answer. It returns None unless
-    everything is as usual. The task may have arrived then, so the caller must be able to repeat the request."""
+def exchange(nodes: Any, method: str, path: str, body: bytes = b"") -> Optional[bytes]:
+    """Sends a request on an idle connection of a pytasks._http.Nodes, and returns the answer. It returns None unless
+    everything is as usual. The request may have arrived then, so it must be one that can be repeated."""
     address = nodes.preferred
     if address is None or not address.isascii() or nodes.proxy or nodes.eager is not None or len(body) > MAX_SIZE:
         return None
@@ -27,7 +28,8 @@ def post_task(nodes: Any, body: bytes) -> Optional[bytes]:
     if connection is None:
         return None
     url, answer = urlsplit(address), None
-    head = HEAD % (url.path, url.netloc, "Authorization: Bearer %s\r\n" % token if token else "", len(body))
+    login = "Authorization: Bearer %s\r\n" % token if token else ""
+    head = HEAD % (method, url.path + path, url.netloc, login, len(body))
     try:
         connection.sock.settimeout(ANSWER_TIMEOUT)
         connection.sock.sendall(head.encode() + body)
@@ -60,7 +62,7 @@ def read_answer(sock: socket.socket) -> Optional[bytes]:
         if end:
             head = head.lower() + b"\r\n"
             length = LENGTH.search(head)
-            if not length or not head.startswith(b"http/1.1 200 ") or b"\r\nconnection: close" in head:
+            if not length or not head.startswith(SUCCESS) or b"\r\nconnection: close" in head:
                 return None
             if len(body) >= int(length[1]):
                 return body if len(body) == int(length[1]) else None
