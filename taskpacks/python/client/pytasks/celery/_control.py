@@ -120,7 +120,7 @@ def revoke(app: Any, task_ids: Any, terminate: Any, signal: Any) -> str:
                          "killing its process; leave out signal" % (signal,))
     ids = [task_ids] if isinstance(task_ids, str) or not hasattr(task_ids, "__iter__") else list(task_ids)
     ids = [str(id) for id in ids if id is not None and id != ""]
-    for id in map(cluster_id, ids):
+    for id in [*map(cluster_id, ids), *_inspect.namesakes(app, ids)]:
         if not cancel(app, id, terminate):
             reserve(app, id)
             if not cancel(app, id, terminate):

@@ -5,8 +5,10 @@ from urllib.parse import urlencode
 
 from . import _client
 from ._options import read_time
+from ._payload import KEY
 
 PAGE = 1000
+REUSED_ID = "reused-id"  # the tag from _publish.submit
 STATES = {"STARTED": "active", "PENDING": "reserved", "SCHEDULED": "scheduled", "RETRY": "scheduled"}
 
 Record = Dict[str, Any]
@@ -40,8 +42,19 @@ def worker_names(app: Any) -> List[str]:
         return ["celery@cluster"]
 
 
+def namesakes(app: Any, ids: List[str]) -> List[str]:
+    """Returns the ids in the cluster of unfinished tasks that were sent with one of these ids while it was in use."""
+    wanted, found = set(ids), listed(app, {"status": list(STATES), "tag": REUSED_ID})
+    envelopes = ((record["id"], record["args"].get(KEY)) for record in found)
+    return [id for id, envelope in envelopes if isinstance(envelope, dict) and str(envelope.get("id")) in wanted]
+
+
 def records(app: Any, statuses: List[str], only_newest: bool = False) -> Iterator[Record]:
-    query = {"type": pack_of(app) + ".*", "status": statuses, "fields": "args", "limit": PAGE}
+    return listed(app, {"type": pack_of(app) + ".*", "status": statuses}, only_newest)
+
+
+def listed(app: Any, filters: Mapping[str, Any], only_newest: bool = False) -> Iterator[Record]:
+    query = {**filters, "fields": "args", "limit": PAGE}
     while True:
         page = _client.broker_of(app).request("GET", "/task?" + urlencode(query, doseq=True))
         yield from page["items"]
