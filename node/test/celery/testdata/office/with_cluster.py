@@ -132,6 +132,13 @@ class Control(Case):
         self.assert_revoked(result)
         wait_until(lambda: not list(cluster.tasks(type="office.wait_for", status="STARTED")))
 
+    def test_revoke_all_tasks_with_a_reused_id(self):
+        for id in ("reminder-1", "reminder-1", "reminder-1:x", "reminder-1:x", "r" * 128, "r" * 128):
+            self.later(office.stamp, task_id=id)
+        app.control.revoke(["reminder-1", "r" * 128])
+        waiting = [task.id for task in cluster.tasks(type="office.stamp", status="SCHEDULED")]
+        self.assertEqual([id[:12] for id in waiting], ["reminder-1:x"] * 2)
+
     def test_revoke_in_a_task(self):
         result = self.later()
         office.revoke.delay(result.id).get(PATIENCE)
