@@ -130,6 +130,8 @@ class Tasks(unittest.TestCase):
         for state in ("SENT", "SEEN"):
             app.backend.store_result(result.id, None, state)
             self.assertEqual(result.state, state)
+        app.backend.mark_as_failure(result.id, Declined("too slow"))
+        self.assertRaises(Declined, get, app.AsyncResult(result.id))
         result = park.delay()
         finished(result.id)
         self.assertEqual((result.state, result.info), ("PARKED", "for a webhook"))

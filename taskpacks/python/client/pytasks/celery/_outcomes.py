@@ -100,6 +100,8 @@ def of_record(record: Mapping[str, Any]) -> Outcome:
     if status == "FAILURE" and record.get("reason") != "error":
         return of_exception(states.FAILURE, exceptions.WorkerLostError, error.get("message") or record.get("reason"))
     outcome = (error.get("exception") or {}).get("celery")
+    if outcome is None and status == "FAILURE" and error.get("message", "").endswith("no task type " + record["type"]):
+        outcome = of_exception(states.FAILURE, exceptions.NotRegistered, record["type"])  # a new release lacks it
     if outcome is None and status == "FAILURE":  # the message never reached the task, or Celery did not run it
         cls = type(error.get("type") or "Exception", (), {"__module__": module_of(error)})
         outcome = of_exception(states.FAILURE, cls, error.get("message", ""))

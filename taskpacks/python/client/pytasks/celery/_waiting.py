@@ -18,6 +18,7 @@ from ._client import Client, Refused, refused
 from ._outcomes import Outcome
 
 MAX_IDS = 10_000  # of one request
+MAX_BESIDE = 100  # tasks for which a wait also notices a result from outside
 LONGEST_REQUEST = 60.0  # seconds; between requests, the client renews its token
 LOOK_AGAIN = 1.0  # seconds between reads for a task that has finished without a result
 
@@ -115,16 +116,31 @@ def results(
     ids = {_ids.cluster_id(id): id for id in celery_ids}
     end = time.monotonic() + (timeout or math.inf)
     without_result: Dict[str, Any] = {}
-    with _runtime.waiting(), contextlib.closing(records(client, ids, timeout, tick, "&missing=wait")) as stream:
-        for record in stream:
-            if record is None:
-                on_tick()
-            elif "status" not in record:
-                raise Refused(record["message"])
-            elif _outcomes.is_ready(outcome := outcome_of(client, record)):
-                yield ids[record["id"]], outcome, record
-            else:
-                without_result[ids[record["id"]]] = None
+    beside: Dict[str, str] = {}  # for results that are stored from outside of unfinished tasks
+    is_slow = False
+    with _runtime.waiting():
+        while ids:
+            left = timeout and max(end - time.monotonic(), 0.001)
+            with contextlib.closing(records(client, [*ids, *beside], left, tick, "&missing=wait")) as stream:
+                for record in stream:
+                    if record is None:
+                        on_tick()
+                        if not is_slow and len(ids) <= MAX_BESIDE:  # with these ids, no answer ends by itself
+                            is_slow, beside = True, {_ids.beside(id, "state"): id for id in ids}
+                            break
+                    elif "status" not in record:
+                        raise Refused(record["message"])
+                    elif record["id"] in beside:
+                        id = beside.pop(record["id"])
+                        outcome, record = read(client, id, id)
+                        if _outcomes.is_ready(outcome) and id in ids:
+                            yield ids.pop(id), outcome, record
+                    elif record["id"] in ids and _outcomes.is_ready(outcome := outcome_of(client, record)):
+                        yield ids.pop(record["id"]), outcome, record
+                    elif record["id"] in ids:
+                        without_result[ids.pop(record["id"])] = None
+                    if is_slow and not ids:
+                        break
         # A task that raises Ignore may get its result from elsewhere. No request can wait for that.
         while without_result:
             for id in list(without_result):
