@@ -243,13 +243,14 @@ class Upgrade(SimpleTestCase):
 
     def test_new_release_with_concurrency(self):
         waiting = tasks.version.using(queue_name="video").enqueue()
+        with_old_name = tasks.echo.using(queue_name="video").enqueue("b")
         source = Path(tasks.__file__)
         source.write_text(source.read_text().replace("VERSION = 1", "VERSION = 2")
                           .replace("echo(value):\n    return value", "echo(renamed):\n    return renamed"))
         cli("pack", "install", ".", "--concurrency", "4")
         self.assertEqual(wait(tasks.echo.enqueue("a")).return_value, "a")
         cli("node", "label", record(wait(tasks.add.enqueue(1)))["node"], "gpu=yes")
-        self.assertEqual(wait(waiting).return_value, 2)
+        self.assertEqual((wait(waiting).return_value, wait(with_old_name).return_value), (2, "b"))
         first, second = tasks.meet.enqueue(), tasks.meet.enqueue()
         self.assertEqual(wait(first).return_value, wait(second).return_value)
         self.assertEqual(wait(tasks.query.enqueue("select 1")).return_value, [1])
