@@ -70,7 +70,7 @@ export const clock = (time) => clockFormat.format(new Date(time));
 export const scopes = {
   "tasks:read": "Read all tasks and the state of the cluster",
   "tasks:write": "Submit tasks, and cancel any task, also those of other users",
-  "packs:write": "Install packs and set API keys. This runs code on all nodes",
+  "packs:write": "Install packs and set their variables. This runs code on all nodes",
   "nodes:write": "Drain, label and remove nodes",
   "users:write": "Manage users who have no more permissions than this one",
   "audit:read": "Read the audit log",
