@@ -94,6 +94,9 @@ func applicationHint(e *ImportError) string {
 	case e.Type == "ModuleNotFoundError":
 		return "; if it is a package, add it to the dependencies in pyproject.toml or to " + requirementsFile +
 			"; if it is a file of the project, check that .gitignore does not list it"
+	case strings.HasPrefix(e.Message, "Unable to configure handler"):
+		return "; if it writes to a file, note that tasks cannot write to the project's folders: use " +
+			"logging.StreamHandler, whose output goes to the log of each task"
 	case missingVariable.MatchString(e.Type+": "+e.Message) && !strings.Contains(e.Message, "pytasks env set"):
 		return "; to set variables, use `pytasks env set NAME --pack PACK` or `pytasks env import .env --pack PACK`"
 	}
