@@ -96,10 +96,12 @@ class Case(NamedTuple):
     count_of_tasks: int
     system: str  # redis, celery or native
     concurrency: int  # 0 means a process for each CPU
+    flags: tuple[str, ...] = ()  # of the node, which otherwise runs so many calls for each CPU
 
 
 CASES = [
     Case("wait: Celery on Redis, 200 threads", "wait", 2000, "redis", 200),
+    Case("wait: Celery on pytasks, 200, --cpus 1", "wait", 2000, "celery", 200, ("--cpus", "1")),
     Case("wait: Celery on pytasks, concurrency 200", "wait", 2000, "celery", 200),
     Case("wait: Celery on pytasks, concurrency 2000", "wait", 2000, "celery", 2000),
     Case("wait: @task(concurrency=200)", "wait", 2000, "native", 200),
@@ -155,6 +157,7 @@ def start_node(stack: contextlib.ExitStack, project: Path, case: Case) -> int:
     node = stack.enter_context(running(
         project.parent, PROGRAM, "start", "--data-dir", "data", "--python", sys.executable, "--bootstrap-expect", "1",
         "--http", ADDRESS, "--gossip", "127.0.0.1:%d" % (PORT + 1), "--cluster", "127.0.0.1:%d" % (PORT + 2),
+        *case.flags,
     ))
     wait_for_port()
     install = subprocess.run([PROGRAM, "pack", "install", project, "--addr", ADDRESS], capture_output=True, text=True)
@@ -195,7 +198,8 @@ def measure(case: Case) -> list[float]:
         client.kill()
         if client.wait():
             raise RuntimeError("the client for %r has failed" % case.name)
-        return [*json.loads(client.communicate()[0]), memory]
+        seconds = json.loads(client.communicate()[0])
+    return [*seconds, memory]
 
 
 def main() -> None:
@@ -210,7 +214,7 @@ def main() -> None:
             measured.append(measure(case))
     print("%-44s %7s %8s %15s %8s %9s %7s" % ("medians", "tasks", "time", "range", "rate", "one call", "memory"))
     for case, measured in results.items():
-        seconds, one, memory = map(statistics.median, zip(*measured))
+        seconds, one, memory = (float(statistics.median(column)) for column in zip(*measured))
         print("%-44s %7d %6.2f s %15s %6.0f/s %9s %4.0f MB" % (
             case.name, case.count_of_tasks, seconds, "%.2f to %.2f" % (min(measured)[0], max(measured)[0]),
             case.count_of_tasks / seconds, "%.2f ms" % (one * 1000) if one else "", memory / 1e6,
