@@ -64,7 +64,7 @@ def cases(t):
     yield "hook", lambda: t("hooked").submit()
     yield "generator", lambda: t("counts").submit(2)
     yield "stream", lambda: list(t("counts").stream(2)) + list(t("counts_async").stream(2))
-    yield "stream fails", lambda: list(t("counts").stream(2, "own"))
+    yield "stream fails", lambda: list(t("counts").stream(0, "own"))  # a node has items only until the task fails
     yield "stream of a list", lambda: list(t("gives").stream(lab.VALUES.index([1, 2])))
     yield "map", lambda: list(t("takes_float").map(range(3)))
     yield "map fails", lambda: list(t("fails").map(["key", "os"], errors="return"))
