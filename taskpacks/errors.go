@@ -24,6 +24,10 @@ var ErrClosed = errors.New("this code no longer runs on this node: the node is s
 // ErrHeldUp and an Error with Again, the task runs again even if the attempt has reached its timeout.
 var ErrHeldUp = errors.New("another call in the same process held this one up")
 
+// ErrMove is what a func returns after Stopping to continue on another node at once. The attempt does not
+// count against max_attempts. If the node is not stopping the attempt, it is an error like any other.
+var ErrMove = errors.New("the task asked to move to another node, but its node is not stopping")
+
 // maxPanicText limits each text of a PanicError, in bytes. Every node stores them with the task.
 const maxPanicText = 8 << 10
 

@@ -103,6 +103,15 @@ type Call struct {
 
 	// ProgressData is Progress with a JSON value, which may be nil. It may be nil itself.
 	ProgressData func(fraction float64, text string, data json.RawMessage)
+
+	// Saved is the newest checkpoint of an earlier attempt, as JSON, or nil. Files opens the files in it.
+	Saved []byte
+	// Save replaces the task's checkpoint with a JSON value, and returns when a majority of the cluster has
+	// it on disk. The value may refer to files of Files, like a result. Save may be nil.
+	Save func(state []byte) error
+	// Stopping is closed when a drain, a shutdown or the node's time limit is going to stop the attempt. It
+	// may be nil.
+	Stopping <-chan struct{}
 }
 
 type callKey struct{}
