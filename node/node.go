@@ -12,6 +12,7 @@
 //	open.go, http.go, metrics.go   the steps of New
 //	link.go, leader.go, calls.go   calls to other nodes, and the answers to theirs
 //	membership.go, drain.go        registration, heartbeats, draining
+//	temporary.go                   when a temporary node stops by itself
 //	tasks.go, logs.go, cluster.go  what the API shows and changes
 //	report.go                      checks of this node, and reports of the others
 //
@@ -27,6 +28,7 @@ import (
 	"net"
 	"net/http"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -56,6 +58,7 @@ type Node struct {
 	log      *slog.Logger
 	logLevel *slog.LevelVar
 	registry *prometheus.Registry
+	started  time.Time // when New was called
 
 	// The parts, in the order in which New opens them.
 	compiled     *taskpacks.Registry // packs of this program
@@ -111,13 +114,14 @@ type Node struct {
 // to serve requests and run tasks. The caller must have validated cfg: its rules for addresses and
 // secrets do not apply to a simulated network.
 func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpacks.Pack) (_ *Node, err error) {
+	started := time.Now()
 	dir, err := datadir.Claim(&cfg, host.Fault) // may set cfg.Name, which is in every log line
 	if err != nil {
 		return nil, err
 	}
 	level := new(slog.LevelVar)
 	n := &Node{
-		cfg: cfg, host: host, dir: dir,
+		cfg: cfg, host: host, dir: dir, started: started,
 		log: newLogger(cfg, level, host.Logs), logLevel: level, registry: prometheus.NewRegistry(),
 		fatal: make(chan error, 1), closed: make(chan struct{}),
 	}

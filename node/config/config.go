@@ -40,6 +40,15 @@ type Config struct {
 	// could form two clusters. With 0, a node with Join waits until an existing cluster accepts it,
 	// and a node without Join starts a cluster alone.
 	BootstrapExpect int
+	// Temporary is for a borrowed machine: the node never votes or holds the log, and the cluster
+	// forgets it when it is gone. It needs Join. Default: false.
+	Temporary bool
+	// IdleExit makes a temporary node stop when it has had no task for this long. Default: 0, which
+	// means never.
+	IdleExit time.Duration
+	// TimeLimit is how long after its start a temporary node must have ended. Default: 0, which
+	// means no limit.
+	TimeLimit time.Duration
 	// CPUs is how many CPUs tasks may use. A task that does not say how many it needs uses one.
 	// Default: all of the machine, or what the container may use.
 	CPUs int

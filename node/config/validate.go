@@ -52,6 +52,9 @@ func (c *Config) Validate() error {
 				"such as 127.0.0.1:7946", addr)
 		}
 	}
+	if err := c.checkTemporary(); err != nil {
+		return err
+	}
 	if err := c.checkNumbers(); err != nil {
 		return err
 	}
