@@ -10,8 +10,8 @@ import (
 
 // valid reports whether h can be the handler of a task of this type. nil is valid.
 func (h *OnAbort) valid(taskType string) bool {
-	return h == nil ||
-		len(h.Type) <= maxNameLen && PackOf(h.Type) == PackOf(taskType) && validWhere(h.Where) && h.Resources.valid()
+	return h == nil || len(h.Type) <= maxNameLen && PackOf(h.Type) == PackOf(taskType) &&
+		validWhere(h.Where) && h.Resources.valid() && validLostAfter(h.LostAfterMs)
 }
 
 func (h *OnAbort) clone() *OnAbort {
@@ -20,7 +20,7 @@ func (h *OnAbort) clone() *OnAbort {
 	}
 	return &OnAbort{
 		Type: strings.Clone(h.Type), TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: strings.Clone(h.Where),
-		Resources: h.Resources.clone(), RunsCode: h.RunsCode, Protected: h.Protected,
+		Resources: h.Resources.clone(), RunsCode: h.RunsCode, Protected: h.Protected, LostAfterMs: h.LostAfterMs,
 	}
 }
 
@@ -45,7 +45,7 @@ func (a *applier) queueHandlers() {
 		ty := a.index.ready.Intern(h.Type, release)
 		a.enqueue(nil, &Task{
 			Key: key[:], Type: ty.Name, Release: ty.Release, Latest: parent.Latest, Status: Status_PENDING,
-			TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: h.Where, Resources: h.Resources,
+			TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: h.Where, Resources: h.Resources, LostAfterMs: h.LostAfterMs,
 			Args: parent.Args, ArgsBlob: parent.ArgsBlob, Files: parent.Files, Tagged: parent.Tagged,
 			Owner: parent.Owner, OwnerEpoch: parent.OwnerEpoch, Priority: parent.Priority, CreatedMs: a.clock(),
 			Trace: parent.Trace, Parent: parent.ID(), RunsCode: h.RunsCode || parent.RunsCode, Protected: h.Protected,

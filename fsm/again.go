@@ -56,6 +56,9 @@ func (a *applier) runAgain(t *Task, f *Finish) {
 		if t.FirstArgs == nil && t.CustomId != "" {
 			t.FirstArgs = argsDigest(t.Args, t.ArgsBlob)
 		}
+		if !bytes.Equal(argsDigest(t.Args, t.ArgsBlob), argsDigest(c.Args, c.ArgsBlob)) {
+			t.Saved = nil // it belongs to another call
+		}
 		t.Args, t.ArgsBlob = bytes.Clone(c.Args), c.ArgsBlob.clone()
 	}
 	if len(c.After) > 0 {

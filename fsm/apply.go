@@ -8,6 +8,7 @@ import (
 
 const (
 	// maxNodesLost is how often a task can lose its node until it fails: it may be what crashes the nodes.
+	// A checkpoint starts the count again.
 	maxNodesLost = 3
 	// maxLog is how many bytes of an attempt's output a task's record keeps: the end, not the beginning.
 	maxLog = 64 << 10
@@ -152,6 +153,9 @@ func (a *applier) keepError(err error) { a.err = cmp.Or(a.err, err) }
 func (a *applier) putTask(old, t *Task) {
 	a.follow(t)
 	t.Unconfirmed = t.Unconfirmed && t.Status == Status_STARTED
+	if t.Status.Final() {
+		t.Saved = nil
+	}
 	if t.Status.Final() && t.Error == old.GetError() {
 		t.Error = nil // it is that of an Again
 	}
@@ -163,14 +167,14 @@ func (a *applier) putTask(old, t *Task) {
 	}
 	inStore := a.index.set(t)
 	a.mem.tasks.put(Key(t.Key), taskChange{t, inStore})
-	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log) + afterBytes(t.After)
+	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log) + afterBytes(t.After) + t.Saved.SizeVT()
 	for _, past := range t.PastAttempts {
 		a.mem.bytes += len(past.Log)
 	}
-	if old.GetArgsBlob() != nil && !old.ArgsBlob.equal(t.ArgsBlob) {
+	if old.GetArgsBlob() != nil && !old.ArgsBlob.equal(t.ArgsBlob) || old.GetSaved() != nil && old.Saved != t.Saved {
 		a.mem.removeBlobs(old)
 	}
-	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil {
+	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil || t.Saved != nil {
 		a.mem.addBlobs(t)
 	}
 	a.uploads.countTask(t, 1)

@@ -27,9 +27,13 @@ const (
 	blobArgsFile   blobKind = 2 // a file that the arguments refer to
 	blobResultFile blobKind = 3 // a file that the result refers to
 	blobUpload     blobKind = 4 // a file that a user has uploaded, see uploadKey
+	blobSaved      blobKind = 5
+	blobSavedFile  blobKind = 6 // a file that the checkpoint refers to
 )
 
-func (k blobKind) isFile() bool { return k == blobArgsFile || k == blobResultFile }
+func (k blobKind) isFile() bool {
+	return k == blobArgsFile || k == blobResultFile || k == blobSavedFile
+}
 
 // blobKeyLen is the length of a blobRef's key, in bytes.
 const blobKeyLen = digestLen + len(Key{}) + 1
@@ -70,10 +74,14 @@ func (t *Task) eachBlob(f func(blobRef, *Blob)) {
 	if b := t.ResultBlob; b != nil {
 		f(blobRef{[digestLen]byte(b.Digest), Key(t.Key), blobResult}, b)
 	}
+	if b := t.Saved.GetValueBlob(); b != nil {
+		f(blobRef{[digestLen]byte(b.Digest), Key(t.Key), blobSaved}, b)
+	}
 	t.eachFile(f)
 }
 
-// eachFile calls f once for each different file in the arguments, and for each in the result.
+// eachFile calls f once for each different file in the arguments, for each in the result, and for each in
+// the checkpoint.
 func (t *Task) eachFile(f func(blobRef, *Blob)) {
 	each := func(kind blobKind, files []*File) {
 		for i, file := range files {
@@ -85,10 +93,13 @@ func (t *Task) eachFile(f func(blobRef, *Blob)) {
 	}
 	each(blobArgsFile, t.Files)
 	each(blobResultFile, t.ResultFiles)
+	each(blobSavedFile, t.Saved.GetFiles())
 }
 
-// blobBytes returns the total size of the arguments and the result that a record refers to.
-func (t *Task) blobBytes() int64 { return t.ArgsBlob.GetSize() + t.ResultBlob.GetSize() }
+// blobBytes returns the total size of the arguments, the result and the checkpoint that a record refers to.
+func (t *Task) blobBytes() int64 {
+	return t.ArgsBlob.GetSize() + t.ResultBlob.GetSize() + t.Saved.GetValueBlob().GetSize()
+}
 
 // addBlobs adds the references of a new record.
 func (m *memtable) addBlobs(t *Task) {

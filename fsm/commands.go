@@ -322,6 +322,9 @@ var commands = [...]command{
 	43: { // confirms that the code of an attempt is about to run
 		level: Level3, sender: node, apply: handle((*Command).GetBegin, (*applier).begin),
 	},
+	44: { // stores the state of a running attempt
+		level: Level3, sender: node, apply: handle((*Command).GetCheckpoint, (*applier).checkpoint),
+	},
 }
 
 // handle combines the getter of a command's message with the function that applies the message.

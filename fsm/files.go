@@ -111,6 +111,9 @@ func (s *State) FindFile(digest [32]byte, user string, mayUse func(owner string)
 		}
 	}
 	isVisible := func(r blobRef) (bool, error) {
+		if b, changed := s.mem.blobs.changed(r); changed && b == nil {
+			return false, nil // for example, a newer checkpoint has replaced it
+		}
 		t, err := s.task(r.task) // nil if the task was purged, but its references are still in the store
 		return t != nil && mayUse(t.Owner), err
 	}

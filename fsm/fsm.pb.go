@@ -292,6 +292,7 @@ type Command struct {
 	//	*Command_ApiKeyRevoke
 	//	*Command_ApiKeyUse
 	//	*Command_Begin
+	//	*Command_Checkpoint
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -722,6 +723,15 @@ func (x *Command) GetBegin() *Begin {
 	return nil
 }
 
+func (x *Command) GetCheckpoint() *Checkpoint {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_Checkpoint); ok {
+			return x.Checkpoint
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -905,6 +915,10 @@ type Command_Begin struct {
 	Begin *Begin `protobuf:"bytes,43,opt,name=begin,proto3,oneof"`
 }
 
+type Command_Checkpoint struct {
+	Checkpoint *Checkpoint `protobuf:"bytes,44,opt,name=checkpoint,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -990,6 +1004,8 @@ func (*Command_ApiKeyRevoke) isCommand_Kind() {}
 func (*Command_ApiKeyUse) isCommand_Kind() {}
 
 func (*Command_Begin) isCommand_Kind() {}
+
+func (*Command_Checkpoint) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -1148,8 +1164,11 @@ type NewTask struct {
 	Unconfirmed bool     `protobuf:"varint,36,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // set by the leader with node_boot, see Assign
 	// What the signature said when the task was accepted. With latest, a new release may demand more of the
 	// caller, and the node then fails the attempt.
-	RunsCode      bool `protobuf:"varint,37,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
-	Protected     bool `protobuf:"varint,38,opt,name=protected,proto3" json:"protected,omitempty"`
+	RunsCode  bool `protobuf:"varint,37,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
+	Protected bool `protobuf:"varint,38,opt,name=protected,proto3" json:"protected,omitempty"`
+	// How long an attempt may run without contact to the leader, from MinLostAfter to MaxLostAfter. 0 means a
+	// default, which grows with the time that the attempt has run.
+	LostAfterMs   int64 `protobuf:"varint,39,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1387,6 +1406,13 @@ func (x *NewTask) GetProtected() bool {
 	return false
 }
 
+func (x *NewTask) GetLostAfterMs() int64 {
+	if x != nil {
+		return x.LostAfterMs
+	}
+	return 0
+}
+
 // Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
 type Trace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1459,6 +1485,7 @@ type OnAbort struct {
 	Resources     *Resources             `protobuf:"bytes,5,opt,name=resources,proto3" json:"resources,omitempty"`
 	RunsCode      bool                   `protobuf:"varint,6,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
 	Protected     bool                   `protobuf:"varint,7,opt,name=protected,proto3" json:"protected,omitempty"`
+	LostAfterMs   int64                  `protobuf:"varint,8,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1540,6 +1567,13 @@ func (x *OnAbort) GetProtected() bool {
 		return x.Protected
 	}
 	return false
+}
+
+func (x *OnAbort) GetLostAfterMs() int64 {
+	if x != nil {
+		return x.LostAfterMs
+	}
+	return 0
 }
 
 // Cache lets a task end with the result of an equal one instead of running.
@@ -2365,6 +2399,160 @@ func (x *Begin) GetAttempt() uint32 {
 	return 0
 }
 
+// Checkpoint stores the state of a running attempt, so that later attempts can continue from there.
+type Checkpoint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Saved         *Saved                 `protobuf:"bytes,3,opt,name=saved,proto3" json:"saved,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Checkpoint) Reset() {
+	*x = Checkpoint{}
+	mi := &file_fsm_fsm_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Checkpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Checkpoint) ProtoMessage() {}
+
+func (x *Checkpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
+func (*Checkpoint) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *Checkpoint) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Checkpoint) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetSaved() *Saved {
+	if x != nil {
+		return x.Saved
+	}
+	return nil
+}
+
+// Saved is a checkpoint of a task. Apply sets attempt, time_ms and release.
+type Saved struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`                       // from 1; higher than that of the task's previous checkpoint, also in a new attempt
+	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`                     // that saved it
+	TimeMs        int64                  `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`         // by the members' clocks
+	Value         []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`                          // JSON
+	ValueBlob     *Blob                  `protobuf:"bytes,5,opt,name=value_blob,json=valueBlob,proto3" json:"value_blob,omitempty"` // replaces value if it is too large for the log
+	Files         []*File                `protobuf:"bytes,6,rep,name=files,proto3" json:"files,omitempty"`                          // that value refers to
+	Release       string                 `protobuf:"bytes,7,opt,name=release,proto3" json:"release,omitempty"`                      // that saved it; only for a task with latest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Saved) Reset() {
+	*x = Saved{}
+	mi := &file_fsm_fsm_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Saved) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Saved) ProtoMessage() {}
+
+func (x *Saved) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Saved.ProtoReflect.Descriptor instead.
+func (*Saved) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Saved) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Saved) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *Saved) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *Saved) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Saved) GetValueBlob() *Blob {
+	if x != nil {
+		return x.ValueBlob
+	}
+	return nil
+}
+
+func (x *Saved) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *Saved) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
 // Finish records the outcome of an attempt.
 type Finish struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2389,7 +2577,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +2589,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +2602,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2540,7 +2728,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2552,7 +2740,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2565,7 +2753,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -2644,7 +2832,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +2844,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +2857,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Failure) GetType() string {
@@ -2712,7 +2900,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2912,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2925,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -2773,7 +2961,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2973,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2986,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Cancel) GetId() string {
@@ -2826,7 +3014,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +3026,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +3039,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -2871,7 +3059,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +3071,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +3084,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -2932,7 +3120,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3132,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3145,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -3050,13 +3238,14 @@ type NodeUp struct {
 	Labels        []*Label               `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty"`   // sorted by key; labels set by NodeLabel override them
 	Isolation     *Isolation             `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	Resources     *Resources             `protobuf:"bytes,10,opt,name=resources,proto3" json:"resources,omitempty"`
+	Temporary     bool                   `protobuf:"varint,11,opt,name=temporary,proto3" json:"temporary,omitempty"` // the cluster forgets the node as soon as it is down
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3068,7 +3257,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3081,7 +3270,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeUp) GetId() string {
@@ -3154,6 +3343,13 @@ func (x *NodeUp) GetResources() *Resources {
 	return nil
 }
 
+func (x *NodeUp) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
 // Isolation describes the sandbox in which a node runs the code of tasks.
 type Isolation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3165,7 +3361,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3373,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3386,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -3219,7 +3415,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3231,7 +3427,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3244,7 +3440,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Label) GetKey() string {
@@ -3280,7 +3476,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3488,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3501,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -3344,7 +3540,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3356,7 +3552,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3369,7 +3565,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -3420,7 +3616,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3432,7 +3628,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3445,7 +3641,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -3488,7 +3684,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3696,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3709,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PackPut) GetName() string {
@@ -3592,7 +3788,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3800,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3813,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PackUse) GetName() string {
@@ -3650,7 +3846,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3662,7 +3858,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3675,7 +3871,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PackRemove) GetName() string {
@@ -3724,7 +3920,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3932,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3945,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -3783,7 +3979,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3991,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +4004,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UserPut) GetName() string {
@@ -3870,7 +4066,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +4078,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +4091,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UserRemove) GetName() string {
@@ -3916,7 +4112,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4124,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4137,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -3970,7 +4166,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4178,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4191,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -4031,7 +4227,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4239,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4252,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -4096,7 +4292,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4304,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4317,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ApiKey) GetName() string {
@@ -4184,7 +4380,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4392,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4405,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -4237,7 +4433,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4445,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4458,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -4290,7 +4486,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4302,7 +4498,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4315,7 +4511,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -4342,7 +4538,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4354,7 +4550,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4367,7 +4563,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *EnvPut) GetName() string {
@@ -4416,7 +4612,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4624,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4637,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4475,7 +4671,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +4683,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +4696,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4562,7 +4758,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4574,7 +4770,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4587,7 +4783,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -4609,7 +4805,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4621,7 +4817,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4634,7 +4830,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -4679,7 +4875,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4887,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4900,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -4796,7 +4992,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4808,7 +5004,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4821,7 +5017,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -4894,7 +5090,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +5102,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +5115,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -4968,7 +5164,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4980,7 +5176,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4993,7 +5189,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -5075,7 +5271,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5087,7 +5283,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5100,7 +5296,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -5156,7 +5352,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5168,7 +5364,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5181,7 +5377,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -5217,7 +5413,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5229,7 +5425,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5242,7 +5438,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -5325,7 +5521,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5337,7 +5533,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5350,7 +5546,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LimitPut) GetType() string {
@@ -5412,7 +5608,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5620,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5633,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5458,7 +5654,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5666,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5679,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5509,7 +5705,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5521,7 +5717,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5534,7 +5730,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -5590,7 +5786,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5602,7 +5798,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5615,7 +5811,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -5654,7 +5850,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5862,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5875,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -5761,7 +5957,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5773,7 +5969,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5786,7 +5982,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -5850,7 +6046,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5862,7 +6058,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5875,7 +6071,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -5909,7 +6105,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5921,7 +6117,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5934,7 +6130,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -5956,7 +6152,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5968,7 +6164,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5981,7 +6177,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -6020,7 +6216,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6032,7 +6228,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6045,7 +6241,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -6103,7 +6299,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6115,7 +6311,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6128,7 +6324,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -6172,7 +6368,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6184,7 +6380,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6197,7 +6393,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -6259,7 +6455,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6271,7 +6467,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6284,7 +6480,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -6304,7 +6500,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6316,7 +6512,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6329,7 +6525,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -6356,7 +6552,7 @@ type Task struct {
 	Order         uint64                 `protobuf:"varint,12,opt,name=order,proto3" json:"order,omitempty"`                      // position in the queue, among tasks of the same priority
 	Attempt       uint32                 `protobuf:"varint,13,opt,name=attempt,proto3" json:"attempt,omitempty"`                  // number of the current or last attempt; 0 before the first
 	Failures      uint32                 `protobuf:"varint,14,opt,name=failures,proto3" json:"failures,omitempty"`                // attempts that ended with an error
-	Lost          uint32                 `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`                        // attempts whose node was lost
+	Lost          uint32                 `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`                        // attempts whose node was lost since the task last saved something new
 	NodeBoot      *NodeBoot              `protobuf:"bytes,16,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // the boot that runs the current attempt, or ran the last one
 	AssignedMs    int64                  `protobuf:"varint,17,opt,name=assigned_ms,json=assignedMs,proto3" json:"assigned_ms,omitempty"`
 	StartedMs     int64                  `protobuf:"varint,18,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
@@ -6391,18 +6587,20 @@ type Task struct {
 	Latest        bool                   `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
 	After         []string               `protobuf:"bytes,64,rep,name=after,proto3" json:"after,omitempty"`
 	OnAbort       *OnAbort               `protobuf:"bytes,65,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
-	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"` // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
-	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`             // the current attempt waits for its Begin
-	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see Cancel.let_finish
-	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`   // see NewTask
-	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                 // see NewTask
+	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"`          // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
+	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                      // the current attempt waits for its Begin
+	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                          // see Cancel.let_finish
+	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`            // see NewTask
+	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                          // see NewTask
+	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // see NewTask
+	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                   // the newest checkpoint; absent once the task has finished
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6414,7 +6612,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6427,7 +6625,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Task) GetKey() []byte {
@@ -6808,6 +7006,20 @@ func (x *Task) GetProtected() bool {
 	return false
 }
 
+func (x *Task) GetLostAfterMs() int64 {
+	if x != nil {
+		return x.LostAfterMs
+	}
+	return 0
+}
+
+func (x *Task) GetSaved() *Saved {
+	if x != nil {
+		return x.Saved
+	}
+	return nil
+}
+
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6821,7 +7033,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6833,7 +7045,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6846,7 +7058,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -6888,7 +7100,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6900,7 +7112,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6913,7 +7125,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -6949,7 +7161,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6961,7 +7173,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6974,7 +7186,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -7066,7 +7278,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7078,7 +7290,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7091,7 +7303,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Step) GetName() string {
@@ -7163,7 +7375,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7175,7 +7387,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7188,7 +7400,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -7233,7 +7445,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7245,7 +7457,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7258,7 +7470,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -7308,7 +7520,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7320,7 +7532,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7333,7 +7545,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -7369,7 +7581,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7381,7 +7593,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7394,7 +7606,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Explanation) GetReason() string {
@@ -7429,7 +7641,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7441,7 +7653,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7454,7 +7666,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7487,7 +7699,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7499,7 +7711,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7512,7 +7724,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -7585,13 +7797,14 @@ type Node struct {
 	RuntimeLabels []*Label               `protobuf:"bytes,15,rep,name=runtime_labels,json=runtimeLabels,proto3" json:"runtime_labels,omitempty"` // set since then, sorted by key; they override start_labels
 	Isolation     *Isolation             `protobuf:"bytes,16,opt,name=isolation,proto3" json:"isolation,omitempty"`                              // absent if the node registered before the cluster level allowed it
 	Resources     *Resources             `protobuf:"bytes,17,opt,name=resources,proto3" json:"resources,omitempty"`                              // absent in the same case
+	Temporary     bool                   `protobuf:"varint,18,opt,name=temporary,proto3" json:"temporary,omitempty"`                             // see NodeUp
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7816,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7829,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -7738,6 +7951,13 @@ func (x *Node) GetResources() *Resources {
 	return nil
 }
 
+func (x *Node) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
 // Drain describes a node that is drained until it is resumed.
 type Drain struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7749,7 +7969,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7761,7 +7981,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7774,7 +7994,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7807,7 +8027,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7819,7 +8039,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7832,7 +8052,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Pack) GetName() string {
@@ -7888,7 +8108,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7900,7 +8120,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7913,7 +8133,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -7954,7 +8174,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7966,7 +8186,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7979,7 +8199,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -8092,7 +8312,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8104,7 +8324,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8117,7 +8337,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Schedule) GetName() string {
@@ -8205,7 +8425,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8217,7 +8437,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8230,7 +8450,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -8296,7 +8516,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8308,7 +8528,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8321,7 +8541,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *User) GetName() string {
@@ -8405,7 +8625,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8417,7 +8637,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8430,7 +8650,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -8463,7 +8683,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8475,7 +8695,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8488,7 +8708,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SigningKey) GetId() string {
@@ -8555,7 +8775,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8567,7 +8787,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8580,7 +8800,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -8641,7 +8861,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8653,7 +8873,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8666,7 +8886,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -8736,7 +8956,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8748,7 +8968,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8761,7 +8981,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Webhook) GetName() string {
@@ -8842,7 +9062,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8854,7 +9074,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8867,7 +9087,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -8923,7 +9143,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8935,7 +9155,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8948,7 +9168,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -8982,7 +9202,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8994,7 +9214,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9007,7 +9227,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Audit) GetUser() string {
@@ -9078,7 +9298,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9090,7 +9310,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9103,7 +9323,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -9140,7 +9360,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9152,7 +9372,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9165,7 +9385,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -9204,13 +9424,15 @@ type Heartbeat struct {
 	// Groups that hold several reservations on the node. Calls do not move between reservations, so these can be
 	// more than their number needs.
 	Groups        []*HeldGroup `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`
+	Load          *uint32      `protobuf:"varint,11,opt,name=load,proto3,oneof" json:"load,omitempty"`                           // how busy the node is, from 0 to 255
+	TimeLeftMs    int64        `protobuf:"varint,12,opt,name=time_left_ms,json=timeLeftMs,proto3" json:"time_left_ms,omitempty"` // until the node's time limit stops its tasks; 0 means no limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9222,7 +9444,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9235,7 +9457,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -9308,6 +9530,20 @@ func (x *Heartbeat) GetGroups() []*HeldGroup {
 	return nil
 }
 
+func (x *Heartbeat) GetLoad() uint32 {
+	if x != nil && x.Load != nil {
+		return *x.Load
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetTimeLeftMs() int64 {
+	if x != nil {
+		return x.TimeLeftMs
+	}
+	return 0
+}
+
 // HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
 type HeldGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9320,7 +9556,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9332,7 +9568,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9345,7 +9581,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -9382,7 +9618,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9394,7 +9630,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9407,7 +9643,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -9465,7 +9701,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xd6\x13\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\x91\x14\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -9521,7 +9757,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vapi_key_add\x18( \x01(\v2\x16.pytasks.fsm.ApiKeyAddH\x00R\tapiKeyAdd\x12A\n" +
 	"\x0eapi_key_revoke\x18) \x01(\v2\x19.pytasks.fsm.ApiKeyRevokeH\x00R\fapiKeyRevoke\x128\n" +
 	"\vapi_key_use\x18* \x01(\v2\x16.pytasks.fsm.ApiKeyUseH\x00R\tapiKeyUse\x12*\n" +
-	"\x05begin\x18+ \x01(\v2\x12.pytasks.fsm.BeginH\x00R\x05begin\x12(\n" +
+	"\x05begin\x18+ \x01(\v2\x12.pytasks.fsm.BeginH\x00R\x05begin\x129\n" +
+	"\n" +
+	"checkpoint\x18, \x01(\v2\x17.pytasks.fsm.CheckpointH\x00R\n" +
+	"checkpoint\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"/\n" +
 	"\x05Actor\x12\x12\n" +
@@ -9531,7 +9770,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xa2\b\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xcc\b\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -9563,13 +9802,14 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bon_abort\x18# \x01(\v2\x14.pytasks.fsm.OnAbortB\x04\xc0\x8b$\x03R\aonAbort\x12&\n" +
 	"\vunconfirmed\x18$ \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\x12!\n" +
 	"\truns_code\x18% \x01(\bB\x04\xc0\x8b$\x03R\brunsCode\x12\"\n" +
-	"\tprotected\x18& \x01(\bB\x04\xc0\x8b$\x03R\tprotected\"u\n" +
+	"\tprotected\x18& \x01(\bB\x04\xc0\x8b$\x03R\tprotected\x12(\n" +
+	"\rlost_after_ms\x18' \x01(\x03B\x04\xc0\x8b$\x03R\vlostAfterMs\"u\n" +
 	"\x05Trace\x12&\n" +
 	"\vtraceparent\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\vtraceparent\x12$\n" +
 	"\n" +
 	"tracestate\x18\x02 \x01(\tB\x04\xc0\x8b$\x03R\n" +
 	"tracestate\x12\x1e\n" +
-	"\abaggage\x18\x03 \x01(\tB\x04\xc0\x8b$\x03R\abaggage\"\x97\x02\n" +
+	"\abaggage\x18\x03 \x01(\tB\x04\xc0\x8b$\x03R\abaggage\"\xc1\x02\n" +
 	"\aOnAbort\x12\x18\n" +
 	"\x04type\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\x04type\x12#\n" +
 	"\n" +
@@ -9578,7 +9818,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05where\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x05where\x12:\n" +
 	"\tresources\x18\x05 \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x03R\tresources\x12!\n" +
 	"\truns_code\x18\x06 \x01(\bB\x04\xc0\x8b$\x03R\brunsCode\x12\"\n" +
-	"\tprotected\x18\a \x01(\bB\x04\xc0\x8b$\x03R\tprotected\"\x88\x01\n" +
+	"\tprotected\x18\a \x01(\bB\x04\xc0\x8b$\x03R\tprotected\x12(\n" +
+	"\rlost_after_ms\x18\b \x01(\x03B\x04\xc0\x8b$\x03R\vlostAfterMs\"\x88\x01\n" +
 	"\x05Cache\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x02R\x03key\x12\"\n" +
 	"\n" +
@@ -9634,7 +9875,21 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vunconfirmed\x18\x05 \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"3\n" +
 	"\x05Begin\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
-	"\aattempt\x18\x02 \x01(\rR\aattempt\"\xfd\x03\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\"b\n" +
+	"\n" +
+	"Checkpoint\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12(\n" +
+	"\x05saved\x18\x03 \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\"\xdd\x01\n" +
+	"\x05Saved\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x17\n" +
+	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\x120\n" +
+	"\n" +
+	"value_blob\x18\x05 \x01(\v2\x11.pytasks.fsm.BlobR\tvalueBlob\x12'\n" +
+	"\x05files\x18\x06 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x18\n" +
+	"\arelease\x18\a \x01(\tR\arelease\"\xfd\x03\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -9695,7 +9950,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0emax_file_bytes\x18\t \x01(\x04B\x04\xc0\x8b$\x02R\fmaxFileBytes\x12,\n" +
 	"\x0fmax_event_bytes\x18\n" +
 	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
-	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\"\xbe\x02\n" +
+	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\"\xe2\x02\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -9707,7 +9962,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06labels\x18\b \x03(\v2\x12.pytasks.fsm.LabelR\x06labels\x12:\n" +
 	"\tisolation\x18\t \x01(\v2\x16.pytasks.fsm.IsolationB\x04\xc0\x8b$\x02R\tisolation\x12:\n" +
 	"\tresources\x18\n" +
-	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\"C\n" +
+	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\x12\"\n" +
+	"\ttemporary\x18\v \x01(\bB\x04\xc0\x8b$\x03R\ttemporary\"C\n" +
 	"\tIsolation\x12\x1c\n" +
 	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
 	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\"I\n" +
@@ -9953,7 +10209,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xec\x0e\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xba\x0f\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -10017,7 +10273,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
 	"\tcancelled\x18D \x01(\bR\tcancelled\x12\x1b\n" +
 	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
-	"\tprotected\x18F \x01(\bR\tprotected\"\x8c\x01\n" +
+	"\tprotected\x18F \x01(\bR\tprotected\x12\"\n" +
+	"\rlost_after_ms\x18G \x01(\x03R\vlostAfterMs\x12(\n" +
+	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -10080,7 +10338,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06end_ms\x18\x04 \x01(\x03R\x05endMs\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x10\n" +
-	"\x03log\x18\a \x01(\fR\x03log\"\x91\x04\n" +
+	"\x03log\x18\a \x01(\fR\x03log\"\xaf\x04\n" +
 	"\x04Node\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -10099,7 +10357,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fstart_labels\x18\x0e \x03(\v2\x12.pytasks.fsm.LabelR\vstartLabels\x129\n" +
 	"\x0eruntime_labels\x18\x0f \x03(\v2\x12.pytasks.fsm.LabelR\rruntimeLabels\x124\n" +
 	"\tisolation\x18\x10 \x01(\v2\x16.pytasks.fsm.IsolationR\tisolation\x124\n" +
-	"\tresources\x18\x11 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\"A\n" +
+	"\tresources\x18\x11 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\x1c\n" +
+	"\ttemporary\x18\x12 \x01(\bR\ttemporary\"A\n" +
 	"\x05Drain\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1d\n" +
 	"\n" +
@@ -10239,7 +10498,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xf8\x02\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xbc\x03\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -10251,7 +10510,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\alending\x18\b \x01(\v2\x16.pytasks.fsm.ResourcesR\alending\x12#\n" +
 	"\rlending_types\x18\t \x03(\tR\flendingTypes\x12.\n" +
 	"\x06groups\x18\n" +
-	" \x03(\v2\x16.pytasks.fsm.HeldGroupR\x06groups\"y\n" +
+	" \x03(\v2\x16.pytasks.fsm.HeldGroupR\x06groups\x12\x17\n" +
+	"\x04load\x18\v \x01(\rH\x00R\x04load\x88\x01\x01\x12 \n" +
+	"\ftime_left_ms\x18\f \x01(\x03R\n" +
+	"timeLeftMsB\a\n" +
+	"\x05_load\"y\n" +
 	"\tHeldGroup\x12\x12\n" +
 	"\x04pack\x18\x01 \x01(\tR\x04pack\x124\n" +
 	"\tresources\x18\x02 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\"\n" +
@@ -10310,7 +10573,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 106)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -10334,252 +10597,259 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*NodeBoot)(nil),                  // 19: pytasks.fsm.NodeBoot
 	(*Assign)(nil),                    // 20: pytasks.fsm.Assign
 	(*Begin)(nil),                     // 21: pytasks.fsm.Begin
-	(*Finish)(nil),                    // 22: pytasks.fsm.Finish
-	(*Again)(nil),                     // 23: pytasks.fsm.Again
-	(*Failure)(nil),                   // 24: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 25: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 26: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 27: pytasks.fsm.TaskDelete
-	(*Tick)(nil),                      // 28: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 29: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 30: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 31: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 32: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 33: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 34: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 35: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 36: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 37: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 38: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 39: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 40: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 41: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 42: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 43: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 44: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 45: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 46: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 47: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 48: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 49: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 50: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 51: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 52: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 53: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 54: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 55: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 56: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 57: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 58: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 59: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 60: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 61: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 62: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 63: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 64: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 65: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 66: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 67: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 68: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 69: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 70: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 71: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 72: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 73: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 74: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 75: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 76: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 77: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 78: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 79: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 80: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 81: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 82: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 83: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 84: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 85: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 86: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 87: pytasks.fsm.Node
-	(*Drain)(nil),                     // 88: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 89: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 90: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 91: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 92: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 93: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 94: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 95: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 96: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 97: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 98: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 99: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 100: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 101: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 102: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 103: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 104: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 105: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 106: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 107: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 108: google.protobuf.FieldOptions
+	(*Checkpoint)(nil),                // 22: pytasks.fsm.Checkpoint
+	(*Saved)(nil),                     // 23: pytasks.fsm.Saved
+	(*Finish)(nil),                    // 24: pytasks.fsm.Finish
+	(*Again)(nil),                     // 25: pytasks.fsm.Again
+	(*Failure)(nil),                   // 26: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 27: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 28: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 29: pytasks.fsm.TaskDelete
+	(*Tick)(nil),                      // 30: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 31: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 32: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 33: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 34: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 35: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 36: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 37: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 38: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 39: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 40: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 41: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 42: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 43: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 44: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 45: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 46: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 47: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 48: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 49: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 50: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 51: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 52: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 53: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 54: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 55: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 56: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 57: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 58: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 59: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 60: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 61: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 62: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 63: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 64: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 65: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 66: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 67: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 68: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 69: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 70: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 71: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 72: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 73: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 74: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 75: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 76: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 77: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 78: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 79: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 80: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 81: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 82: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 83: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 84: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 85: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 86: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 87: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 88: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 89: pytasks.fsm.Node
+	(*Drain)(nil),                     // 90: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 91: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 92: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 93: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 94: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 95: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 96: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 97: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 98: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 99: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 100: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 101: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 102: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 103: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 104: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 105: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 106: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 107: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 108: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 109: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 110: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	5,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
 	20,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	22,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	25,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	26,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	28,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	29,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	30,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	33,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	34,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	36,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	37,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	38,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	39,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	40,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	41,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	46,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	47,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	35,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	63,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	48,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	49,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	50,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	56,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	64,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	66,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	68,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	69,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	70,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	58,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	59,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	60,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	61,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	62,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	27,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	51,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	52,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	53,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	72,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	42,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	43,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	44,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	24,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	27,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	28,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	30,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	31,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	32,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	35,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	36,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	38,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	39,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	40,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	41,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	42,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	43,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	48,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	49,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	37,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	65,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	50,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	51,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	52,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	58,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	66,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	68,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	70,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	71,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	72,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	60,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	61,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	62,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	63,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	64,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	29,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	53,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	54,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	55,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	74,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	44,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	45,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	46,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	21,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
-	4,   // 44: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	6,   // 45: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	17,  // 46: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	19,  // 47: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 48: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	14,  // 49: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	16,  // 50: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	12,  // 51: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	11,  // 52: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	11,  // 53: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	9,   // 54: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	7,   // 55: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	8,   // 56: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	17,  // 57: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	14,  // 58: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	9,   // 59: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	13,  // 60: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	15,  // 61: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	18,  // 62: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	19,  // 63: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 64: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	15,  // 65: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	16,  // 66: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	23,  // 67: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	15,  // 68: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	32,  // 69: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	31,  // 70: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 71: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	19,  // 72: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 73: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 74: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	32,  // 75: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	19,  // 76: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	45,  // 77: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	96,  // 78: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	97,  // 79: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	54,  // 80: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	55,  // 81: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	15,  // 82: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	57,  // 83: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 84: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	64,  // 85: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	13,  // 86: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	65,  // 87: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	80,  // 88: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 89: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	67,  // 90: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	19,  // 91: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	9,   // 92: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	19,  // 93: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 94: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 95: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	9,   // 96: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	24,  // 97: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	71,  // 98: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	10,  // 99: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 100: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 101: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 102: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	73,  // 103: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 104: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	17,  // 105: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	19,  // 106: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 107: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	86,  // 108: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	83,  // 109: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	15,  // 110: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 111: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	14,  // 112: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	16,  // 113: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	16,  // 114: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	12,  // 115: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	11,  // 116: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	11,  // 117: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	77,  // 118: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	84,  // 119: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	78,  // 120: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	81,  // 121: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	82,  // 122: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 123: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	8,   // 124: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	9,   // 125: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	80,  // 126: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 127: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	10,  // 128: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	85,  // 129: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	88,  // 130: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	32,  // 131: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	32,  // 132: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	31,  // 133: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 134: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	91,  // 135: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	90,  // 136: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	57,  // 137: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	93,  // 138: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	45,  // 139: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	96,  // 140: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	54,  // 141: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	13,  // 142: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	102, // 143: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 144: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	76,  // 145: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	19,  // 146: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	107, // 147: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	14,  // 148: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	106, // 149: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	14,  // 150: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	108, // 151: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	152, // [152:152] is the sub-list for method output_type
-	152, // [152:152] is the sub-list for method input_type
-	152, // [152:152] is the sub-list for extension type_name
-	151, // [151:152] is the sub-list for extension extendee
-	0,   // [0:151] is the sub-list for field type_name
+	22,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
+	4,   // 45: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	6,   // 46: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	17,  // 47: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	19,  // 48: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 49: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	14,  // 50: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	16,  // 51: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	12,  // 52: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	11,  // 53: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	11,  // 54: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	9,   // 55: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	7,   // 56: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	8,   // 57: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	17,  // 58: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	14,  // 59: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	9,   // 60: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	13,  // 61: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	15,  // 62: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	18,  // 63: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	19,  // 64: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	23,  // 65: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	15,  // 66: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	16,  // 67: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	26,  // 68: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	15,  // 69: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	16,  // 70: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	25,  // 71: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	15,  // 72: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	34,  // 73: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	33,  // 74: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 75: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	19,  // 76: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 77: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	19,  // 78: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	34,  // 79: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	19,  // 80: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	47,  // 81: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	98,  // 82: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	99,  // 83: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	56,  // 84: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	57,  // 85: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	15,  // 86: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	59,  // 87: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	6,   // 88: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	66,  // 89: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	13,  // 90: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	67,  // 91: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	82,  // 92: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	6,   // 93: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	69,  // 94: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	19,  // 95: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	9,   // 96: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	19,  // 97: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	15,  // 98: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 99: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	9,   // 100: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	26,  // 101: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	73,  // 102: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	10,  // 103: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 104: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 105: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 106: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	75,  // 107: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 108: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	17,  // 109: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	19,  // 110: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	26,  // 111: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	88,  // 112: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	85,  // 113: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	15,  // 114: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 115: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	14,  // 116: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	16,  // 117: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	16,  // 118: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	12,  // 119: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	11,  // 120: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	11,  // 121: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	79,  // 122: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	86,  // 123: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	80,  // 124: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	83,  // 125: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	84,  // 126: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	7,   // 127: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	8,   // 128: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	23,  // 129: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	9,   // 130: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	82,  // 131: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 132: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	10,  // 133: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	87,  // 134: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	90,  // 135: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	34,  // 136: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	34,  // 137: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	33,  // 138: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	14,  // 139: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	93,  // 140: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	92,  // 141: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	59,  // 142: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	95,  // 143: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	47,  // 144: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	98,  // 145: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	56,  // 146: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	13,  // 147: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	104, // 148: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 149: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	78,  // 150: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	19,  // 151: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	109, // 152: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	14,  // 153: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	108, // 154: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	14,  // 155: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	110, // 156: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	157, // [157:157] is the sub-list for method output_type
+	157, // [157:157] is the sub-list for method input_type
+	157, // [157:157] is the sub-list for extension type_name
+	156, // [156:157] is the sub-list for extension extendee
+	0,   // [0:156] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -10631,14 +10901,16 @@ func file_fsm_fsm_proto_init() {
 		(*Command_ApiKeyRevoke)(nil),
 		(*Command_ApiKeyUse)(nil),
 		(*Command_Begin)(nil),
+		(*Command_Checkpoint)(nil),
 	}
+	file_fsm_fsm_proto_msgTypes[105].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   106,
+			NumMessages:   108,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -25,7 +25,7 @@ type unfinishedTask struct {
 	dueMs    int64     // Task.dueAt, or neverDue while it waits for tasks in its After
 	endsMs   int64     // Task.EndsAt
 	nodeBoot *NodeBoot // of the current or last attempt
-	bytes    int       // of args, log, After, trace and error
+	bytes    int       // of args, log, After, trace, error and checkpoint
 	isStep   bool      // it belongs to a step of a workflow, and is not one of its parts
 	latest   bool      // Task.Latest
 	inStore  bool      // the store has a record of it
@@ -174,7 +174,7 @@ func (x *index) set(t *Task) (inStore bool) {
 		}
 	}
 	l.status, l.dueMs, l.attempt, l.latest = t.Status, t.dueAt(), t.Attempt, t.Latest
-	l.bytes = len(t.Args) + len(t.Log) + afterBytes(t.After) + t.Trace.size() + t.Error.SizeVT()
+	l.bytes = len(t.Args) + len(t.Log) + afterBytes(t.After) + t.Trace.size() + t.Error.SizeVT() + t.Saved.SizeVT()
 	l.nodeBoot, l.endsMs, l.isStep = t.NodeBoot, t.EndsAt(), t.Step != nil && t.Step.Part == 0
 	if t.Schedule != nil {
 		x.setRun(t, l)

@@ -13,7 +13,7 @@ func (n *Node) clone() *Node {
 		Number: n.Number, Id: n.Id, Name: n.Name, Boot: n.Boot, Slots: n.Slots, Packs: n.Packs, Http: n.Http,
 		Version: n.Version, Draining: n.Draining, Down: n.Down, Gone: n.Gone, UpMs: n.UpMs,
 		Drain: n.Drain, StartLabels: n.StartLabels, RuntimeLabels: n.RuntimeLabels,
-		Isolation: n.Isolation, Resources: n.Resources,
+		Isolation: n.Isolation, Resources: n.Resources, Temporary: n.Temporary,
 	}
 }
 
@@ -79,7 +79,7 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 		}
 		n.UpMs, n.Draining = a.clock(), false
 	}
-	n.Down = false
+	n.Down, n.Temporary = false, c.Temporary
 	n.Name, n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Name, c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, c.Isolation.clone(), c.Resources.clone()
 	for _, l := range c.Labels {

@@ -298,6 +298,13 @@ func (q *Queue) Finish(ctx context.Context, f *Finish) error {
 // Begin confirms an attempt of a task with Unconfirmed. Run its code only if Begin returns nil.
 func (q *Queue) Begin(ctx context.Context, b *Begin) error { return q.run(ctx, &Command_Begin{b}) }
 
+// Checkpoint stores the state of a running attempt on a majority of the nodes. It returns ErrStale like Finish,
+// and ErrUpgradeNeeded below Level3. A call that fails may still take effect, so give the next checkpoint a higher
+// number in any case: a number that was used for another state is refused with ErrConflict.
+func (q *Queue) Checkpoint(ctx context.Context, c *Checkpoint) error {
+	return q.run(ctx, &Command_Checkpoint{c})
+}
+
 // Requeue returns a task to the queue, so that it is assigned again.
 func (q *Queue) Requeue(ctx context.Context, r *Requeue) error {
 	return q.run(ctx, &Command_Requeue{r})

@@ -65,9 +65,19 @@ func (n *NewTask) validInput() bool {
 // validNeeds reports whether the labels, resources and limit of a new task are valid, and what links it to
 // other tasks.
 func (n *NewTask) validNeeds() bool {
-	return validWhere(n.Where) && n.Resources.valid() && n.Limit.valid() &&
+	return validWhere(n.Where) && n.Resources.valid() && n.Limit.valid() && validLostAfter(n.LostAfterMs) &&
 		len(n.Parent) <= maxNameLen && n.Trace.size() <= MaxTrace && n.OnAbort.valid(n.Type) &&
 		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, keyText(n.Key))))
+}
+
+// MinLostAfter and MaxLostAfter are the range of NewTask.LostAfterMs.
+const (
+	MinLostAfter = 10 * time.Second
+	MaxLostAfter = 24 * time.Hour
+)
+
+func validLostAfter(ms int64) bool {
+	return ms == 0 || ms >= MinLostAfter.Milliseconds() && ms <= MaxLostAfter.Milliseconds()
 }
 
 func validWhere(where string) bool {
@@ -99,7 +109,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
 		Parent: strings.Clone(n.Parent), Trace: n.Trace.clone(), Latest: n.Latest, After: cloneStrings(n.After),
 		OnAbort: n.OnAbort.clone(), Tags: cloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
-		RunsCode: n.RunsCode, Protected: n.Protected,
+		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users[owner].GetEpoch()
@@ -149,6 +159,7 @@ func (t *Task) clone() *Task {
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
 		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled, RunsCode: t.RunsCode, Protected: t.Protected,
+		LostAfterMs: t.LostAfterMs, Saved: t.Saved,
 	}
 }
 
