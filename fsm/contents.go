@@ -19,7 +19,8 @@ type contents struct {
 	mem *memtable
 
 	index         *index
-	nodes         map[uint32]*Node
+	nodes         map[uint32]*Node // by number, also removed ones
+	nodeIndex     nodeIndex
 	packs         map[string]*Pack           // by name
 	users         map[string]*User           // by name
 	schedules     map[string]*Schedule       // by name
@@ -132,7 +133,11 @@ func (c *contents) loadRecords(tx store.Tx) error {
 	c.users, errs[2] = c.mem.users.load(tx, nameOf)
 	c.schedules, errs[3] = c.mem.schedules.load(tx, nameOf)
 	c.scheduleList = sortedByName(c.schedules)
-	return errors.Join(errs[:]...)
+	if err := errors.Join(errs[:]...); err != nil {
+		return err
+	}
+	c.nodeIndex = newNodeIndex(c.nodes)
+	return nil
 }
 
 func sortedByName[R interface{ GetName() string }](records map[string]R) []R {

@@ -34,7 +34,7 @@ type Filter struct {
 	// Preview is how many bytes of the arguments to return if Bytes is 0, from their beginning.
 	Preview int
 
-	nodes    []uint32   // numbers of all nodes that have or had the name Node
+	nodes    []uint32   // numbers of all nodes that have or had the name Node, ascending
 	ranges   []keyRange // keys of the tasks of Workflow
 	parentMs int64      // when Parent was created, 0 if that is not known; its children are not older
 }
@@ -44,11 +44,7 @@ func (s *State) prepare(f *Filter) (err error) {
 	f.Error = strings.ToLower(f.Error)
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for number, n := range s.nodes {
-		if n.Name == f.Node {
-			f.nodes = append(f.nodes, number)
-		}
-	}
+	f.nodes = slices.Clone(s.nodeIndex.byName[f.Node])
 	if f.Parent != "" {
 		parent, err := s.taskByID(f.Parent)
 		if err != nil {
@@ -72,11 +68,16 @@ func (f *Filter) matches(t *Task) bool {
 		(f.UntilMs == 0 || t.CreatedMs < f.UntilMs) &&
 		(f.Type == "" || MatchesType(t.Type, f.Type)) &&
 		(f.Tag == "" || slices.Contains(t.Tags, f.Tag)) &&
-		(f.Node == "" || t.Attempt > 0 && slices.Contains(f.nodes, t.NodeBoot.GetNode())) &&
+		(f.Node == "" || t.Attempt > 0 && f.hasNode(t.NodeBoot.GetNode())) &&
 		(f.Prefix == "" || strings.HasPrefix(t.ID(), f.Prefix)) &&
 		(f.Parent == "" || t.Parent == f.Parent) &&
 		(f.Cause == "" || t.hasCause(f.Cause)) &&
 		(f.Error == "" || t.Error != nil && t.Error.contains(f.Error))
+}
+
+func (f *Filter) hasNode(number uint32) bool {
+	_, found := slices.BinarySearch(f.nodes, number)
+	return found
 }
 
 // contains reports whether the text of an error contains a part, which must be in lower case.

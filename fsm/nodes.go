@@ -2,8 +2,6 @@ package fsm
 
 import (
 	"bytes"
-	"cmp"
-	"slices"
 	"strings"
 )
 
@@ -52,7 +50,20 @@ func (b *NodeBoot) Is(other *NodeBoot) bool {
 // drained.
 func (n *Node) AcceptsTasks() bool { return !n.Down && !n.Gone && !n.Draining && n.Drain == nil }
 
+// forgotten returns the record of a temporary node that is gone. Old tasks need its name. If the node was only
+// cut off and registers again, it gets its number back, and what operators have set.
+func (n *Node) forgotten() *Node {
+	return &Node{
+		Number: n.Number, Id: n.Id, Name: n.Name, Boot: n.Boot, UpMs: n.UpMs, Temporary: true, Down: true, Gone: true,
+		Draining: n.Draining, Drain: n.Drain, RuntimeLabels: n.RuntimeLabels,
+	}
+}
+
 func (a *applier) putNode(n *Node) {
+	if n.Temporary && n.Down {
+		n = n.forgotten()
+	}
+	a.nodeIndex.set(a.nodes[n.Number], n)
 	a.nodes[n.Number] = n
 	a.mem.nodes.put(n.Number, n)
 	a.changes.Nodes = true
@@ -61,14 +72,19 @@ func (a *applier) putNode(n *Node) {
 // nodeUp registers a boot of a node. If another node has the same name, nodeUp refuses the command
 // while that node is up, and removes that node if it is down.
 func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
-	n := &Node{Number: uint32(len(a.nodes)) + 1, Id: c.Id}
-	for _, other := range a.nodes {
-		switch {
-		case other.Id == c.Id:
-			n = other.clone()
-		case other.Name == c.Name && !other.Down && !other.Gone:
+	n := &Node{Number: uint32(len(a.nodes)) + 1, Id: strings.Clone(c.Id)} // see newTask
+	if known := a.nodes[a.nodeIndex.byID[c.Id]]; known != nil {
+		n = known.clone()
+	}
+	var namesakes []*Node
+	for _, other := range a.nodeIndex.present {
+		if other.Name != c.Name || other.Id == c.Id {
+			continue
+		}
+		if !other.Down {
 			return &Outcome{Code: Code_NAME_TAKEN}, nil
 		}
+		namesakes = append(namesakes, other)
 	}
 	if c.Boot < n.Boot {
 		return &Outcome{Code: Code_INVALID}, nil
@@ -79,23 +95,22 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 		}
 		n.UpMs, n.Draining = a.clock(), false
 	}
-	n.Down, n.Temporary = false, c.Temporary
-	n.Name, n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Name, c.Boot, c.Slots, c.Packs, c.Http, c.Version
+	n.Name, n.Down, n.Temporary = strings.Clone(c.Name), false, c.Temporary
+	n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, c.Isolation.clone(), c.Resources.clone()
 	for _, l := range c.Labels {
 		n.StartLabels = append(n.StartLabels, l.clone())
 	}
-	for _, other := range a.nodes {
-		if other.Name == c.Name && other.Id != c.Id && !other.Gone {
-			old := other.clone()
-			old.Gone = true
-			a.putNode(old)
-		}
+	for _, other := range namesakes {
+		old := other.clone()
+		old.Gone = true
+		a.putNode(old)
 	}
 	a.putNode(n)
 	return &Outcome{Node: n.Number}, nil
 }
 
+// nodeDown requeues the tasks of a boot. putNode forgets the node if it is temporary.
 func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 	n, out := a.nodeOfBoot(c.NodeBoot)
 	if n == nil {
@@ -165,7 +180,7 @@ func (a *applier) drainUntilResumed(c *NodeDrain) *Outcome {
 
 // otherNodeAccepts reports whether any node but this one takes tasks.
 func (a *applier) otherNodeAccepts(number uint32) bool {
-	for _, n := range a.nodes {
+	for _, n := range a.nodeIndex.present {
 		if n.Number != number && n.AcceptsTasks() {
 			return true
 		}
@@ -201,14 +216,7 @@ func (a *applier) nodeOfBoot(b *NodeBoot) (*Node, *Outcome) {
 func (s *State) Nodes() []*Node {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	out := make([]*Node, 0, len(s.nodes))
-	for _, n := range s.nodes {
-		if !n.Gone {
-			out = append(out, n)
-		}
-	}
-	slices.SortFunc(out, func(a, b *Node) int { return cmp.Compare(a.Number, b.Number) })
-	return out
+	return append([]*Node{}, s.nodeIndex.present...)
 }
 
 // Node returns the record of a node, nil if the number is unknown.
@@ -218,17 +226,13 @@ func (s *State) Node(number uint32) *Node {
 	return s.nodes[number]
 }
 
-// NodeRemoved reports whether a node was removed for good and has not registered again since. boot
-// is the latest boot of the node that the caller knows.
+// NodeRemoved reports whether a node was removed or forgotten, and has not registered again since.
+// boot is the latest boot of the node that the caller knows.
 func (s *State) NodeRemoved(id string, boot uint64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, n := range s.nodes {
-		if n.Id == id {
-			return n.Gone && boot <= n.Boot
-		}
-	}
-	return false
+	n := s.nodes[s.nodeIndex.byID[id]]
+	return n.GetGone() && boot <= n.Boot
 }
 
 // Running returns how many unfinished tasks are assigned to a node.
