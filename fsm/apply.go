@@ -152,7 +152,9 @@ func (a *applier) keepError(err error) { a.err = cmp.Or(a.err, err) }
 // putTask replaces the record of a task. old is nil for a new task.
 func (a *applier) putTask(old, t *Task) {
 	a.follow(t)
-	t.Unconfirmed = t.Unconfirmed && t.Status == Status_STARTED
+	if t.Status != Status_STARTED {
+		t.Unconfirmed, t.LeaseMs = false, 0
+	}
 	if t.Status.Final() {
 		t.Saved = nil
 	}

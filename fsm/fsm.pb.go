@@ -2351,6 +2351,7 @@ type Begin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	LeaseMs       int64                  `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"` // extends the lease of the running attempt; see lease.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2395,6 +2396,13 @@ func (x *Begin) GetKey() []byte {
 func (x *Begin) GetAttempt() uint32 {
 	if x != nil {
 		return x.Attempt
+	}
+	return 0
+}
+
+func (x *Begin) GetLeaseMs() int64 {
+	if x != nil {
+		return x.LeaseMs
 	}
 	return 0
 }
@@ -6594,6 +6602,7 @@ type Task struct {
 	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                          // see NewTask
 	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // see NewTask
 	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                   // the newest checkpoint; absent once the task has finished
+	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`               // lease of the current attempt, if its node has extended it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7018,6 +7027,13 @@ func (x *Task) GetSaved() *Saved {
 		return x.Saved
 	}
 	return nil
+}
+
+func (x *Task) GetLeaseMs() int64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
 }
 
 // TaskCache says which result of an equal task a task may use, and which one it has used.
@@ -9872,10 +9888,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x122\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x18\n" +
 	"\x04pack\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\x04pack\x12&\n" +
-	"\vunconfirmed\x18\x05 \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"3\n" +
+	"\vunconfirmed\x18\x05 \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\"N\n" +
 	"\x05Begin\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
-	"\aattempt\x18\x02 \x01(\rR\aattempt\"b\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x19\n" +
+	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\"b\n" +
 	"\n" +
 	"Checkpoint\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
@@ -10209,7 +10226,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xba\x0f\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xd5\x0f\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -10275,7 +10292,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
 	"\tprotected\x18F \x01(\bR\tprotected\x12\"\n" +
 	"\rlost_after_ms\x18G \x01(\x03R\vlostAfterMs\x12(\n" +
-	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\"\x8c\x01\n" +
+	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\x12\x19\n" +
+	"\blease_ms\x18I \x01(\x03R\aleaseMs\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +

@@ -10,9 +10,9 @@ func (a *applier) begin(c *Begin) (*Outcome, error) {
 	if old == nil {
 		return out, err
 	}
-	if old.Unconfirmed {
+	if old.Unconfirmed || c.LeaseMs > old.LeaseMs {
 		t := old.clone()
-		t.Unconfirmed = false
+		t.Unconfirmed, t.LeaseMs = false, max(old.LeaseMs, c.LeaseMs)
 		a.putTask(old, t)
 	}
 	return &Outcome{Status: old.Status}, nil

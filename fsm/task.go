@@ -72,7 +72,7 @@ func (n *NewTask) validNeeds() bool {
 
 // MinLostAfter and MaxLostAfter are the range of NewTask.LostAfterMs.
 const (
-	MinLostAfter = 10 * time.Second
+	MinLostAfter = 15 * time.Second
 	MaxLostAfter = 24 * time.Hour
 )
 
@@ -159,7 +159,7 @@ func (t *Task) clone() *Task {
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
 		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled, RunsCode: t.RunsCode, Protected: t.Protected,
-		LostAfterMs: t.LostAfterMs, Saved: t.Saved,
+		LostAfterMs: t.LostAfterMs, Saved: t.Saved, LeaseMs: t.LeaseMs,
 	}
 }
 
