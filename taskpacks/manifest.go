@@ -280,7 +280,7 @@ func (t *TaskManifest) spec(name string) (Spec, error) {
 			return spec, fmt.Errorf("retry_on %q: use any of %s", reason, strings.Join(RetryReasons(), ", "))
 		}
 	}
-	if err := cmp.Or(t.Resources.Validate(), t.setOptions(&spec)); err != nil {
+	if err := cmp.Or(t.Resources.Validate(), t.setOptions(&spec), spec.validateService()); err != nil {
 		return spec, err
 	}
 	returns := t.Returns

@@ -62,7 +62,7 @@ func CheckTypeName(name string) error {
 // hasServiceOptions reports whether the spec sets any of the fields that validateService checks.
 func (s *Spec) hasServiceOptions() bool {
 	return s.Concurrency > 1 || s.Release != "" || s.OnAbort != "" || s.Limit != nil || s.Priority != nil ||
-		len(s.Schedules) > 0 || len(s.Meta) > 0
+		len(s.Schedules) > 0 || len(s.Meta) > 0 || s.LostAfter != 0
 }
 
 // validateService describes the first invalid field among those that applications use.
@@ -80,6 +80,8 @@ func (s *Spec) validateService() error {
 		return fmt.Errorf("priority %d: use a number from 0 to %d", *s.Priority, maxPriority)
 	case s.Limit != nil && (s.Limit.Key == "" || s.Limit.Running < 0):
 		return errors.New(`limit: use a key with a count or a rate, such as {"key": "mail", "rate": "10/m"}`)
+	case s.LostAfter != 0 && (s.LostAfter < MinLostAfter || s.LostAfter > MaxLostAfter):
+		return fmt.Errorf("lost_after %v: use a time from %v to %.0fh", s.LostAfter, MinLostAfter, MaxLostAfter.Hours())
 	case len(s.Meta) > MaxMeta:
 		return fmt.Errorf("meta has %d bytes, but the limit is %d", len(s.Meta), MaxMeta)
 	case len(s.Meta) > 0 && !json.Valid(s.Meta):

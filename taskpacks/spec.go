@@ -73,6 +73,9 @@ type Spec struct {
 	Limit    *Limit `json:"limit,omitempty"`    // nil means none
 	Priority *int   `json:"priority,omitempty"` // 0 to 9; nil means the default
 
+	// LostAfter is how long an attempt may run while its node has no contact with the cluster. 0 means the default.
+	LostAfter time.Duration `json:"lost_after,omitempty"`
+
 	// Meta is any JSON of at most MaxMeta bytes. The cluster only passes it on to the callers of the type.
 	Meta json.RawMessage `json:"meta,omitempty"`
 

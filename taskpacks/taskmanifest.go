@@ -46,6 +46,10 @@ type TaskManifest struct {
 	// timeout, memory, crash and worker_lost. If the list has only exceptions, the task is also
 	// retried after its process or its node has died. With an empty list, it never runs twice.
 	RetryOn []string `json:"retry_on,omitzero"`
+	// LostAfter is the option lost_after, such as "5m". How long an attempt runs on while its node has
+	// no contact with the cluster, from 15 seconds to 24 hours. Then it is stopped, and given to
+	// another node. If a machine loses power, its tasks wait that long.
+	LostAfter string `json:"lost_after,omitempty"`
 	// Protected is the option protected, such as true. Callers need a token that allows this task.
 	Protected bool `json:"protected,omitempty"`
 	// Secrets is the option secrets, such as ["API_KEY"]. The environment variables that the task
@@ -72,6 +76,7 @@ var optionKinds = map[string]string{
 	"cpu":          "cpu",
 	"memory":       "size",
 	"gpu":          "int",
+	"lost_after":   "duration",
 	"protected":    "bool",
 	"secrets":      "list",
 	"schedule":     "schedule",
@@ -90,5 +95,6 @@ func (t *TaskManifest) setOptions(spec *Spec) error {
 		setDuration(&spec.Expires, "expires", t.Expires),
 		setDuration(&spec.Deadline, "deadline", t.Deadline),
 		setAge(&spec.Cache, "cache", t.Cache),
+		setDuration(&spec.LostAfter, "lost_after", t.LostAfter),
 	)
 }

@@ -53,6 +53,7 @@ const (
 	OptionAfter
 	OptionOnAbort
 	OptionTraceparent
+	OptionLostAfter
 	OptionProtected
 	OptionName
 	OptionSecrets
@@ -230,6 +231,14 @@ var TaskOptions = [...]Option{
 		Without: "the header `traceparent`, or else the trace of the task that submits it",
 		Usage:   "the W3C trace context of the task",
 	},
+	OptionLostAfter: {
+		Name: "lost_after", Kind: KindDuration, In: anyCall | anyPlan | InRetry | anyType, Example: `"5m"`,
+		Doc: "How long an attempt runs on while its node has no contact with the cluster, from 15 seconds to 24 hours. " +
+			"Then it is stopped, and given to another node. If a machine loses power, its tasks wait that long.",
+		Without: "15 s, growing with the time that the attempt has run, up to 10 min",
+		Usage:   "how long an attempt runs on without contact with the cluster before it moves: 15s to 24h",
+		Label:   "Run on without contact for", Hint: "15s to 24h; then it moves to another node",
+	},
 
 	// Only the author of a task can set the others.
 	OptionProtected: {
@@ -318,6 +327,7 @@ type Submission struct {
 	After       []string `json:"after,omitempty"`    // ids of tasks
 	OnAbort     string   `json:"on_abort,omitempty"` // a task type, or NoOnAbort
 	Traceparent string   `json:"traceparent,omitempty"`
+	LostAfter   string   `json:"lost_after,omitempty"` // such as 5m
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

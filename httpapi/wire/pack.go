@@ -46,6 +46,8 @@ type PackTask struct {
 	Concurrency int    `json:"concurrency,omitempty" doc:"How many calls share one process."`
 	Release     string `json:"release,omitempty" doc:"latest, if that is the default of the option release."`
 	OnAbort     string `json:"on_abort,omitempty" doc:"The default of the option on_abort."`
+
+	LostAfter float64 `json:"lost_after,omitempty" doc:"The default of the option lost_after, in seconds."`
 }
 
 // PackNode is the state of a release on one node.

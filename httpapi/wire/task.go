@@ -68,7 +68,7 @@ type Task struct {
 	Retry      *TaskRetry        `json:"retry,omitempty"`
 	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
 	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
-	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet, or which tasks of after it waits for."`
+	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet, or which tasks of after it waits for. For a STARTED task, that its node does not answer."`
 	Progress   *Progress         `json:"progress" optional:"true" doc:"What a running task has reported."`
 	Error      *TaskError        `json:"error" optional:"true"`
 	Attempts   []PastAttempt     `json:"attempts" optional:"true" doc:"The attempts before the last one."`
@@ -84,6 +84,19 @@ type Task struct {
 	Traceparent string   `json:"traceparent,omitempty" doc:"The W3C trace context of the submission."`
 	Tracestate  string   `json:"tracestate,omitempty" doc:"The header that came with traceparent. Not in lists."`
 	Baggage     string   `json:"baggage,omitempty" doc:"The header that came with traceparent. Not in lists."`
+
+	LostAfter  float64     `json:"lost_after,omitempty" doc:"The option lost_after in seconds."`
+	Checkpoint *Checkpoint `json:"checkpoint,omitempty" doc:"The state that the task has saved last. Only until the task ends, and not in lists."`
+}
+
+// Checkpoint describes the state that a task has saved. Only the task can read its content.
+type Checkpoint struct {
+	Number  uint64 `json:"number" doc:"Rises with each save, over all attempts."`
+	Attempt int    `json:"attempt" doc:"The attempt that saved it."`
+	SavedAt string `json:"saved_at" jsonschema:"format=date-time"`
+	Size    int64  `json:"size" doc:"Of the value and its files, in bytes."`
+	Files   int    `json:"files,omitempty" doc:"How many files it has."`
+	Release string `json:"release,omitempty" doc:"The release that saved it, if the task has moved to another one since."`
 }
 
 // Finished reports whether the task has ended.

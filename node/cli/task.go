@@ -160,6 +160,8 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"workflow", t.Workflow},
 		{"step", t.Step},
 		{"attempt", countOrEmpty(t.Attempt) + node},
+		{"lost after", lostAfterOf(t)},
+		{"checkpoint", checkpointOf(t)},
 		{"progress", progress},
 		{"progress data", data},
 		{"assigned", localTime(t.AssignedAt)},
@@ -186,6 +188,26 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		fmt.Fprintln(c.out, term.PrintableLines(strings.TrimRight(t.Error.Traceback, "\n")))
 	}
 	return nil
+}
+
+func lostAfterOf(t *client.Task) string {
+	if t.LostAfter == 0 {
+		return ""
+	}
+	return config.ShortDuration(time.Duration(t.LostAfter*float64(time.Second))) + " without contact"
+}
+
+func checkpointOf(t *client.Task) string {
+	c := t.Checkpoint
+	if c == nil {
+		return ""
+	}
+	size := config.RoundSize(c.Size)
+	text := fmt.Sprintf("number %d, %s, saved %s by attempt %d", c.Number, size, localTime(c.SavedAt), c.Attempt)
+	if c.Release != "" {
+		text += " of release " + c.Release
+	}
+	return text
 }
 
 // taskPrinter returns a function that prints a list of tasks page by page.

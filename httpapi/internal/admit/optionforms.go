@@ -44,6 +44,17 @@ func (p *optionParser) duration(option string, value []byte, least time.Duration
 	return d.Round(time.Millisecond).Milliseconds()
 }
 
+// lostAfter reads the option lost_after, and returns milliseconds.
+func (p *optionParser) lostAfter(value []byte) int64 {
+	d, err := forms.Duration(valueText(value))
+	if err != nil || d < fsm.MinLostAfter || d > fsm.MaxLostAfter {
+		p.refuseForm("lost_after", value, fmt.Sprintf(
+			`a time from %v to %dh, in seconds (300) or with a unit ("5m")`, fsm.MinLostAfter, fsm.MaxLostAfter/time.Hour), err)
+		return 0
+	}
+	return d.Milliseconds()
+}
+
 // time reads a time or seconds since 1970, and returns milliseconds since 1970.
 func (p *optionParser) time(option string, value []byte) int64 {
 	const lastMs = 253_402_300_799_000 // the end of the year 9999

@@ -102,6 +102,10 @@ func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.
 	if v := r.Options[wire.OptionTraceparent]; jsonbuf.IsSet(v) {
 		n.Trace = p.traceparent(v)
 	}
+	n.LostAfterMs = spec.LostAfter.Milliseconds()
+	if v := r.Options[wire.OptionLostAfter]; jsonbuf.IsSet(v) {
+		n.LostAfterMs = p.lostAfter(v)
+	}
 	return p.faults
 }
 
@@ -110,6 +114,7 @@ func (r *Request) readOptions(n *fsm.NewTask, spec *taskpacks.Spec) []taskpacks.
 func KeepOptions(n *fsm.NewTask, old *fsm.Task, nowMs int64) {
 	n.Priority, n.TimeoutMs, n.Retry, n.Tags = old.Priority, old.TimeoutMs, old.Retry, old.Tags
 	n.Where, n.Limit = old.Where, cmp.Or(old.Limit, n.Limit) // a call cannot switch off the limit of its type
+	n.LostAfterMs = cmp.Or(old.LostAfterMs, n.LostAfterMs)
 	// Whether calls may share a process depends on the code that runs now.
 	n.Resources = shared(old.Resources, n.Resources.GetConcurrency(), n.Resources.GetGroup())
 	n.Expires, n.Deadline = old.Expires.Again(nowMs), old.Deadline.Again(nowMs)

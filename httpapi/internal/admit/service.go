@@ -139,6 +139,7 @@ func (s *Submitter) setOnAbort(ctx context.Context, r *Request, n *fsm.NewTask, 
 	n.OnAbort = &fsm.OnAbort{
 		Type: handler.Name, TimeoutMs: defaults.TimeoutMs, Retry: defaults.Retry, Where: defaults.Where,
 		Resources: defaults.Resources, RunsCode: handler.RunsCode, Protected: handler.Protected,
+		LostAfterMs: defaults.LostAfterMs,
 	}
 	return nil
 }
@@ -191,6 +192,8 @@ func (r *Rules) checkLevel(request *Request, n *fsm.NewTask) *problem.Problem {
 		what = "The option after"
 	case n.OnAbort != nil:
 		what = "The option on_abort"
+	case n.LostAfterMs > 0:
+		what = "The option lost_after"
 	case n.Latest:
 		what = `The release "latest"`
 	case n.Resources.GetConcurrency() > 1:

@@ -38,6 +38,11 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		}
 	} else if awaited := e.tasks.explainAfter(e.Call, t); awaited != nil {
 		b = jsonbuf.Text(b, "pending_reason", awaited.Reason)
+	} else if isOnSilentNode(t) {
+		b = jsonbuf.Text(b, "pending_reason", t.Explanation.Reason)
+	}
+	if t.Saved != nil {
+		b = appendCheckpoint(b, t)
 	}
 	if p := t.Progress; p != nil && t.Status == fsm.Status_STARTED {
 		b = append(b, `,"progress":{"fraction":`...)
@@ -66,6 +71,22 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 			b = e.tasks.appendPast(b, p)
 		}
 		b = append(b, ']')
+	}
+	return append(b, '}')
+}
+
+// appendCheckpoint describes the checkpoint of a task, without its content.
+func appendCheckpoint(b []byte, t *fsm.Task) []byte {
+	s := t.Saved
+	b = strconv.AppendUint(append(b, `,"checkpoint":{"number":`...), s.Number, 10)
+	b = jsonbuf.Int(append(b, `,"attempt":`...), int64(s.Attempt))
+	b = jsonbuf.Time(append(b, `,"saved_at":`...), s.TimeMs)
+	b = jsonbuf.Int(append(b, `,"size":`...), s.Size())
+	if len(s.Files) > 0 {
+		b = jsonbuf.Int(append(b, `,"files":`...), int64(len(s.Files)))
+	}
+	if s.Release != "" && s.Release != t.Release {
+		b = jsonbuf.Text(b, "release", s.Release)
 	}
 	return append(b, '}')
 }
@@ -201,6 +222,9 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	if t.TimeoutMs > 0 {
 		b = append(b, `,"timeout":`...)
 		b = jsonbuf.Seconds(b, t.TimeoutMs)
+	}
+	if t.LostAfterMs > 0 {
+		b = jsonbuf.Seconds(append(b, `,"lost_after":`...), t.LostAfterMs)
 	}
 	if t.Retry != nil {
 		b = append(b, `,"retry":`...)

@@ -46,6 +46,7 @@ def cases(t):
     for options in [
         {"priority": 10}, {"id": "a b"}, {"tags": [""]}, {"where": {"a": 1}}, {"max_attempts": 0}, {"gpu": -1},
         {"retry": {"facter": 2}}, {"retry": {"factor": 0}}, {"limit": {"running": 1}}, {"delay": 9, "expires": 1},
+        {"lost_after": 14}, {"lost_after": "25h"},
         {"limit": {"key": "k", "rate": "fast"}}, {"timeout": 0}, {"traceparent": "00-1"}, {"after": ["a b"]},
         {"after": 3}, {"priority": 0, "tags": "t", "delay": 0.001, "traceparent": TRACE}, {"retry": {"on": "a b"}},
     ]:

@@ -27,6 +27,7 @@ def task(
     limit: object = None,
     release: object = None,
     on_abort: object = None,
+    lost_after: object = None,
     concurrency: object = None,
     **unknown: object
 ) -> object:
@@ -81,6 +82,9 @@ def task(
     on_abort: A task type of the same pack. If the task ends without its code having reported
         the outcome, as after a timeout, a crash or a cancellation, a task of this type gets the
         same arguments. In a call, `none` switches the default off. Example: "shop.main.clean_up".
+    lost_after: How long an attempt runs on while its node has no contact with the cluster, from
+        15 seconds to 24 hours. Then it is stopped, and given to another node. If a machine loses
+        power, its tasks wait that long. Example: "5m".
     concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
         CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
         Example: 200.
@@ -106,6 +110,7 @@ def task(
         "limit": ("limit", limit),
         "release": ("text", release),
         "on_abort": ("text", on_abort),
+        "lost_after": ("duration", lost_after),
         "concurrency": ("int", concurrency),
     })
 

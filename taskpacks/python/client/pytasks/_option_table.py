@@ -22,6 +22,7 @@ KINDS = {
     "release": "text",
     "on_abort": "text",
     "traceparent": "text",
+    "lost_after": "duration",
 }
 PATHS = {  # the options that are sent as a part of another one
     "max_attempts": "retry.max_attempts",

@@ -12,7 +12,7 @@ from ._uses import has_docstring, split_attributes
 # The options of @task that decide when and where a function runs, but not what it gets.
 RUN_OPTIONS = frozenset((
     "timeout", "max_attempts", "protected", "cpu", "memory", "gpu", "where", "retry_on", "expires", "deadline",
-    "schedule", "cache", "version",
+    "schedule", "cache", "version", "lost_after",
 ))
 
 

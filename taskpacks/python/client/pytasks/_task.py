@@ -245,6 +245,7 @@ READERS = {  # by the name of an option, or else by its kind
     "concurrency": checked(lambda n: type(n) is int and 1 <= n <= 10_000, "a whole number from 1 to 10,000"),
     "exact": checked(lambda value: type(value) is bool, "True or False"),
     "gpu": checked(lambda n: type(n) is int and 0 <= n <= 1000, "a whole number"),
+    "lost_after": checked(lambda time: 15e9 <= nanoseconds(time) <= 86_400e9, "a time from 15s to 24h", nanoseconds),
     "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
     "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),
     "on_abort": handler,

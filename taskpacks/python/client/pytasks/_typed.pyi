@@ -74,6 +74,7 @@ class Remote(Generic[R]):
         release: str = ...,
         on_abort: str = ...,
         traceparent: str = ...,
+        lost_after: Time = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:
@@ -137,6 +138,7 @@ def task(
     limit: Mapping[str, Any] = ...,
     release: str = ...,
     on_abort: str = ...,
+    lost_after: Time = ...,
     concurrency: int = ...,
 ) -> Decorator:
     """Makes a function a task. You can still call it as before, and f.remote(...) runs it on the cluster.
@@ -185,6 +187,9 @@ def task(
     on_abort: A task type of the same pack. If the task ends without its code having reported
         the outcome, as after a timeout, a crash or a cancellation, a task of this type gets the
         same arguments. In a call, `none` switches the default off. Example: "shop.main.clean_up".
+    lost_after: How long an attempt runs on while its node has no contact with the cluster, from
+        15 seconds to 24 hours. Then it is stopped, and given to another node. If a machine loses
+        power, its tasks wait that long. Example: "5m".
     concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
         CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
         Example: 200.

@@ -21,7 +21,8 @@ const isWaiting = ({ status }) => ["PENDING", "RETRY", "SCHEDULED"].includes(sta
 // waitsForOthers reports whether a task waits for other tasks: steps before it, its parts, an equal task, or
 // those in its option after.
 const waitsForOthers = ({ status, due_at: due, node, after, pending_reason: reason }) =>
-  (status === "SCHEDULED" && !due) || (status === "STARTED" && !node) || Boolean(after && reason && status !== "PENDING");
+  (status === "SCHEDULED" && !due) || (status === "STARTED" && !node) ||
+  Boolean(after && reason && status !== "PENDING" && status !== "STARTED");
 
 export async function show(page) {
   const id = page.path[0] || "";
@@ -182,6 +183,7 @@ function running(view) {
   return card(`Running for ${duration(since)} on ${task.node}`,
     { actions: actionButton(view.stack ? "Look again" : "Show what it is doing now", {}, look) },
     task.cancelling && h("p", {}, "It was cancelled, but may finish this attempt."),
+    task.pending_reason && h("p", {}, h("strong", {}, withCode(sentence(task.pending_reason)))),
     hasBar && h("div", { class: "progress" },
       h("div", { class: "bar", role: "progressbar", "aria-label": "Progress", "aria-valuenow": percent },
         h("div", { style: { width: percent + "%" } })),
@@ -233,6 +235,10 @@ function deleteButton({ can, who }, task) {
 
 const exactTime = (t) => t && h("time", { datetime: t, title: t }, date(t));
 
+const checkpoint = ({ number, size, saved_at: at, attempt, release }) => [
+  `number ${count(number)}, ${bytes(size)}, saved `, h("time", { datetime: at, title: date(at) }, ago(at)),
+  ` by attempt ${attempt}`, release && ` of release ${release}`];
+
 function details({ page, task }) {
   const { retry } = task;
   const pack = task.type.split(".")[0];
@@ -256,6 +262,8 @@ function details({ page, task }) {
     ["Only on nodes with", task.where && Object.entries(task.where).map((label) => label.join("=")).join(", ")],
     ["Priority", task.priority],
     ["Time limit", task.timeout && duration(Number(task.timeout))],
+    ["Lost after", task.lost_after && duration(Number(task.lost_after)) + " without contact"],
+    ["Checkpoint", task.checkpoint && checkpoint(task.checkpoint)],
     ["Expires", exactTime(task.expires_at)],
     ["Deadline", exactTime(task.deadline_at)],
     ["Attempts", lastAgain(task) ? count(task.attempt) : retry && `${count(task.attempt)} of ${count(retry.max_attempts)}`],

@@ -62,6 +62,9 @@ RULES = {  # the client has checked the form of durations, times and sizes
     "limit.key": (is_text(r"[^\x00-\x1f\x7f-\x9f]{1,128}"), "a string of 1 to 128 characters"),
     "limit.running": whole(1, 1_000_000),
     "limit.rate": (is_text(r"\d+/.+"), 'a number of tasks and a period, such as "10/m" or "5/30s"'),
+    "lost_after": (
+        lambda seconds: 15 <= seconds <= 86_400, 'a time from 15s to 24h, in seconds (300) or with a unit ("5m")',
+    ),
     "after": (is_list(is_id, 100_000), "a list of at most 100000 ids of tasks"),
     "traceparent": (
         is_text(TRACEPARENT.pattern),

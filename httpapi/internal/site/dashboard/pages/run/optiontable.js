@@ -72,4 +72,8 @@ export const options = [
     name: "on_abort", key: "on_abort", path: "on_abort", kind: "text",
     label: "If it is aborted, run", hint: "a task type of the same pack",
   },
+  {
+    name: "lost_after", key: "lost_after", path: "lost_after", kind: "duration",
+    label: "Run on without contact for", hint: "15s to 24h; then it moves to another node",
+  },
 ];
