@@ -52,6 +52,7 @@ func (d *drainer) Run(ctx context.Context) error {
 		current = d.link.record(d.link.self).GetDrain()
 		switch {
 		case current == nil && previous != nil:
+			d.exec.Resume()
 			d.log.Info("resumed: this node accepts tasks again")
 		case current != nil && (previous == nil || previous.SinceMs != current.SinceMs):
 			began, drained = time.Now(), false
@@ -94,6 +95,7 @@ func (d *drainer) timeoutOf(drain *fsm.Drain) time.Duration {
 // returns a channel that is closed when no attempts are left, or nil if there are none now.
 func (d *drainer) stopTasks(overdue bool) <-chan struct{} {
 	d.exec.RequeueWaiting()
+	d.exec.AnnounceStop()
 	if overdue {
 		d.exec.StopRunning(fsm.ReasonDrain)
 	}

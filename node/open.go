@@ -222,6 +222,7 @@ func (n *Node) openExecutor() error {
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: n.files, Reporter: n.tasks, Applied: n.state.Applied,
 		Results: &stepResults{n.state, stepReader}, MaxArgs: n.cfg.MaxArgs,
+		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
 	n.onClose(func() error {

@@ -27,7 +27,7 @@ func (e *Executor) runAgain(a *attempt, code *taskpacks.Func, again *taskpacks.A
 	refuse := func(err error) *fsm.Finish {
 		return a.abort(failure(taskpacks.Permanent(fmt.Errorf("the task cannot run again: %w", err)), a.mask))
 	}
-	if e.cfg.Level != nil && e.cfg.Level() < fsm.Level3 {
+	if !e.hasLevel(fsm.Level3) {
 		return refuse(errors.New("that works only once every node is upgraded"))
 	}
 	if err := again.Validate(); err != nil {

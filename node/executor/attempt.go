@@ -28,6 +28,7 @@ type attempt struct {
 	envIndex    uint64      // from the notice: the state has the current variables once it has applied this index
 	args        []byte      // of the task; nil until loaded if they are a blob
 	files       []*fsm.File // that args refer to
+	saved       []byte      // the checkpoint of an earlier attempt; nil until loaded if it is a blob
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
 	group       groupKey
 	callsReady  bool // see taskpacks.Func.CallsReady
@@ -102,6 +103,9 @@ func (a *attempt) wasInterrupted(f *fsm.Finish) bool {
 		(f.Again == nil || a.heldUp)
 }
 
+// isRepeatable reports whether the task may run again if this attempt is interrupted.
+func (a *attempt) isRepeatable() bool { return a.task.Retry.Allows(fsm.ReasonWorkerLost, "WorkerLost") }
+
 // prepare returns the code of an attempt, and its secrets as "KEY=value". One of them is the token
 // with which it can call the cluster.
 func (e *Executor) prepare(ctx context.Context, a *attempt) (code *taskpacks.Func, secrets []string, err error) {
@@ -148,11 +152,13 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	stack := new(taskpacks.Stack)
 	e.mu.Lock()
 	a.stack, a.mask = stack, mask
-	held := a.held
+	held, stopping := a.held, e.stopping
 	e.mu.Unlock()
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
 	defer files.release()
+	files.inherit(a.task.Saved.GetFiles())
+	saver := &saver{e: e, a: a, files: files}
 	if a.task.Tagged && !code.Tags {
 		a.items.Escape()
 	}
@@ -161,7 +167,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
-		Repeatable: a.task.Retry.Allows(fsm.ReasonWorkerLost, "WorkerLost"), Concurrency: held.group.Size, Reservation: held.number,
+		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
 		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text), nil) },
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
@@ -170,8 +176,13 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Items: a.items, Stack: stack, Files: files,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
+		Save:    func(state []byte) error { return saver.save(ctx, state) },
+		Saved:   a.saved, Stopping: stopping,
 	}), args)
 	log.end()
+	if errors.Is(err, taskpacks.ErrMove) && isClosed(stopping) && !errors.Is(context.Cause(ctx), errTimeout) {
+		return e.handBack(a, code)
+	}
 	if again := a.againOf(ctx, err); again != nil {
 		a.heldUp = errors.Is(err, taskpacks.ErrHeldUp)
 		return e.runAgain(a, code, again, failure(err, mask))

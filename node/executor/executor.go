@@ -27,7 +27,7 @@ const (
 	stuckAfter = 250 * time.Millisecond
 )
 
-// Config configures an Executor. All fields are required, except Level and Fault.
+// Config configures an Executor. All fields are required, except EndsAt, Checkpoint, Level and Fault.
 type Config struct {
 	Node      string        // name of this node
 	URL       string        // of this node's API, for tasks that call it
@@ -37,6 +37,7 @@ type Config struct {
 	MaxArgs   int64         // maximum size of the arguments of a step with all results in them, in bytes of JSON
 	MaxResult int64         // maximum size of a result, in bytes of JSON
 	MaxInline int           // larger results, in bytes of JSON, are stored as blobs
+	EndsAt    time.Time     // when the time limit of the node stops all attempts; zero means never
 
 	Funcs    Funcs
 	Secrets  Secrets
@@ -44,6 +45,8 @@ type Config struct {
 	Files    Files
 	Results  Results
 	Reporter Reporter
+	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.
+	Checkpoint func(context.Context, *fsm.Checkpoint) error
 	// Begin confirms that an attempt is about to run; see fsm.Queue.Begin. Only unconfirmed tasks need it.
 	Begin   func(context.Context, *fsm.Begin) error
 	Applied func() uint64 // returns the last log index that this node's state has applied
@@ -99,6 +102,7 @@ type Executor struct {
 	argsMemory      *semaphore.Weighted // limits the bytes of large arguments in memory
 	progressChanged chan struct{}       // capacity 1
 	lendingChanged  chan struct{}       // capacity 1
+	wake            chan struct{}       // capacity 1: Run has attempts to check again
 	wg              sync.WaitGroup      // attempts and reports
 
 	mu                sync.Mutex
@@ -110,6 +114,9 @@ type Executor struct {
 	lastLeaderContact time.Time
 	leaderApplied     uint64        // highest log index that a leader said it had applied
 	idle              chan struct{} // closed when attempts becomes empty; nil if nobody waits for that
+	idleSince         time.Time     // when an attempt last ended, or the node registered
+	stopping          chan struct{} // closed by AnnounceStop
+	checking          bool          // Run checks the attempts, or has been woken to do so
 	recentLogs        []recentLog   // oldest first
 	running, closed   bool          // Run was called; Close was called
 }
@@ -120,6 +127,7 @@ func New(cfg Config) *Executor {
 		cfg: cfg, log: cfg.Logger.With("component", "executor"), argsMemory: semaphore.NewWeighted(maxArgsMemory),
 		progressChanged: make(chan struct{}, 1), lendingChanged: make(chan struct{}, 1),
 		attempts: map[fsm.Key]*attempt{}, room: newRoom(cfg.Capacity, cfg.GPUs),
+		wake: make(chan struct{}, 1), stopping: make(chan struct{}), idleSince: time.Now(),
 	}
 	e.base, e.stop = context.WithCancel(context.Background())
 	return e
@@ -130,18 +138,32 @@ func New(cfg Config) *Executor {
 // attempts.
 func (e *Executor) Run(ctx context.Context) error {
 	e.begin()
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
+	var check <-chan time.Time // nil while there are no attempts, so that an idle node sleeps
 	for {
 		select {
-		case <-tick.C:
+		case <-e.wake:
+		case <-check:
 			e.requeueStuck()
 			e.failOverdue()
 		case <-ctx.Done():
 			return nil
 		}
+		if check = nil; e.keepChecking() {
+			check = time.After(checkEvery)
+		}
 	}
 }
+
+// keepChecking reports whether there are attempts. If not, the next one wakes Run.
+func (e *Executor) keepChecking() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.checking = len(e.attempts) > 0
+	return e.checking
+}
+
+// hasLevel reports whether the cluster has reached a level.
+func (e *Executor) hasLevel(level uint32) bool { return e.cfg.Level == nil || e.cfg.Level() >= level }
 
 // begin starts the attempts that arrived before Run was called.
 func (e *Executor) begin() {
@@ -174,6 +196,9 @@ func (e *Executor) Close(within time.Duration) bool {
 func (e *Executor) Register(boot *fsm.NodeBoot) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if e.boot == nil {
+		e.idleSince = time.Now()
+	}
 	e.boot = boot
 }
 
@@ -274,12 +299,19 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	}
 	code, _ := e.cfg.Funcs.Func(t.Type, t.Release) // prepare handles the error
 	a := &attempt{
-		task: t, args: t.Args, files: t.Files, items: &taskpacks.Items{},
+		task: t, args: t.Args, files: t.Files, saved: t.Saved.GetValue(), items: &taskpacks.Items{},
 		group: groupOf(t, code), callsReady: code != nil && code.CallsReady,
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(),
 	}
 	e.attempts[k] = a
 	e.waiting = append(e.waiting, a)
+	if !e.checking {
+		e.checking = true
+		select {
+		case e.wake <- struct{}{}:
+		default:
+		}
+	}
 }
 
 // drop cancels an attempt of a task, and earlier ones. Its outcome is not reported. mu is held.
@@ -293,7 +325,11 @@ func (e *Executor) drop(k fsm.Key, number uint32) {
 		a.cancel()
 	}
 	delete(e.attempts, k)
-	if len(e.attempts) == 0 && e.idle != nil {
+	if len(e.attempts) > 0 {
+		return
+	}
+	e.idleSince = time.Now()
+	if e.idle != nil {
 		close(e.idle)
 		e.idle = nil
 	}

@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -35,25 +36,86 @@ type attemptFiles struct {
 	args  []*fsm.File // that the arguments refer to
 	owner string      // of the task
 
-	mu    sync.Mutex
-	saved []*fsm.File // guarded by mu
-	kept  []func()    // one release function for each call of keep; guarded by mu
+	mu   sync.Mutex
+	kept []keptFile // one for each call of keep; guarded by mu
 }
+
+// keptFile is a file that stays on this node's disk, because the code may refer to it.
+type keptFile struct {
+	blob    *fsm.Blob
+	use     fileUse
+	release func()
+}
+
+// fileUse says why a file is kept.
+type fileUse int
+
+const (
+	forResult     fileUse = iota // until the attempt ends, unless a checkpoint takes it over
+	forCheckpoint                // until the next checkpoint
+	forReading                   // it is in the checkpoint from which the attempt started
+)
 
 // release undoes all calls of keep. If the result refers to the files, storage.Queue.Finish protects them
 // from then on.
 func (f *attemptFiles) release() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, release := range f.kept {
-		release()
+	for _, k := range f.kept {
+		k.release()
 	}
 	f.kept = nil
 }
 
-// Open opens a file in the arguments. The task cannot open any other file.
+// inherit lets the code read the files of an earlier attempt's checkpoint, even after it has saved a new one.
+func (f *attemptFiles) inherit(files []*fsm.File) {
+	for _, file := range files {
+		f.keep(file.Blob, forReading)
+	}
+}
+
+// replaceCheckpoint releases the files that only the previous checkpoint needed. A file that the code has
+// saved twice, for a checkpoint and for an item, stays for the item.
+func (f *attemptFiles) replaceCheckpoint(files []*fsm.File) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var next []keptFile
+	for _, file := range files {
+		for _, use := range []fileUse{forResult, forCheckpoint} {
+			i := slices.IndexFunc(f.kept, func(k keptFile) bool {
+				return k.use == use && bytes.Equal(k.blob.Digest, file.Blob.Digest)
+			})
+			if i >= 0 {
+				next = append(next, keptFile{file.Blob, forCheckpoint, f.kept[i].release})
+				f.kept = slices.Delete(f.kept, i, i+1)
+				break
+			}
+		}
+	}
+	for _, k := range f.kept {
+		if k.use == forCheckpoint {
+			k.release()
+		} else {
+			next = append(next, k)
+		}
+	}
+	f.kept = next
+}
+
+// known returns the files in the arguments, and those that are kept.
+func (f *attemptFiles) known() []*fsm.File {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	files := slices.Clone(f.args)
+	for _, k := range f.kept {
+		files = append(files, &fsm.File{Blob: k.blob})
+	}
+	return files
+}
+
+// Open opens a file in the arguments or the checkpoint, or one that the code has saved, and no other.
 func (f *attemptFiles) Open(ref taskpacks.File) (io.ReadCloser, error) {
-	file := findFile(f.args, ref)
+	file := findFile(f.known(), ref)
 	if file == nil {
 		return nil, fmt.Errorf("the file %.80q is not in the arguments of this task", ref.Digest)
 	}
@@ -69,7 +131,7 @@ func findFile(files []*fsm.File, ref taskpacks.File) *fsm.File {
 	return files[i]
 }
 
-// Save stores a file for the result.
+// Save stores a file for the result or a checkpoint.
 func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File, error) {
 	b, err := f.files.Save(content)
 	if err != nil {
@@ -80,10 +142,7 @@ func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File
 		return taskpacks.File{}, err
 	}
 	file := newFile(b, name, typ)
-	f.keep(b)
-	f.mu.Lock()
-	f.saved = append(f.saved, file)
-	f.mu.Unlock()
+	f.keep(b, forResult)
 	return taskpacks.File{Digest: hex.EncodeToString(b.Digest), Name: file.Name, Size: b.Size, Type: file.Type}, nil
 }
 
@@ -93,11 +152,14 @@ func newFile(b *fsm.Blob, name, typ string) *fsm.File {
 }
 
 // inResult returns the files that a result refers to, each once.
-func (f *attemptFiles) inResult(result json.RawMessage) (files []*fsm.File, err error) {
-	f.mu.Lock()
-	known := slices.Concat(f.saved, f.args)
-	f.mu.Unlock()
-	_, err = taskpacks.ReplaceFiles(result, func(ref taskpacks.File) (json.RawMessage, error) {
+func (f *attemptFiles) inResult(result json.RawMessage) ([]*fsm.File, error) {
+	return f.referredBy("result", result)
+}
+
+// referredBy returns the files that a value refers to, each once. what names the value in errors.
+func (f *attemptFiles) referredBy(what string, value json.RawMessage) (files []*fsm.File, err error) {
+	known := f.known()
+	_, err = taskpacks.ReplaceFiles(value, func(ref taskpacks.File) (json.RawMessage, error) {
 		digest, ok := ref.SHA256()
 		if !ok {
 			return nil, nil // other data
@@ -105,7 +167,7 @@ func (f *attemptFiles) inResult(result json.RawMessage) (files []*fsm.File, err 
 		b := findFile(known, ref).GetBlob()
 		if b == nil {
 			var err error
-			if b, err = f.findOwned(digest); err != nil {
+			if b, err = f.findOwned(what, digest); err != nil {
 				return nil, err
 			}
 			known = append(known, &fsm.File{Blob: b})
@@ -118,7 +180,8 @@ func (f *attemptFiles) inResult(result json.RawMessage) (files []*fsm.File, err 
 			return nil, nil
 		}
 		if files = append(files, file); len(files) > fsm.MaxFiles {
-			return nil, taskpacks.Permanent(fmt.Errorf("the result has more than %d files: put them into an archive", fsm.MaxFiles))
+			return nil, taskpacks.Permanent(
+				fmt.Errorf("the %s has more than %d files: put them into an archive", what, fsm.MaxFiles))
 		}
 		return nil, nil
 	})
@@ -128,23 +191,27 @@ func (f *attemptFiles) inResult(result json.RawMessage) (files []*fsm.File, err 
 // findOwned finds a file that comes from elsewhere, such as the result of another task. The code may return
 // any digest, so the file must belong to the owner of this task. This node fetches the file, because it
 // copies all files of a result to a majority: the file must remain when the other task is purged.
-func (f *attemptFiles) findOwned(digest [32]byte) (*fsm.Blob, error) {
+func (f *attemptFiles) findOwned(what string, digest [32]byte) (*fsm.Blob, error) {
 	size, err := f.files.FindFile(f.ctx, digest, f.owner, func(of string) bool { return of == f.owner })
 	if errors.Is(err, fsm.ErrNotFound) {
-		return nil, taskpacks.Permanent(fmt.Errorf("the result refers to the file %x, which its task may not use", digest))
+		return nil, taskpacks.Permanent(fmt.Errorf("the %s refers to the file %x, which its task may not use", what, digest))
 	}
 	if err != nil {
 		return nil, err
 	}
 	b := &fsm.Blob{Digest: digest[:], Size: size}
-	f.keep(b)
-	return b, f.files.Fetch(f.ctx, b)
+	defer f.files.Keep(b)()
+	if err := f.files.Fetch(f.ctx, b); err != nil {
+		return nil, err
+	}
+	f.keep(b, forResult)
+	return b, nil
 }
 
 // keep keeps a file on this node until release is called. The code may run for hours after it has yielded
 // the file.
-func (f *attemptFiles) keep(b *fsm.Blob) {
+func (f *attemptFiles) keep(b *fsm.Blob, use fileUse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.kept = append(f.kept, f.files.Keep(b))
+	f.kept = append(f.kept, keptFile{b, use, f.files.Keep(b)})
 }

@@ -133,6 +133,14 @@ func (h *harness) funcs() registry {
 		time.Sleep(slowStop)
 		return nil, context.Cause(ctx)
 	})
+	add("moves", func(ctx context.Context, _ json.RawMessage) (json.RawMessage, error) {
+		call, _ := taskpacks.CallFrom(ctx)
+		select {
+		case <-call.Stopping:
+		case <-h.unblocked:
+		}
+		return nil, taskpacks.ErrMove
+	})
 	add("never stops", func(context.Context, json.RawMessage) (json.RawMessage, error) {
 		<-h.unblocked
 		return json.RawMessage("1"), nil

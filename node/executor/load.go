@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -34,9 +35,11 @@ type Results interface {
 	Args(ctx context.Context, index uint64, t *fsm.Task, args []byte, limit int) (*results.Filled, error)
 }
 
-// mustLoad reports whether this node may have to fetch parts of the arguments, or must confirm the attempt.
+// mustLoad reports whether this node may have to fetch parts of the arguments or the checkpoint, or must
+// confirm the attempt.
 func (a *attempt) mustLoad() bool {
-	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed && !a.callsReady
+	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed && !a.callsReady ||
+		a.task.Saved.GetValueBlob() != nil || len(a.task.Saved.GetFiles()) > 0
 }
 
 // refersToResults reports whether the arguments may refer to the results of other steps.
@@ -47,8 +50,8 @@ func (a *attempt) refersToResults() bool {
 // beginLoading returns the context for loading the arguments of an attempt. mu is held.
 func (e *Executor) beginLoading(a *attempt) context.Context {
 	a.state = attemptLoading
-	size := a.task.ArgsBlob.GetSize()
-	for _, f := range a.task.Files {
+	size := a.task.ArgsBlob.GetSize() + a.task.Saved.GetValueBlob().GetSize()
+	for _, f := range slices.Concat(a.task.Files, a.task.Saved.GetFiles()) {
 		size += f.Blob.Size
 	}
 	if a.task.Step != nil {
@@ -60,12 +63,15 @@ func (e *Executor) beginLoading(a *attempt) context.Context {
 	return ctx
 }
 
-// loadAndRun loads the arguments of an attempt and the files in them. Then it runs the attempt.
+// loadAndRun loads the arguments and the checkpoint of an attempt, with their files. Then it runs the attempt.
 func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	memory := &memory{e: e}
 	defer memory.release()
 	err := e.loadArgs(ctx, a, memory)
-	for _, f := range a.files {
+	if err == nil {
+		err = e.loadSaved(ctx, a)
+	}
+	for _, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
 		if err == nil {
 			err = retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
 		}
@@ -76,7 +82,7 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	if ctx = e.endLoading(a, err); ctx != nil {
 		e.run(ctx, a)
 	}
-	a.args = nil // the executor may keep the attempt for a long time
+	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time
 }
 
 // memory is what the large arguments of one attempt use.

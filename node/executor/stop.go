@@ -96,12 +96,24 @@ func (e *Executor) Idle() <-chan struct{} {
 	return e.idle
 }
 
-// Drain requeues the attempts that have not started, and gives the others until ctx ends to finish.
+// IdleFor returns for how long this node has had no attempts, at most since it registered. It returns 0 if
+// it has some now.
+func (e *Executor) IdleFor() time.Duration {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if len(e.attempts) > 0 || e.room.held > 0 {
+		return 0
+	}
+	return time.Since(e.idleSince)
+}
+
+// Drain requeues the attempts that have not started, and tells the others that they have until ctx ends.
 // Then it stops them and waits for at most drainGrace. It returns the ids of the tasks whose code
 // did not stop.
 func (e *Executor) Drain(ctx context.Context) (running []string) {
 	_ = e.cfg.Fault.At("executor.handback.before")
 	e.RequeueWaiting()
+	e.AnnounceStop()
 	idle := e.Idle()
 	if idle == nil {
 		return nil

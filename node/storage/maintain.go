@@ -32,6 +32,9 @@ func (b *Blobs) Observe(c fsm.Changes) {
 			b.addMissing(t.ArgsBlob, t.Files)
 		}
 		b.addMissing(t.ResultBlob, t.ResultFiles)
+		if t.Saved != nil && t.Saved.Number != ch.Old.GetSaved().GetNumber() {
+			b.addMissing(t.Saved.ValueBlob, t.Saved.Files)
+		}
 		if len(t.Files) > 0 && t.Status.Final() {
 			b.used.add(t)
 		}

@@ -177,11 +177,41 @@ func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 	}
 	unpin := q.blobs.pinRefs(blobs) // copying the first may take so long that the others would be removed as unused
 	defer unpin()
+	if err := q.replicateAll(ctx, blobs, nil); err != nil {
+		return err
+	}
+	return q.Queue.Finish(ctx, f)
+}
+
+// Checkpoint commits a checkpoint. Like Finish, it copies a large value and the files to a majority of the
+// voters first. If their disks are full, it returns fsm.ErrDiskFull, because the task can go on without it.
+func (q *Queue) Checkpoint(ctx context.Context, c *fsm.Checkpoint) error {
+	var blobs []*fsm.Blob
+	if c.Saved.ValueBlob != nil {
+		blobs = append(blobs, c.Saved.ValueBlob)
+	}
+	for _, file := range c.Saved.Files {
+		blobs = append(blobs, file.Blob)
+	}
+	unpin := q.blobs.pinRefs(blobs)
+	defer unpin()
+	if err := q.replicateAll(ctx, blobs, fsm.ErrDiskFull); err != nil {
+		return err
+	}
+	return q.Queue.Checkpoint(ctx, c)
+}
+
+// replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, or it
+// gets the error giveUp, which may be nil.
+func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp error) error {
 	for len(blobs) > 0 {
 		err := q.blobs.replicateRef(ctx, blobs[0])
 		if err == nil {
 			blobs = blobs[1:]
 			continue
+		}
+		if errors.Is(err, giveUp) {
+			return err
 		}
 		select {
 		case <-time.After(retryResult):
@@ -189,7 +219,7 @@ func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 			return errors.Join(err, context.Cause(ctx))
 		}
 	}
-	return q.Queue.Finish(ctx, f)
+	return nil
 }
 
 // Blob opens large arguments or a large result. It returns fsm.ErrNoBlob if no reachable node has
