@@ -48,16 +48,17 @@ func (l *leader) localTask(ctx context.Context, id string) (*fsm.Task, error) {
 }
 
 // withDetails adds what only the leader knows: the progress of the current attempt, or why the task
-// has not started yet.
+// has not started yet or stays on a silent node.
 func (l *leader) withDetails(t *fsm.Task) *fsm.Task {
 	if t.Status == fsm.Status_STARTED && t.Parts == nil {
 		if p := l.sched.Progress(fsm.Key(t.Key), t.Attempt); p != nil {
-			return t.WithProgress(p)
+			t = t.WithProgress(p)
 		}
-		return t
 	}
 	if e := l.sched.Explain(t); e != nil {
-		return t.WithExplanation(e)
+		explained := t.WithExplanation(e)
+		explained.Progress = t.Progress
+		return explained
 	}
 	return t
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/packs"
 	"pytasks/node/storage"
+	"pytasks/scheduler"
 )
 
 const (
@@ -21,6 +23,9 @@ const (
 	// retryHeartbeat is how soon a failed heartbeat is sent again. A new leader assigns no tasks to
 	// a node before its first heartbeat.
 	retryHeartbeat = 100 * time.Millisecond
+	// maxContactGap is the longest pause between two answers after which the second one needs no proof
+	// that it comes from the current leader. A leader that was frozen believes for a moment that it still leads.
+	maxContactGap = heartbeatEvery * 3 / 2
 	// progressPause is the minimum time between two reports of the progress of tasks.
 	progressPause = 200 * time.Millisecond
 	// lendingPause is the minimum time between two reports of CPUs that tasks lend.
@@ -64,12 +69,16 @@ type membership struct {
 	*registration
 	reported []byte // the last result of packs.NodePacks that the cluster knows; used by Run only
 	complete bool   // the registration has every field of this release; used by Run only
+
+	verified  time.Time     // when the last contact with executor.Contact.Verified began; used by Run only
+	suspended time.Duration // the last result of scheduler.Suspended; used by Run only
+	left      atomic.Bool   // this boot has declared itself down, so it must not register again
 }
 
-// Run registers the node and sends a heartbeat to the leader every second. It stops the running
-// tasks if no leader answers for executor.LeaderTimeout, or if the leader has declared this boot
-// dead.
+// Run registers the node and sends a heartbeat to the leader every second. The answers renew the
+// leases of the running tasks. It stops all tasks if the leader has declared this boot dead.
 func (m *membership) Run(ctx context.Context) error {
+	m.suspended = scheduler.Suspended()
 	if err := m.register(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
@@ -87,14 +96,15 @@ func (m *membership) Run(ctx context.Context) error {
 		if packsChanged {
 			packsChanged = m.reportPacks(ctx) != nil
 		}
-		index, err := m.heartbeat(ctx)
+		err := m.renewLeases(ctx)
 		switch {
 		case err == nil:
-			m.exec.LeaderAnswered(index)
 			if cutOff {
 				m.log.Info("connected to a leader again")
 			}
 			lastContact, cutOff = time.Now(), false
+		case errors.Is(err, fsm.ErrStale) && m.left.Load():
+			return nil
 		case errors.Is(err, fsm.ErrStale):
 			m.log.Warn("the leader declared this node dead, registering again")
 			m.exec.Abandon()
@@ -104,8 +114,7 @@ func (m *membership) Run(ctx context.Context) error {
 			lastContact, cutOff = time.Now(), false
 			continue
 		case time.Since(lastContact) > executor.LeaderTimeout && !cutOff:
-			m.log.Warn("no leader answers, stopping the running tasks", "after", executor.LeaderTimeout)
-			m.exec.Abandon()
+			m.log.Warn("no leader answers, tasks run until their leases end", "after", executor.LeaderTimeout)
 			cutOff = true
 		}
 		next.Reset(heartbeatEvery)
@@ -164,19 +173,26 @@ func (m *membership) register(ctx context.Context) error {
 			cancel()
 			return err
 		}
+		sent := time.Now()
 		number, err := m.queue.NodeUp(tryCtx, command)
 		cancel()
 		switch {
 		case err == nil:
 			nodeBoot := &fsm.NodeBoot{Node: number, Boot: m.boot}
 			m.exec.Register(nodeBoot)
+			m.verified = sent
 			m.reported, m.complete = command.Packs, command.Isolation != nil
 			if old := m.nodeBoot.Swap(nodeBoot); !nodeBoot.Is(old) {
 				m.log.Info("node registered", "number", number, "dashboard", m.url())
 			}
 			return nil
 		case errors.Is(err, fsm.ErrNameTaken) && time.Since(since) > nameTimeout:
-			return fmt.Errorf("another running node of this cluster has the name %q: choose another --name", m.name)
+			if !m.namesakeFailed() {
+				return fmt.Errorf("another running node of this cluster has the name %q: choose another --name", m.name)
+			}
+			m.log.Warn("waiting for the name: the node that has it does not answer, but may still run tasks",
+				"if_it_is_gone", "pytasks node rm --force "+m.name)
+			since = time.Now()
 		case errors.Is(err, fsm.ErrInvalid):
 			return errors.New("the cluster has seen a later boot of this node, so the data directory is an old copy: " +
 				"start with an empty one")
@@ -191,6 +207,53 @@ func (m *membership) register(ctx context.Context) error {
 	}
 }
 
+// namesakeFailed reports whether another node with this name is registered, and gossip finds it failed. It
+// keeps the name until the leases of its tasks have ended.
+func (m *membership) namesakeFailed() bool {
+	return slices.ContainsFunc(m.state.Nodes(), func(n *fsm.Node) bool {
+		return n.Name == m.name && n.Id != m.link.self && m.link.FailedFor(n.Id) > 0
+	})
+}
+
+// renewLeases sends a heartbeat, and tells the executor if a leader has answered.
+func (m *membership) renewLeases(ctx context.Context) (err error) {
+	m.countSuspension()
+	c := executor.Contact{Sent: time.Now()}
+	if time.Since(m.verified) > maxContactGap {
+		ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
+		_, err := m.link.cluster.ReadIndex(ctx)
+		cancel()
+		c.Verified = err == nil
+	}
+	if c.Applied, err = m.heartbeat(ctx); err != nil {
+		return err
+	}
+	if m.countSuspension() {
+		return fsm.ErrNoLeader // the answer may be hours old
+	}
+	if c.Verified = c.Verified || time.Since(m.verified) <= maxContactGap; c.Verified {
+		m.verified = c.Sent
+	}
+	m.exec.Renew(c)
+	return nil
+}
+
+// countSuspension reports whether the machine was suspended since the last call, and counts that time
+// against the leases. If this node is the only voter, no leader can have moved its tasks meanwhile.
+func (m *membership) countSuspension() bool {
+	slept := scheduler.Suspended() - m.suspended
+	if slept < heartbeatEvery {
+		return false
+	}
+	m.suspended += slept
+	if slices.Equal(m.link.Voters(), []string{m.link.self}) {
+		return false
+	}
+	m.verified = time.Time{}
+	m.exec.Suspended(slept)
+	return true
+}
+
 // heartbeat reports to the leader that this node is alive, and returns the log index that the
 // leader has applied.
 func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
@@ -200,7 +263,7 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 		NodeBoot: m.nodeBoot.Load(), Busy: uint32(busy), Queued: uint32(queued),
 		DiskLow: m.disk.Low(), ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
-		LendingTypes: lendingTypes, Groups: m.exec.Groups(),
+		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
 	defer cancel()
@@ -228,6 +291,7 @@ func (m *membership) leave(ctx context.Context) {
 		m.log.Warn("some tasks do not stop; other nodes will run them after this process has ended", "tasks", running)
 		return
 	}
+	m.left.Store(true)
 	submit("down", func(ctx context.Context) error {
 		return m.queue.NodeDown(ctx, &fsm.NodeDown{NodeBoot: nodeBoot, Reason: fsm.ReasonDrain})
 	})

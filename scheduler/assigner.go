@@ -36,6 +36,10 @@ type Worker struct {
 	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see yield.go
 	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
+	upMs         int64 // when its process registered, by the members' clocks
+	hasTimeLimit bool
+	timeLeft     time.Duration // until its time limit, if it has one
+
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
 }
@@ -147,6 +151,8 @@ type assigner struct {
 	reservations *reservations
 	locality     *locality
 	onPick       func(*Worker)
+
+	hasTimeLimits bool // some worker has one
 }
 
 func (t *term) newAssigner() *assigner {
@@ -181,6 +187,7 @@ func (t *term) newAssigner() *assigner {
 			w.Lasting = t.durations.usedByLong(w.load, maxBrief)
 		}
 		a.workers = append(a.workers, &w)
+		a.hasTimeLimits = a.hasTimeLimits || w.hasTimeLimit
 	}
 	a.findRivals(t.cfg.State)
 	return a
@@ -211,19 +218,21 @@ func (a *assigner) paceOf(taskType string) pace {
 
 // pick chooses a node for a task that waits in a queue, and counts the task there. It returns nil
 // if no node has room.
-func (a *assigner) pick(queue fsm.QueueKey, taskType string, avoid uint32, files []*fsm.File) *Worker {
+func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worker {
 	p := a.paceOf(taskType)
 	var w *Worker
-	if slices.ContainsFunc(files, isLarge) {
-		w = a.locality.pickNear(a.ableTo(queue), queue, p, avoid, files)
+	if slices.ContainsFunc(want.files, isLarge) {
+		w = a.locality.pickNear(a.suitable(queue, p, want), queue, p, want.avoid, want.files)
 	} else {
-		w = pick(a.ableTo(queue), queue, p, avoid)
+		w = pick(a.suitable(queue, p, want), queue, p, want.avoid)
 	}
 	if w == nil {
 		return nil
 	}
 	w.add(queue, p)
-	if a.reservations.release(queue, time.Now()) {
+	// A node with a time limit may have got a later task than the one that has reserved another node.
+	mayOvertake := w.hasTimeLimit && w.ReservedFor == nil && w.yieldsTo == nil
+	if !mayOvertake && a.reservations.release(queue, time.Now()) {
 		for _, w := range a.workers {
 			if w.ReservedFor != nil && *w.ReservedFor == queue {
 				w.ReservedFor = nil

@@ -56,10 +56,8 @@ type assignment struct {
 
 // assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
 // the command that assigns the task.
-func (e *entry) assign(
-	nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, avoid uint32, files []*fsm.File,
-) *fsm.NodeBoot {
-	w := nodes.pick(queue, a.Type, avoid, files)
+func (e *entry) assign(nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, want wishes) *fsm.NodeBoot {
+	w := nodes.pick(queue, a.Type, want)
 	if w == nil {
 		return nil
 	}
@@ -289,18 +287,18 @@ func backoff(r *fsm.Retry, n uint32, random float64) int64 {
 func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock && len(n.After) == 0
 	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
-		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, n.Files)
+		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, wishes{timeoutMs: n.TimeoutMs, files: n.Files})
 	}
 }
 
 // assignFirst chooses a node for a task that has just become ready, nil if it must wait.
 func (e *entry) assignFirst(
-	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, files []*fsm.File,
+	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, want wishes,
 ) *fsm.NodeBoot {
 	if len(key) != len(fsm.Key{}) || nodes.hasWaiting(queue) {
 		return nil
 	}
-	boot := e.assign(nodes, queue, fsm.Assignment{Key: fsm.Key(key), Type: taskType, Attempt: 1}, 0, files)
+	boot := e.assign(nodes, queue, fsm.Assignment{Key: fsm.Key(key), Type: taskType, Attempt: 1}, want)
 	if boot == nil {
 		nodes.addWaiting(queue)
 	}
@@ -310,8 +308,13 @@ func (e *entry) assignFirst(
 // assignPending fills the entry with assignments of pending tasks: those of the highest priority
 // first, and now and then the oldest task of all. See pendingTasks.next.
 func (t *term) assignPending(e *entry, nodes *assigner) {
-	q := newPendingTasks(t.cfg.State, nodes, t.flight, t.turns)
-	defer func() { t.turns.end(q.users) }()
+	q := newPendingTasks(t.cfg.State, nodes, t.flight, t.turns, t.tooLong)
+	defer func() {
+		t.turns.end(q.users)
+		if q.passedOver >= maxPassedOver {
+			t.notify() // the search continues with the next entry
+		}
+	}()
 	for len(e.cmds) < maxEntryCommands && e.bytes < maxEntryBytes {
 		r, ok := q.next((t.assigned+1)%oldestEvery == 0)
 		if !ok {
@@ -322,7 +325,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			continue // it changed in the meantime, or a Tick ends it
 		}
 		next := fsm.Assignment{Key: r.Key, Type: r.Type, Attempt: task.Attempt + 1}
-		boot := e.assign(nodes, r.Queue, next, task.NodeBoot.GetNode(), t.filesOf(task))
+		boot := e.assign(nodes, r.Queue, next, t.wishesOf(task))
 		if boot == nil {
 			continue
 		}

@@ -10,8 +10,8 @@ import (
 	"pytasks/fsm"
 )
 
-// Explain says why a task has not started yet. It returns nil if the task has, or if this node is not
-// the leader.
+// Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil
+// for other tasks, or if this node is not the leader.
 func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 	t := s.term.Load()
 	if t == nil {
@@ -45,6 +45,8 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 		return t.explainDelayed(task)
 	case fsm.Status_PENDING:
 		return t.explainPending(task)
+	case fsm.Status_STARTED:
+		return t.explainSilence(task)
 	}
 	return nil
 }
@@ -52,8 +54,9 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 // candidate is a node that might run a task, with what an explanation needs to know about it.
 type candidate struct {
 	*fsm.Node
-	worker *Worker
-	load   fsm.Load
+	worker    *Worker
+	load      fsm.Load
+	timeoutMs int64 // of the task
 }
 
 func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
@@ -63,7 +66,7 @@ func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
 	for _, n := range t.cfg.State.Nodes() {
 		i := slices.IndexFunc(assigner.workers, func(w *Worker) bool { return w.Number == n.Number })
 		if i >= 0 {
-			nodes = append(nodes, candidate{n, assigner.workers[i], load[n.Number]})
+			nodes = append(nodes, candidate{n, assigner.workers[i], load[n.Number], task.TimeoutMs})
 		}
 	}
 	e := explain(nodes, queue, assigner.paceOf(task.Type))
@@ -136,7 +139,7 @@ func explain(nodes []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation {
 			continue
 		}
 		withPack = append(withPack, n)
-		if n.worker.Alive {
+		if n.worker.Alive && n.lacksTime() == "" {
 			able = append(able, n)
 		}
 	}
@@ -148,6 +151,12 @@ func explain(nodes []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation {
 			Advice: "`pytasks pack show " + pack + "` says what each node does about it.",
 		}
 	case able == nil:
+		if i := slices.IndexFunc(withPack, func(n candidate) bool { return n.worker.Alive }); i >= 0 {
+			return &fsm.Explanation{
+				Reason: "node " + withPack[i].Name + " could run it, but " + withPack[i].lacksTime(),
+				Advice: "Give the task a shorter timeout, or start a node with a longer --time-limit.",
+			}
+		}
 		n := withPack[0]
 		if n.Drain != nil {
 			return &fsm.Explanation{
@@ -227,6 +236,8 @@ func (n *candidate) obstacle(queue fsm.QueueKey, p pace) string {
 		return "is shutting down"
 	case !w.Alive:
 		return "does not answer"
+	case n.lacksTime() != "":
+		return n.lacksTime()
 	case w.hasRoom(queue, p):
 		return "has room"
 	case queue.Needs.FitsIn(free) || w.hasSeat(groupOf(queue)):

@@ -76,6 +76,9 @@ func (f *inFlight) adjust(e *entry, by int) {
 		if load[work] += by; load[work] == 0 {
 			delete(load, work)
 		}
+		if len(load) == 0 {
+			delete(f.assignedByNode, a.NodeBoot.Node)
+		}
 	}
 }
 

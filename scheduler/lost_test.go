@@ -41,11 +41,12 @@ func TestLostByLease(t *testing.T) {
 	})
 }
 
-// TestLostNewLeaderWaits checks that a new leader gives every node a full lease.
+// TestLostNewLeaderWaits checks that a new leader gives every node a full lease, whatever gossip says.
 func TestLostNewLeaderWaits(t *testing.T) {
 	serve(t, Config{Lease: 10 * time.Second}, []uint32{1, 1}, func(t *testing.T, r *reign) {
 		r.beatFor(8*time.Second, 1) // node 2 is silent
 		r.end()
+		r.cluster.silent = map[string]time.Duration{"id2": time.Hour}
 		r.lead()
 		time.Sleep(9 * time.Second)
 		synctest.Wait()
@@ -55,22 +56,6 @@ func TestLostNewLeaderWaits(t *testing.T) {
 		r.beatFor(5*time.Second, 1)
 		if r.state.Node(1).Down || !r.state.Node(2).Down {
 			t.Errorf("down: %v and %v, want node 2 alone", r.state.Node(1).Down, r.state.Node(2).Down)
-		}
-	})
-}
-
-// TestLostUnderManyLeaders checks that a node that gossip reports as failed keeps only the rest of
-// its lease when the leader changes, but at least minFailoverLease.
-func TestLostUnderManyLeaders(t *testing.T) {
-	serve(t, Config{Lease: 15 * time.Second}, []uint32{1, 1, 1}, func(t *testing.T, r *reign) {
-		r.end()
-		r.cluster.silent = map[string]time.Duration{"id2": 8 * time.Second, "id3": time.Hour}
-		r.Scheduler.term.Store(nil)
-		term := newTerm(r.Scheduler, 2)
-		for number, want := range map[uint32]time.Duration{1: 15 * time.Second, 2: 7 * time.Second, 3: minFailoverLease} {
-			if got := r.cfg.Lease - time.Since(term.workers.lastHeartbeat[number]); got != want {
-				t.Errorf("node %d has %s left, want %s", number, got, want)
-			}
 		}
 	})
 }

@@ -24,6 +24,9 @@ type pendingTasks struct {
 	users  map[string]*waitingUser // by name
 	lines  []*pendingLine          // those that may still have tasks to assign
 	places uint64                  // the last Place that read gave to a task
+
+	tooLong    map[*fsm.Line]passedOver // see passOver
+	passedOver int                      // tasks that it has read and passed over
 }
 
 // pendingLine has the pending tasks of a line.
@@ -39,8 +42,8 @@ type pendingLine struct {
 	passed []fsm.PendingTask
 }
 
-func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns) *pendingTasks {
-	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2}
+func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns, tooLong map[*fsm.Line]passedOver) *pendingTasks {
+	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2, tooLong: tooLong}
 	p.users = map[string]*waitingUser{}
 	for queue, n := range nodes.pending {
 		if n <= 0 || !nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true}) {
@@ -95,6 +98,9 @@ func (p *pendingTasks) next(oldest bool) (r fsm.PendingTask, ok bool) {
 		if !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type)) {
 			p.skip(func(s *pendingLine) bool { return s.Queue == r.Queue && s.Priority == r.Priority })
 			p.turns.leave(p.users, r.Queue)
+			continue
+		}
+		if p.passOver(best) {
 			continue
 		}
 		best.tasks = best.tasks[1:]

@@ -102,6 +102,7 @@ func (t *term) reserveNodes() {
 	for queue := range nodes.pending {
 		if first, ok := t.cfg.State.FirstPending(queue); ok {
 			waiting = append(waiting, first)
+			nodes.narrowTo(t.cfg.State, first)
 		}
 	}
 	slices.SortFunc(waiting, func(a, b fsm.PendingTask) int {

@@ -67,7 +67,8 @@ type Cluster interface {
 	// NotifyAssigned tells a node about its new tasks. It does not wait, and the message may be
 	// lost.
 	NotifyAssigned(id string, n *fsm.AssignmentNotice)
-	// FailedFor returns for how long gossip has reported a node as failed, 0 if it does not.
+	// FailedFor returns for how long gossip has reported a node as failed, 0 if it does not. It must not
+	// shorten a lease: the node may still have reached the previous leader.
 	FailedFor(id string) time.Duration
 	// Pressure returns the load of a node's machine, 0 to 255, as gossip reports it.
 	Pressure(id string) uint8
@@ -112,7 +113,8 @@ type Config struct {
 	// refused at the limit, unless its user has less than an fsm.Share. 0 means 500,000 tasks and 1 GiB.
 	MaxQueued      int
 	MaxQueuedBytes int64
-	// Lease is how long a node may be silent before its tasks are requeued. 0 means 15 seconds.
+	// Lease is how long a node may be silent before its tasks are requeued, unless they have longer leases
+	// of their own. 0 means fsm.MinLease.
 	Lease time.Duration
 	// Self is the id of this node. WarmProcesses returns how many of its processes could start a task from a
 	// queue at once if they were free. nil means none.
@@ -131,7 +133,7 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	c.KeepFinished = cmp.Or(c.KeepFinished, 24*time.Hour)
-	c.Lease = cmp.Or(c.Lease, 15*time.Second)
+	c.Lease = cmp.Or(c.Lease, fsm.MinLease)
 	c.MaxFinished = cmp.Or(c.MaxFinished, 1_000_000)
 	c.MaxFinishedBytes = cmp.Or(c.MaxFinishedBytes, 4<<30)
 	c.MaxFileBytes = cmp.Or(c.MaxFileBytes, 16<<30)

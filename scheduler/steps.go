@@ -88,7 +88,8 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
 		run := &fsm.StepRun{Key: key[:]}
 		if !nodes.isLimited(s.Task.Type, s.Task.Limit) && s.Task.Cache == nil {
-			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type, s.Task.Files)
+			want := wishes{timeoutMs: s.Task.TimeoutMs, files: s.Task.Files}
+			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type, want)
 		}
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
 	}
@@ -128,7 +129,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 	}
 	queue := newQueueKey(t.packKeys.key(step.Type, step.Release), step)
 	if c.FirstKey == nil {
-		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type, t.filesOf(step))
+		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type, t.wishesOf(step))
 		return
 	}
 	for _, n := range c.NewParts {
@@ -139,7 +140,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
-		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, step.Files)
+		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, wishes{timeoutMs: step.TimeoutMs, files: step.Files})
 	}
 }
 

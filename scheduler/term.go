@@ -59,7 +59,9 @@ type term struct {
 	ticks        ticks
 	turns        *turns // used by run only
 	deadlock     deadlock
-	assigned     int // number of assignments, for oldestEvery; used by run only
+	assigned     int                      // number of assignments, for oldestEvery; used by run only
+	probedSilent time.Time                // when checkLeases last probed the silent nodes; used by run only
+	tooLong      map[*fsm.Line]passedOver // used by run only
 
 	purging  atomic.Bool
 	removing atomic.Bool // a removal of a pack is being continued
@@ -84,7 +86,7 @@ func newTerm(s *Scheduler, number uint64) *term {
 		progress:  newProgress(),
 		reports:   make(chan *request, 64), newWork: make(chan *request, 64),
 		wake: make(chan struct{}, 1), ended: make(chan struct{}),
-		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{},
+		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{}, tooLong: map[*fsm.Line]passedOver{},
 	}
 	for _, n := range s.cfg.State.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
@@ -390,12 +392,12 @@ func (t *term) confirmGone(id string, boot uint64) bool {
 
 // declareDown records that a boot of a node has ended, so that its tasks run elsewhere.
 func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string) {
-	t.log.Warn("node lost", "node", n.Name, "why", why, "tasks", t.cfg.State.Running(n.Number))
+	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.cfg.State.Running(n.Number))
 	_ = t.cfg.Fault.At("scheduler.giveup.before")
 	_, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{
 		NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason,
 	}}}})
 	if err != nil { // upkeep tries again when the node's lease has expired
-		t.log.Warn("could not declare the node down yet", "node", n.Name, "err", err)
+		t.log.Log(ctx, lossLevel(n), "could not declare the node down yet", "node", n.Name, "err", err)
 	}
 }

@@ -2,6 +2,8 @@ package scheduler
 
 import (
 	"context"
+	"maps"
+	"time"
 
 	"pytasks/fsm"
 )
@@ -12,7 +14,7 @@ import (
 // faster, see BenchmarkPurge.
 const purgeLimit = 1000
 
-// upkeep does the periodic work: it declares silent nodes down, reserves nodes for tasks that have
+// upkeep does the periodic work: it moves the tasks of silent nodes, reserves nodes for tasks that have
 // waited long, ends deadlocks, and purges old records. It also completes removals of packs whose
 // callers have gone, and retries failed updates of schedules.
 func (t *term) upkeep(ctx context.Context) {
@@ -25,13 +27,8 @@ func (t *term) upkeep(ctx context.Context) {
 	t.reserveNodes()
 	t.breakDeadlock(ctx)
 	t.workflows.LookForRoom()
-	for _, n := range t.workers.leaseExpired() {
-		t.wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-			defer cancel()
-			t.declareDown(ctx, n, "silent for "+t.cfg.Lease.String(), fsm.ReasonWorkerLost)
-		})
-	}
+	t.checkLeases(ctx)
+	maps.DeleteFunc(t.tooLong, func(_ *fsm.Line, p passedOver) bool { return time.Now().After(p.until) })
 	if p := t.nextPurge(); p != nil && t.purging.CompareAndSwap(false, true) {
 		t.wg.Go(func() {
 			defer t.purging.Store(false)

@@ -12,9 +12,6 @@ import (
 // maxHeartbeatAge is how long after its last heartbeat a node receives new tasks.
 const maxHeartbeatAge = 4 * time.Second
 
-// minFailoverLease is the minimum lease a new leader grants a node that gossip reports as failed.
-const minFailoverLease = 5 * time.Second
-
 // workers has what the leader knows about the nodes: their records from the state, and the times of
 // their heartbeats. The times are not replicated, so a new leader gives every node a new lease.
 type workers struct {
@@ -30,6 +27,8 @@ type workers struct {
 	lending       map[uint32]lending          // according to the last heartbeat; guarded by mu
 	held          map[uint32]map[groupKey]int // see Worker.held; guarded by mu
 	lowDisk       map[uint32]bool             // nodes that last reported too little free disk space; guarded by mu
+	endsAt        map[uint32]time.Time        // of the nodes with a time limit; guarded by mu
+	moving        map[uint32]bool             // see beginMove; guarded by mu
 
 	// stuck has the nodes that requeued tasks because they could not start them, until another of
 	// their attempts ends. Guarded by mu.
@@ -49,6 +48,7 @@ func newWorkers(cfg *Config) *workers {
 		cfg: cfg, lastHeartbeat: map[uint32]time.Time{}, heardBoot: map[uint32]uint64{},
 		parsed: map[uint32]parsedRecord{}, lastPicked: map[uint32]uint64{}, stuck: map[uint32]bool{},
 		lowDisk: map[uint32]bool{}, lending: map[uint32]lending{}, held: map[uint32]map[groupKey]int{},
+		endsAt: map[uint32]time.Time{}, moving: map[uint32]bool{},
 	}
 	w.refresh(true)
 	return w
@@ -63,15 +63,12 @@ func (w *workers) refresh(changed bool) {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.forgetAllBut(nodes)
 	w.nodes = nodes
 	for _, n := range nodes {
 		p := w.parsed[n.Number]
 		if p.record == nil || p.record.Boot != n.Boot || p.record.Down && !n.Down {
 			w.lastHeartbeat[n.Number] = now // it has registered, or the term begins: its lease begins too
-		}
-		if p.record == nil { // a node that failed under the old leader gets only the rest of its lease
-			used := min(w.cfg.Cluster.FailedFor(n.Id), w.cfg.Lease-minFailoverLease)
-			w.lastHeartbeat[n.Number] = now.Add(-max(0, used))
 		}
 		if p.record != n {
 			set := map[string]bool{}
@@ -81,6 +78,27 @@ func (w *workers) refresh(changed bool) {
 			w.parsed[n.Number] = parsedRecord{n, set, n.AllLabels(), n.Capacity()}
 		}
 	}
+}
+
+// forgetAllBut drops what is known about nodes that the cluster has forgotten. mu is held.
+func (w *workers) forgetAllBut(nodes []*fsm.Node) {
+	known := make(map[uint32]bool, len(nodes))
+	for _, n := range nodes {
+		known[n.Number] = true
+	}
+	keepOnly(w.lastHeartbeat, known)
+	keepOnly(w.heardBoot, known)
+	keepOnly(w.parsed, known)
+	keepOnly(w.lastPicked, known)
+	keepOnly(w.lending, known)
+	keepOnly(w.held, known)
+	keepOnly(w.lowDisk, known)
+	keepOnly(w.endsAt, known)
+	keepOnly(w.stuck, known)
+}
+
+func keepOnly[V any](byNode map[uint32]V, known map[uint32]bool) {
+	maps.DeleteFunc(byNode, func(number uint32, _ V) bool { return !known[number] })
 }
 
 // lending has the resources of a node's tasks that wait for other tasks.
@@ -107,6 +125,14 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.moving[n.Number] {
+		return false, fsm.ErrNoLeader // the node tries again in a moment
+	}
+	if h.TimeLeftMs > 0 {
+		w.endsAt[n.Number] = now.Add(time.Duration(h.TimeLeftMs) * time.Millisecond)
+	} else {
+		delete(w.endsAt, n.Number)
+	}
 	lent, held := lendingOf(h), heldGroups(h)
 	more = w.heardBoot[n.Number] != n.Boot || now.Sub(w.lastHeartbeat[n.Number]) >= maxHeartbeatAge ||
 		lent.cpu > w.lending[n.Number].cpu || !maps.Equal(held, w.held[n.Number])
@@ -179,20 +205,6 @@ func isSameAttempt(c fsm.Change) bool {
 	return c.Old.GetStatus() == fsm.Status_STARTED && c.New.Status == fsm.Status_STARTED && c.Old.Attempt == c.New.Attempt
 }
 
-// leaseExpired returns the nodes that have been silent for longer than their lease.
-func (w *workers) leaseExpired() []*fsm.Node {
-	now := time.Now()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	var out []*fsm.Node
-	for _, n := range w.nodes {
-		if !n.Down && now.Sub(w.lastHeartbeat[n.Number]) > w.cfg.Lease {
-			out = append(out, n)
-		}
-	}
-	return out
-}
-
 // list returns the nodes without their load.
 func (w *workers) list() []Worker {
 	now := time.Now()
@@ -201,8 +213,10 @@ func (w *workers) list() []Worker {
 	out := make([]Worker, 0, len(w.nodes))
 	for _, n := range w.nodes {
 		heard := w.heardBoot[n.Number] == n.Boot && now.Sub(w.lastHeartbeat[n.Number]) < maxHeartbeatAge
+		endsAt, limited := w.endsAt[n.Number]
 		out = append(out, Worker{
-			Number: n.Number, Boot: n.Boot, ID: n.Id,
+			Number: n.Number, Boot: n.Boot, ID: n.Id, upMs: n.UpMs,
+			hasTimeLimit: limited, timeLeft: endsAt.Sub(now),
 			Capacity:   w.parsed[n.Number].capacity,
 			Lending:    w.lending[n.Number],
 			Alive:      heard && n.AcceptsTasks(),

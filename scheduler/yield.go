@@ -21,7 +21,8 @@ const yieldAfter = time.Second
 // rival is a queue with waiting tasks.
 type rival struct {
 	fsm.QueueKey
-	priority uint8 // of its first task
+	priority  uint8 // of its first task
+	timeoutMs int64 // of its first task; only set if some worker has a time limit
 }
 
 // findRivals tells the workers which queues have waiting tasks, if a group may compete with them.
@@ -32,7 +33,11 @@ func (a *assigner) findRivals(state State) {
 	var rivals []rival
 	for queue := range a.pending {
 		if first, ok := state.FirstPending(queue); ok {
-			rivals = append(rivals, rival{queue, first.Priority})
+			r := rival{QueueKey: queue, priority: first.Priority}
+			if a.hasTimeLimits {
+				r.timeoutMs = timeoutOf(state, first)
+			}
+			rivals = append(rivals, r)
 		}
 	}
 	for _, w := range a.workers {
@@ -47,7 +52,7 @@ func (w *Worker) owesTurn(queue fsm.QueueKey) bool {
 	held, priority := w.cpuOf(key), w.priorityOf(key)
 	return held > 0 && slices.ContainsFunc(w.rivals, func(r rival) bool {
 		return r.priority >= priority && r.Needs.FitsIn(free) && w.canRun(r.QueueKey) &&
-			w.cpuOf(groupOf(r.QueueKey)) < held
+			r.timeoutMs <= w.maxTimeoutMs() && w.cpuOf(groupOf(r.QueueKey)) < held
 	})
 }
 

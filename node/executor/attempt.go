@@ -42,6 +42,7 @@ type attempt struct {
 	// The other fields are guarded by the executor's mu.
 
 	state    attemptState
+	lease    lease
 	held     *reservation       // the resources that it holds; nil before it starts and after its code has returned
 	waits    int                // how many threads of its code wait for other tasks
 	token    string             // with which the code calls the cluster; "" if it has none
@@ -126,10 +127,13 @@ func (e *Executor) prepare(ctx context.Context, a *attempt) (code *taskpacks.Fun
 }
 
 // call runs the code of an attempt and returns the outcome, or nil if this node does not have the
-// code or its secrets yet.
+// code or its secrets yet, or has too little time left.
 func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if a.timeout <= 0 {
 		return a.timedOut()
+	}
+	if !e.hasTimeFor(a) {
+		return nil
 	}
 	code, secrets, err := e.prepare(ctx, a)
 	if err != nil && !taskpacks.IsPermanent(err) {

@@ -2,6 +2,7 @@ package executor
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"pytasks/fsm"
@@ -56,6 +57,21 @@ func (e *Executor) untilDeadline(a *attempt) time.Duration {
 	return never
 }
 
+var errTimeLimit = errors.New("the node reaches its time limit before the timeout of this task")
+
+// hasTimeFor reports whether the timeout that a task declares would end before the node's time limit.
+func (e *Executor) hasTimeFor(a *attempt) bool {
+	return a.task.TimeoutMs == 0 || e.cfg.EndsAt.IsZero() || a.task.TimeoutMs <= time.Until(e.cfg.EndsAt).Milliseconds()
+}
+
+// TimeLeft returns the time until Config.EndsAt, at least a millisecond. It returns 0 without a time limit.
+func (e *Executor) TimeLeft() time.Duration {
+	if e.cfg.EndsAt.IsZero() {
+		return 0
+	}
+	return max(time.Millisecond, time.Until(e.cfg.EndsAt))
+}
+
 // confirm tells the cluster that the code of an attempt is about to run, if the task needs that. Until then,
 // the loss of this node costs the task nothing.
 func (e *Executor) confirm(ctx context.Context, a *attempt) error {
@@ -73,7 +89,10 @@ func (e *Executor) ready(ctx context.Context, a *attempt) error {
 	if timer == nil {
 		return nil
 	}
-	err := e.confirm(ctx, a)
+	err := errTimeLimit
+	if e.hasTimeFor(a) {
+		err = e.confirm(ctx, a)
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err == nil {

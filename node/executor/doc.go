@@ -9,5 +9,6 @@
 // stops and requeues attempts for other reasons, for example when the node shuts down or loses its
 // leader. It also fails attempts whose code does not stop after its timeout. tasklog.go keeps what
 // tasks print. room.go counts the free resources, and group.go lets attempts share them.
+// lease.go decides how long attempts run without a leader, and checkpoint.go saves their state.
 // executor.go also has the tokens with which tasks call the cluster.
 package executor

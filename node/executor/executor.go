@@ -16,11 +16,10 @@ import (
 )
 
 const (
-	// LeaderTimeout is how long a node keeps running tasks without hearing from a leader. It is
-	// shorter than the leader's lease: a node that is cut off must stop its tasks before the leader
-	// assigns them to other nodes.
+	// LeaderTimeout is how long a node starts attempts without hearing from a leader, and keeps those
+	// with the shortest lease running. It is fsm.StopAfter(fsm.MinLease).
 	LeaderTimeout = 10 * time.Second
-	// checkEvery is how often Run looks for attempts that are stuck or overdue.
+	// checkEvery is how often Run looks for attempts that are stuck or overdue, or whose leases have ended.
 	checkEvery = 250 * time.Millisecond
 	// stuckAfter is how long attempts may wait while none can start. After that they go back to the
 	// queue, because another node may have room for them.
@@ -47,7 +46,7 @@ type Config struct {
 	Reporter Reporter
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.
 	Checkpoint func(context.Context, *fsm.Checkpoint) error
-	// Begin confirms that an attempt is about to run; see fsm.Queue.Begin. Only unconfirmed tasks need it.
+	// Begin confirms that an attempt is about to run, or extends its lease; see fsm.Queue.Begin.
 	Begin   func(context.Context, *fsm.Begin) error
 	Applied func() uint64 // returns the last log index that this node's state has applied
 	Now     func() int64  // returns the cluster's time, see fsm.State.Now
@@ -111,14 +110,16 @@ type Executor struct {
 	waiting           []*attempt           // the attempts that have not started, in order
 	room              room                 // free resources of this node
 	lastStart         time.Time            // when an attempt last started
-	lastLeaderContact time.Time
-	leaderApplied     uint64        // highest log index that a leader said it had applied
-	idle              chan struct{} // closed when attempts becomes empty; nil if nobody waits for that
-	idleSince         time.Time     // when an attempt last ended, or the node registered
-	stopping          chan struct{} // closed by AnnounceStop
-	checking          bool          // Run checks the attempts, or has been woken to do so
-	recentLogs        []recentLog   // oldest first
-	running, closed   bool          // Run was called; Close was called
+	lastLeaderContact time.Time            // Contact.Sent of the last contact
+	lastVerified      time.Time            // the same for the last one with Contact.Verified
+	returnIndex       uint64               // leaderApplied when the node last came back; earlier assignments may have moved
+	leaderApplied     uint64               // highest log index that a leader said it had applied
+	idle              chan struct{}        // closed when attempts becomes empty; nil if nobody waits for that
+	idleSince         time.Time            // when an attempt last ended, or the node registered
+	stopping          chan struct{}        // closed by AnnounceStop
+	checking          bool                 // Run checks the attempts, or has been woken to do so
+	recentLogs        []recentLog          // oldest first
+	running, closed   bool                 // Run was called; Close was called
 }
 
 // New returns an executor. It accepts attempts immediately, and runs them once Run is called.
@@ -134,8 +135,8 @@ func New(cfg Config) *Executor {
 }
 
 // Run starts running attempts. Until ctx ends, it also requeues attempts that are stuck behind long
-// ones, and fails attempts whose code does not stop after its timeout. Call Close to stop the
-// attempts.
+// ones, stops those whose leases have ended, and fails those whose code does not stop after its
+// timeout. Call Close to stop the attempts.
 func (e *Executor) Run(ctx context.Context) error {
 	e.begin()
 	var check <-chan time.Time // nil while there are no attempts, so that an idle node sleeps
@@ -143,6 +144,7 @@ func (e *Executor) Run(ctx context.Context) error {
 		select {
 		case <-e.wake:
 		case <-check:
+			e.checkLeases()
 			e.requeueStuck()
 			e.failOverdue()
 		case <-ctx.Done():
@@ -202,24 +204,17 @@ func (e *Executor) Register(boot *fsm.NodeBoot) {
 	e.boot = boot
 }
 
-// LeaderAnswered records a response from a leader that had applied the log up to an index.
-func (e *Executor) LeaderAnswered(applied uint64) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.lastLeaderContact, e.leaderApplied = time.Now(), max(e.leaderApplied, applied)
-	e.startAttempts()
-}
-
 // canStart reports whether an attempt may start now. If this node was cut off or suspended, its
 // state may still show assignments that ended long ago. So no attempt starts without recent contact
 // with a leader, and an attempt that only the state shows must wait until the state has caught up
-// with that leader. An attempt from a notice waits only for the variables. mu is held.
+// with that leader. An attempt from a notice waits only for the variables, unless the notice is
+// from before the node came back. mu is held.
 func (e *Executor) canStart(a *attempt) bool {
 	needed := e.leaderApplied
-	if a.noticeIndex > 0 {
+	if a.noticeIndex > e.returnIndex {
 		needed = a.envIndex
 	}
-	return time.Since(e.lastLeaderContact) <= LeaderTimeout && (needed == 0 || e.cfg.Applied() >= needed)
+	return e.hasContact() && (needed == 0 || e.cfg.Applied() >= needed)
 }
 
 // AcceptNotice accepts assignments directly from the leader. It ignores those that this node's
@@ -301,7 +296,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	a := &attempt{
 		task: t, args: t.Args, files: t.Files, saved: t.Saved.GetValue(), items: &taskpacks.Items{},
 		group: groupOf(t, code), callsReady: code != nil && code.CallsReady,
-		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(),
+		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(), lease: lease{length: t.Lease()},
 	}
 	e.attempts[k] = a
 	e.waiting = append(e.waiting, a)

@@ -308,7 +308,7 @@ func (e *Executor) startAttempts() {
 // returns nil if there is no room for that one: later attempts do not overtake it. It also removes
 // dropped attempts on the way. mu is held.
 func (e *Executor) takeWaiting() *attempt {
-	if time.Since(e.lastLeaderContact) > LeaderTimeout {
+	if !e.hasContact() {
 		return nil // canStart would refuse them all
 	}
 	for i := 0; i < len(e.waiting); i++ {

@@ -64,15 +64,22 @@ func (e *Executor) StopRunning(reason string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, a := range e.attempts {
-		switch {
-		case a.state == attemptLoading:
-			a.cancel()
-			e.requeueAttempt(a, fsm.ReasonNotStarted)
-		case a.state == attemptRunning && a.requeue == "":
-			a.cancel()
-			a.requeue = reason
-		}
+		e.stopAttempt(a, reason)
 	}
+}
+
+// stopAttempt is StopRunning for one attempt. It returns false if there was nothing to stop. mu is held.
+func (e *Executor) stopAttempt(a *attempt, reason string) bool {
+	switch {
+	case a.state == attemptLoading:
+		e.requeueAttempt(a, fsm.ReasonNotStarted)
+	case a.state == attemptRunning && a.requeue == "":
+		a.requeue = reason
+	default:
+		return false
+	}
+	a.cancel()
+	return true
 }
 
 // Abandon stops and requeues all attempts, because the cluster may have assigned their tasks to

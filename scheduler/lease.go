@@ -1,0 +1,146 @@
+package scheduler
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"pytasks/fsm"
+)
+
+// This file moves the tasks of silent nodes, each when its lease has ended; see fsm.Task.Lease. A node is down
+// once it has none left.
+
+// probeSilentEvery is how often the leader checks whether the process of a silent node has ended.
+const probeSilentEvery = 3 * time.Second
+
+// Suspended returns how long this machine has been suspended since it was started, or 0 if the system does
+// not tell.
+func Suspended() time.Duration { return suspended() }
+
+// silentNode is a node whose shortest leases have ended.
+type silentNode struct {
+	*fsm.Node
+	since time.Time // its last heartbeat, or the start of the term
+}
+
+// silent returns the nodes that have been silent for longer than the shortest lease, except those whose tasks
+// are being moved.
+func (w *workers) silent() (nodes []silentNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, n := range w.nodes {
+		if since := w.lastHeartbeat[n.Number]; !n.Down && !w.moving[n.Number] && time.Since(since) > w.cfg.Lease {
+			nodes = append(nodes, silentNode{n, since})
+		}
+	}
+	return nodes
+}
+
+// silentFor returns the time since a node's last heartbeat, 0 if the node is unknown.
+func (w *workers) silentFor(number uint32) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if since, ok := w.lastHeartbeat[number]; ok {
+		return time.Since(since)
+	}
+	return 0
+}
+
+// beginMove refuses the heartbeats of a node until endMove. An answer would let the node start an attempt
+// that is just being moved. beginMove returns false if the node is no longer silent.
+func (w *workers) beginMove(n silentNode) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.lastHeartbeat[n.Number].Equal(n.since) {
+		return false
+	}
+	w.moving[n.Number] = true
+	return true
+}
+
+func (w *workers) endMove(n silentNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.moving, n.Number)
+}
+
+// leaseOf returns the lease of a task's current attempt.
+func (t *term) leaseOf(task *fsm.Task) time.Duration {
+	if lease := task.Lease(); lease > fsm.MinLease {
+		return max(lease, t.cfg.Lease)
+	}
+	return t.cfg.Lease
+}
+
+// checkLeases requeues the attempts whose leases have ended, and declares silent nodes down.
+func (t *term) checkLeases(ctx context.Context) {
+	probe := time.Since(t.probedSilent) >= probeSilentEvery
+	if probe {
+		t.probedSilent = time.Now()
+	}
+	for _, n := range t.workers.silent() {
+		silence := time.Since(n.since)
+		requeues, kept := t.expiredAttempts(n.Number, silence)
+		if kept > 0 && probe {
+			t.suspect(n.Id) // no connection is left that would break when the process ends
+		}
+		if kept > 0 && len(requeues) == 0 || !t.workers.beginMove(n) {
+			continue
+		}
+		t.wg.Go(func() { // without a timeout: the commands could still be committed after it
+			defer t.workers.endMove(n)
+			why := "silent for " + silence.Truncate(time.Second).String()
+			if kept == 0 {
+				t.declareDown(ctx, n.Node, why, fsm.ReasonWorkerLost)
+				return
+			}
+			t.log.Log(ctx, lossLevel(n.Node), "moving the tasks whose leases have ended",
+				"node", n.Name, "why", why, "tasks", len(requeues), "kept", kept)
+			if _, err := t.do(ctx, requeues); err != nil {
+				t.log.Debug("could not move the tasks yet", "node", n.Name, "err", err)
+			}
+		})
+	}
+}
+
+// expiredAttempts returns a Requeue for each attempt of a silent node whose lease has ended, and the number
+// of the others.
+func (t *term) expiredAttempts(node uint32, silence time.Duration) (requeues []*fsm.Command, kept int) {
+	for _, a := range t.cfg.State.Assigned(node) {
+		task, err := t.cfg.State.TaskByKey(a.Key)
+		if err != nil || task == nil || silence <= t.leaseOf(task) {
+			kept++
+			continue
+		}
+		requeues = append(requeues, &fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{
+			Key: task.Key, Attempt: a.Attempt, Reason: fsm.ReasonWorkerLost,
+		}}})
+	}
+	return requeues, kept
+}
+
+// lossLevel returns the level at which to log the loss of a node. Temporary nodes are expected to go.
+func lossLevel(n *fsm.Node) slog.Level {
+	if n.Temporary {
+		return slog.LevelInfo
+	}
+	return slog.LevelWarn
+}
+
+// explainSilence says how long a started task stays on its node, nil if the node answers.
+func (t *term) explainSilence(task *fsm.Task) *fsm.Explanation {
+	silence := t.workers.silentFor(task.NodeBoot.GetNode())
+	if silence < maxHeartbeatAge {
+		return nil
+	}
+	name := t.cfg.State.Node(task.NodeBoot.GetNode()).GetName()
+	e := &fsm.Explanation{Reason: fmt.Sprintf(
+		"node %s has not answered for %s, but may still run it; the attempt counts as lost in %s",
+		name, formatDuration(silence), formatDuration(t.leaseOf(task)-silence))}
+	if task.Lease() > fsm.MinLease {
+		e.Advice = "If the machine is gone for good, `pytasks node rm --force " + name + "` ends the wait."
+	}
+	return e
+}
