@@ -124,5 +124,9 @@ func (c *Cluster) fetchBlobs(ctx context.Context, id string) error {
 }
 
 func (c *Cluster) handleBlobs(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+	c.whileLight(ctx) // the leader asks for this before it gives a vote
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	return nil, c.cfg.FetchBlobs(ctx)
 }

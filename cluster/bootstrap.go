@@ -17,18 +17,20 @@ import (
 
 // Methods that this package serves itself. Their names on the wire must not change.
 const (
-	methodGrant     = "cluster.grant"  // asks the node for permission to bootstrap the cluster
-	methodYield     = "cluster.yield"  // returns that permission, so that the node can give it to another one
-	methodAdopt     = "cluster.adopt"  // the cluster was bootstrapped; body: its id
-	methodRead      = "cluster.read"   // returns the leader's read index
-	methodApplied   = "cluster.place"  // returns the index that the node has applied
-	methodLastIndex = "cluster.last"   // returns the last index in the node's log
-	methodLogEnd    = "cluster.end"    // returns the term and the index of the last entry in the node's log
-	methodBlobs     = "cluster.blobs"  // makes the node fetch every blob; answers when it has them
-	methodVote      = "cluster.vote"   // asks whether the caller is still waiting for its vote: 1 or 0
-	methodRemove    = "cluster.remove" // removes a member; body: its id
-	methodPing      = "cluster.ping"   // asks whether a node answers gossip; body: see ping
-	methodStop      = "cluster.bye"    // tells a node to stop; body: its boot if it was removed, an error code if not admitted
+	methodGrant     = "cluster.grant"    // asks the node for permission to bootstrap the cluster
+	methodYield     = "cluster.yield"    // returns that permission, so that the node can give it to another one
+	methodAdopt     = "cluster.adopt"    // the cluster was bootstrapped; body: its id
+	methodRead      = "cluster.read"     // returns the leader's read index
+	methodApplied   = "cluster.place"    // returns the index that the node has applied
+	methodLastIndex = "cluster.last"     // returns the last index in the node's log
+	methodLogEnd    = "cluster.end"      // returns the term and the index of the last entry in the node's log
+	methodBlobs     = "cluster.blobs"    // makes the node fetch every blob; answers when it has them
+	methodVote      = "cluster.vote"     // asks whether the caller is still waiting for its vote: 1 or 0
+	methodRemove    = "cluster.remove"   // removes a member; body: its id
+	methodPing      = "cluster.ping"     // asks whether a node answers gossip; body: see ping
+	methodRoster    = "cluster.roster"   // returns who leads and who holds the log; body: a rosterRequest
+	methodRelieved  = "cluster.relieved" // tells a node that it no longer gets the log
+	methodStop      = "cluster.bye"      // tells a node to stop; body: its boot if it was removed, an error code if not admitted
 )
 
 // clusterID returns the id of this node's cluster, or uuid.Nil if it has none yet.
@@ -51,7 +53,7 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, ErrForeignCluster)
 	}
 	_ = c.cfg.Fault.At("cluster.identity.before")
-	if err := c.cfg.saveJSON(identityFile, identity{Cluster: id}); err != nil {
+	if err := c.cfg.saveJSON(identityFile, identity{Cluster: id, Light: c.IsLight()}); err != nil {
 		return fmt.Errorf("save the cluster's id: %w", err)
 	}
 	c.cluster.Store(&id)

@@ -46,6 +46,7 @@ type Cluster struct {
 	raft         *raft.Raft
 	transport    *raft.NetworkTransport
 	leadership   leadership
+	role         role
 	reads        rounds
 	gate         proposalGate
 	transferring sync.Mutex // held during a transfer of leadership
@@ -92,6 +93,7 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.gossip.peersChanged = make(chan struct{}, 1)
 	c.gossip.metaChanged = make(chan struct{}, 1)
 	c.gossip.loadChanged = make(chan struct{}, 1)
+	c.role.doubt = make(chan struct{}, 1)
 	c.changes.busy = make(chan struct{}, 1)
 	c.life, c.end = context.WithCancel(context.Background())
 	defer func() {
@@ -148,6 +150,9 @@ func (c *Cluster) start() {
 	c.wg.Go(func() { c.awaitVote(c.life) })
 	c.wg.Go(func() { c.recoverLostEntries(c.life) })
 	c.wg.Go(func() { c.Lead(c.life, c.reconcile) })
+	if c.cfg.Levels.Light > 0 {
+		c.wg.Go(func() { c.followRole(c.life) })
+	}
 }
 
 // register collects the configured handlers and this package's own.
@@ -172,6 +177,8 @@ func (c *Cluster) register() error {
 		methodLogEnd:    c.handleLogEnd,
 		methodBlobs:     c.handleBlobs,
 		methodPing:      c.handlePing,
+		methodRoster:    c.handleRoster,
+		methodRelieved:  c.handleRelieved,
 	}
 	for name, run := range own {
 		c.methods[name] = &method{name, run}
@@ -195,6 +202,13 @@ func (c *Cluster) loadFiles() error {
 		c.cluster.Store(&own.Cluster)
 	}
 	c.formerClusters = own.Former
+	if c.cfg.Temporary && own.Cluster != uuid.Nil && !own.Light {
+		return errors.New("this data directory holds the cluster's log, so its node cannot be --temporary: " +
+			"start it without that flag, or with an empty data directory")
+	}
+	if own.Light || c.cfg.Temporary {
+		c.role.roster.Store(&roster{})
+	}
 	var peers []savedPeer
 	if err := loadJSON(c.cfg.Dir, peersFile, &peers); err != nil {
 		c.log.Warn("cannot read the saved addresses of other nodes; gossip will find them again", "err", err)

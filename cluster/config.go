@@ -56,6 +56,14 @@ type Config struct {
 	BootstrapExpect int
 	// MaxVoters is the maximum number of voters, which must be odd. 0 means 5.
 	MaxVoters int
+	// Holders is how many nodes hold the log, with or without a vote. The others are light nodes; see
+	// Levels.Light. 0 means two more than MaxVoters, and at least 7.
+	Holders int
+	// Temporary means that this node is always a light node, and that the others forget it when it is gone.
+	Temporary bool
+	// Remembers reports whether the state machine has a record of a node. A light node that is down is a
+	// member for that long. nil means no.
+	Remembers func(id string) bool
 	// Info is gossiped with the node and appears in Member.Info. At most 200 bytes.
 	Info []byte
 	// Secrets encrypts gossip. It also encrypts calls between nodes, unless Identity is set.
@@ -179,6 +187,10 @@ func (cfg *Config) setDefaults() {
 	t.StoreHang = cmp.Or(t.StoreHang, 10*time.Second)
 	t.SnapshotCheck = cmp.Or(t.SnapshotCheck, time.Second)
 	cfg.MaxVoters = cmp.Or(cfg.MaxVoters, 5)
+	cfg.Holders = cmp.Or(cfg.Holders, max(7, cfg.MaxVoters+2))
+	if cfg.Remembers == nil {
+		cfg.Remembers = func(string) bool { return false }
+	}
 	cfg.TrailingLogs = cmp.Or(cfg.TrailingLogs, 10240)
 	cfg.SnapshotBytes = cmp.Or(cfg.SnapshotBytes, 64<<20)
 	cfg.SnapshotEntries = cmp.Or(cfg.SnapshotEntries, 200_000)
@@ -225,6 +237,10 @@ func (cfg *Config) validate() error {
 	case cfg.BootstrapExpect > 1 && len(cfg.Join) == 0:
 		return fmt.Errorf("bootstrap expect %d without a join address: nodes that bootstrap a cluster need "+
 			"each other's gossip addresses", cfg.BootstrapExpect)
+	case cfg.Holders < cfg.MaxVoters:
+		return fmt.Errorf("%d nodes cannot hold the log for %d voters", cfg.Holders, cfg.MaxVoters)
+	case cfg.Temporary && (len(cfg.Join) == 0 || cfg.BootstrapExpect > 0 || cfg.Levels.Light == 0):
+		return fmt.Errorf("a temporary node can only join an existing cluster that allows light nodes")
 	case cfg.FSM == nil || cfg.Applied == nil:
 		return fmt.Errorf("the cluster needs FSM and Applied")
 	}

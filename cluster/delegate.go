@@ -156,7 +156,9 @@ func (delegate) MergeRemoteState([]byte, bool) {}
 const (
 	maxMeta = 428 // bytes; memberlist panics above 512
 
-	flagLeaving byte = 1 // the node is shutting down on purpose
+	flagLeaving   byte = 1 // the node is shutting down on purpose
+	flagLight     byte = 2 // it does not hold the log
+	flagTemporary byte = 4 // see Config.Temporary
 )
 
 // meta is what gossip carries about a node besides its id and gossip address. Later builds may add

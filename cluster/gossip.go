@@ -21,6 +21,8 @@ const (
 	gossipTimeout = 3 * time.Second        // for TCP exchanges; Close may have to wait for one
 	peersDebounce = 20 * time.Millisecond  // peer changes within this time are handled together
 	stalePeerAge  = time.Hour              // when a dead node that is not a member of raft is forgotten
+	// staleTemporaryAge is the same for temporary nodes, of which thousands may come and go in an hour.
+	staleTemporaryAge = time.Minute
 	// savePeersEvery is how often a node saves what it knows about the logs of the others. It saves new
 	// addresses at once.
 	savePeersEvery = 10 * time.Second
@@ -140,6 +142,12 @@ func (c *Cluster) ownMeta() meta {
 	if c.gossip.leaving.Load() {
 		m.flags |= flagLeaving
 	}
+	if c.IsLight() {
+		m.flags |= flagLight
+	}
+	if c.cfg.Temporary {
+		m.flags |= flagTemporary
+	}
 	return m
 }
 
@@ -150,10 +158,14 @@ func (c *Cluster) announce(ctx context.Context) {
 	announced := uint64(0) // the length of the log
 	for {
 		urgent := false
+		var logDue <-chan time.Time // nil blocks forever
+		if !c.IsLight() {
+			logDue = time.After(c.cfg.Timing.AnnounceLog)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(c.cfg.Timing.AnnounceLog):
+		case <-logDue:
 			if announced == c.committed() {
 				continue
 			}
@@ -190,7 +202,7 @@ func (c *Cluster) publishMeta(urgent bool) {
 	for _, n := range c.peers.all() {
 		if n.id == leader && n.id != c.cfg.ID && n.alive {
 			addrs = append([]string{n.gossip}, addrs...)
-		} else if n.id != c.cfg.ID && n.alive {
+		} else if n.id != c.cfg.ID && n.alive && !n.isLight() {
 			addrs = append(addrs, n.gossip)
 		}
 	}
@@ -221,15 +233,17 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 		saved, savedAt = peers, time.Now()
 	}
 	defer func() {
-		if next := savedPeers(c.peers.all(), c.cfg.ID); !slices.Equal(next, saved) {
+		if next := c.savedPeers(c.peers.all()); !slices.Equal(next, saved) {
 			save(next)
 		}
 	}()
+	cleanup := time.NewTicker(time.Minute)
+	defer cleanup.Stop()
 	sameAddress := func(a, b savedPeer) bool { a.Committed = b.Committed; return a == b }
 	for {
 		peers := c.peers.all()
 		c.adoptFromGossip(peers)
-		next := savedPeers(peers, c.cfg.ID)
+		next := c.savedPeers(peers)
 		if !slices.EqualFunc(next, saved, sameAddress) ||
 			time.Since(savedAt) > savePeersEvery && !slices.Equal(next, saved) {
 			save(next)
@@ -246,19 +260,26 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-c.gossip.peersChanged:
-		case <-time.After(time.Minute):
+		case <-cleanup.C:
 			c.removeStalePeers()
 		}
 	}
 }
 
-// savedPeers returns the peers in the form of peers.json, without this node.
-func savedPeers(peers []peer, self string) []savedPeer {
+// savedPeers returns the peers in the form of peers.json, without this node and temporary ones. A light
+// node saves only what it needs to find the cluster, so that it seldom writes.
+func (c *Cluster) savedPeers(peers []peer) []savedPeer {
 	var saved []savedPeer
+	r := c.role.roster.Load()
 	for _, n := range peers {
-		if n.id != self && n.addr != "" {
-			saved = append(saved, savedPeer{ID: n.id, Name: n.name, Gossip: n.gossip, Addr: n.addr, Committed: n.committed})
+		if n.id == c.cfg.ID || n.addr == "" || n.isTemporary() || r != nil && len(r.Servers) > 0 && !r.lists(n.id) {
+			continue
 		}
+		p := savedPeer{ID: n.id, Name: n.name, Gossip: n.gossip, Addr: n.addr, Light: n.isLight()}
+		if r == nil {
+			p.Committed = n.committed
+		}
+		saved = append(saved, p)
 	}
 	return saved
 }
@@ -267,8 +288,15 @@ func savedPeers(peers []peer, self string) []savedPeer {
 func (c *Cluster) removeStalePeers() {
 	roles := c.roles()
 	for _, n := range c.peers.all() {
-		if _, ok := roles[n.id]; !ok && n.status() != Alive && time.Since(n.since) > stalePeerAge {
+		keep := stalePeerAge
+		if c.isLightMember(n) {
+			keep = c.cfg.Timing.Forget
+		} else if n.isTemporary() {
+			keep = staleTemporaryAge
+		}
+		if _, ok := roles[n.id]; !ok && n.id != c.cfg.ID && n.status() != Alive && time.Since(n.since) > keep {
 			c.peers.remove(n.id)
+			c.links.forget(n.id)
 		}
 	}
 }

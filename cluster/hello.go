@@ -16,8 +16,9 @@ import (
 
 // The first byte of a connection tells what it carries.
 const (
-	protoRaft byte = 'R'
-	protoCall byte = 'C'
+	protoRaft   byte = 'R'
+	protoCall   byte = 'C'
+	protoTunnel byte = 'T'
 
 	maxHello     = 1024
 	helloTimeout = 5 * time.Second
@@ -109,7 +110,9 @@ func (c *Cluster) checkHello(proto byte, h hello) *rpc.Error {
 	switch {
 	case h.expect != "" && h.expect != c.cfg.ID:
 		return ErrReplaced
-	case proto == protoRaft && (own == uuid.Nil || h.cluster != own):
+	case proto == protoTunnel && c.mux.tunnels.isClosed():
+		return ErrClosed
+	case proto != protoCall && (own == uuid.Nil || h.cluster != own):
 		return ErrForeignCluster
 	case h.cluster != own && h.cluster != uuid.Nil && own != uuid.Nil:
 		return ErrForeignCluster

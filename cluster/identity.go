@@ -25,6 +25,8 @@ type identity struct {
 	Cluster uuid.UUID `json:"cluster"` // uuid.Nil means none yet
 	// The node was removed from the cluster; its data must not be used again.
 	Removed bool `json:"removed,omitempty"`
+	// The node does not hold the log. If it once did, its copy is out of date.
+	Light bool `json:"light,omitempty"`
 	// Clusters that this one was recovered or restored from, the newest last.
 	Former []uuid.UUID `json:"former,omitempty"`
 }
@@ -36,6 +38,7 @@ type savedPeer struct {
 	Gossip    string `json:"gossip"`
 	Addr      string `json:"addr"`
 	Committed uint64 `json:"stored,omitempty"` // its log was committed up to this index
+	Light     bool   `json:"light,omitempty"`
 }
 
 // loadJSON reads a file written by saveJSON. If the file does not exist, v stays unchanged.

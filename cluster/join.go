@@ -212,7 +212,7 @@ func (c *Cluster) unreachedAddrs(ctx context.Context) []string {
 		switch {
 		case n.alive:
 			alive = append(alive, n.gossip)
-		case n.gossip != "" && (member || !n.seen):
+		case n.gossip != "" && (member || !n.seen && !n.isLight()):
 			known = append(known, n.gossip)
 		}
 	}

@@ -63,6 +63,7 @@ func (c *Cluster) watchRaft(ctx context.Context) {
 		case <-observations:
 			c.leadership.changed.broadcast()
 		case <-ticker.C:
+			c.whileLight(ctx)
 		}
 		if c.raft.State() == raft.Shutdown && ctx.Err() == nil {
 			c.endEpoch()
@@ -130,6 +131,9 @@ func (c *Cluster) IsLeader() bool { return c.stillLeads(c.leadership.ready.Load(
 
 // Leader returns the id of the leader, if this node knows it. A new leader may not be ready yet.
 func (c *Cluster) Leader() (id string, known bool) {
+	if r := c.role.roster.Load(); r != nil {
+		return r.Leader, r.Leader != ""
+	}
 	_, leader := c.raft.LeaderWithID()
 	return string(leader), leader != ""
 }

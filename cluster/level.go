@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -19,6 +20,8 @@ const levelEvery = 200 * time.Millisecond
 type Levels struct {
 	// Max is the highest level whose entries FSM can apply, up to 255. 0 means 1.
 	Max uint32
+	// Light is the level from which members may be light nodes. 0 means never.
+	Light uint32
 	// Since is when a build that can apply Max first ran on this data directory. Zero means that no
 	// older build ever ran on it, so there is none to go back to.
 	Since time.Time
@@ -54,6 +57,11 @@ func (c *Cluster) logLevel() uint32 {
 	return c.cfg.Levels.Current()
 }
 
+// allowsLight reports whether the level of the log allows light nodes.
+func (c *Cluster) allowsLight() bool {
+	return c.cfg.Levels.Light > 0 && c.logLevel() >= c.cfg.Levels.Light
+}
+
 // checkSupports returns ErrOutdated if this node's build is too old for the other node's cluster.
 func (l levels) checkSupports(other levels) error {
 	if other.current <= l.max {
@@ -75,10 +83,14 @@ type UpgradeStatus struct {
 // UpgradeStatus returns the state of a cluster upgrade, as this node sees it.
 func (c *Cluster) UpgradeStatus() UpgradeStatus {
 	peers := make(map[string]peer)
+	members := slices.Clone(c.servers())
 	for _, n := range c.peers.all() {
 		peers[n.id] = n
+		if c.allowsLight() && c.isLightMember(n) && !hasServer(members, n.id) {
+			members = append(members, raft.Server{ID: raft.ServerID(n.id)}) // it reads records of the log's level, too
+		}
 	}
-	return planUpgrade(c.logLevel(), c.raft.GetConfiguration().Configuration().Servers, peers, c.cfg.Levels.Delay)
+	return planUpgrade(c.logLevel(), members, peers, c.cfg.Levels.Delay)
 }
 
 func planUpgrade(level uint32, servers []raft.Server, peers map[string]peer, delay time.Duration) UpgradeStatus {
@@ -149,7 +161,12 @@ func (c *Cluster) followLevel(ctx context.Context) {
 			if err := c.store.SetOwner(logOwner(c.cfg.ID, now)); err != nil {
 				c.log.Warn("cannot record the cluster level in the raft log", "err", err)
 			}
-			notify(c.gossip.metaChanged)
+			if !c.IsLight() { // the others learn the level from the nodes that hold the log
+				notify(c.gossip.metaChanged)
+			}
+		}
+		if min(uint32(announced), c.logLevel()) >= c.cfg.Levels.Max {
+			return // this build cannot go higher
 		}
 		select {
 		case <-ctx.Done():

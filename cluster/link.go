@@ -19,6 +19,9 @@ const (
 	dialTimeout = 3 * time.Second
 	redialMin   = 50 * time.Millisecond
 	redialMax   = time.Second
+	// idleLink is how long an unused link to or from a light node stays open. Otherwise every pair of nodes
+	// would end up exchanging pings.
+	idleLink = 5 * time.Second
 
 	// maxWitnesses is how many other nodes are asked whether a node still answers gossip, and
 	// witnessTimeout how long they may take.
@@ -28,6 +31,8 @@ const (
 
 var errMoved = errors.New("the node has moved to another address")
 
+var errIdle = errors.New("the link was not used")
+
 // linkSlot holds the link to one other node, or the reason why there is none.
 type linkSlot struct {
 	client  *rpc.Client   // nil means none
@@ -36,6 +41,7 @@ type linkSlot struct {
 	err     error         // from the last dial
 	pause   time.Duration // backoff; no new dial before retry
 	retry   time.Time
+	used    bool // since closeIdle last looked
 }
 
 // linkTable holds one link for each node that this one has called.
@@ -57,6 +63,15 @@ func (t *linkTable) addIncoming(id string) (done func()) {
 		if t.incoming[id]--; t.incoming[id] == 0 {
 			delete(t.incoming, id)
 		}
+	}
+}
+
+// forget drops the slot of a node, unless it is in use.
+func (t *linkTable) forget(id string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if slot := t.slots[id]; slot != nil && slot.client == nil && slot.dialing == nil {
+		delete(t.slots, id)
 	}
 }
 
@@ -82,6 +97,7 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 		}
 		if slot.client != nil && slot.addr == addr && !slot.client.IsClosed() {
 			client := slot.client
+			slot.used = true
 			t.mu.Unlock()
 			return client, nil
 		}
@@ -138,7 +154,10 @@ func (c *Cluster) dial(id, addr string, slot *linkSlot) {
 		c.log.Debug("dial failed", "node", id, "addr", addr, "err", err)
 		return
 	}
+	ended := make(chan struct{})
+	c.wg.Go(func() { c.closeIdle(id, slot, client, ended) })
 	err = client.Run()
+	close(ended)
 	t.mu.Lock()
 	if slot.client == client {
 		slot.client = nil // frees its buffers
@@ -147,6 +166,27 @@ func (c *Cluster) dial(id, addr string, slot *linkSlot) {
 	if c.life.Err() == nil {
 		c.log.Debug("link to node ended", "node", id, "addr", addr, "err", err)
 		c.linkDown(id)
+	}
+}
+
+// closeIdle closes a link to or from a light node once it is unused. It returns when ended is closed.
+func (c *Cluster) closeIdle(id string, slot *linkSlot, client *rpc.Client, ended <-chan struct{}) {
+	for {
+		select {
+		case <-ended:
+			return
+		case <-time.After(idleLink):
+		}
+		light := c.IsLight() || c.peers.get(id).isLight()
+		c.links.mu.Lock()
+		idle := light && slot.client == client && !slot.used && !client.HasCalls()
+		if slot.used = false; idle {
+			slot.client = nil
+		}
+		c.links.mu.Unlock()
+		if idle {
+			client.Close(errIdle)
+		}
 	}
 }
 

@@ -16,7 +16,7 @@ const votePause = 100 * time.Millisecond
 // MemberStatus is a member's state as seen by gossip.
 type MemberStatus string
 
-// Role is a member's role in raft.
+// Role is a member's part in keeping the log.
 type Role string
 
 const (
@@ -26,7 +26,8 @@ const (
 
 	Voter    Role = "voter"    // counts for the majority
 	Nonvoter Role = "nonvoter" // receives the log but does not vote
-	None     Role = "none"     // not in raft's configuration
+	Light    Role = "light"    // a member that does not receive the log
+	None     Role = "none"     // not a member
 )
 
 // Member describes a node as this node sees it.
@@ -42,6 +43,7 @@ type Member struct {
 	Since      time.Time // when Status last changed, by this node's clock
 	Role       Role
 	Leader     bool
+	Temporary  bool // see Config.Temporary
 }
 
 // Members returns every node that gossip or raft knows, sorted by name.
@@ -51,7 +53,13 @@ func (c *Cluster) Members() []Member {
 	var members []Member
 	for _, n := range c.peers.all() {
 		role, ok := roles[n.id]
-		if !ok {
+		switch {
+		case ok:
+		case c.isLightMember(n):
+			role = Light
+		case n.isLight() && n.status() != Alive:
+			continue // removed or forgotten
+		default:
 			role = None
 		}
 		delete(roles, n.id)
@@ -60,7 +68,7 @@ func (c *Cluster) Members() []Member {
 		}
 		members = append(members, Member{ID: n.id, Name: n.name, GossipAddr: n.gossip, Addr: n.addr,
 			Info: slices.Clone(n.info), Boot: n.boot, Load: n.load, Status: n.status(), Since: n.since, Role: role,
-			Leader: n.id == leader})
+			Leader: n.id == leader, Temporary: n.isTemporary()})
 	}
 	for id, role := range roles { // in raft's configuration, but never heard from, so the name is unknown
 		members = append(members, Member{ID: id, Name: id, Status: Failed, Role: role, Leader: id == leader})
@@ -76,11 +84,15 @@ func (c *Cluster) Members() []Member {
 func (c *Cluster) MembersChanged() <-chan struct{} { return c.membersChanged.wait() }
 
 // SetLoad announces how busy this node is, from 0 to 255. It is sent at most twice a second.
+// From Levels.Light on, it is not sent at all: the cost of gossip grows with the square of the nodes.
 func (c *Cluster) SetLoad(load byte) {
-	if byte(c.gossip.load.Swap(uint32(load))) != load {
+	if byte(c.gossip.load.Swap(uint32(load))) != load && !c.allowsLight() && !c.IsLight() {
 		notify(c.gossip.loadChanged)
 	}
 }
+
+// Load returns what SetLoad has set on this node.
+func (c *Cluster) Load() byte { return byte(c.gossip.load.Load()) }
 
 // roles returns the role of every member of raft's configuration, by node id.
 func (c *Cluster) roles() map[string]Role {
@@ -101,8 +113,10 @@ func (c *Cluster) roles() map[string]Role {
 // IsVoter reports whether the node with the given id is a voter.
 func (c *Cluster) IsVoter(id string) bool { return c.roles()[id] == Voter }
 
-// IsMember reports whether the node with the given id is a member, with or without a vote.
-func (c *Cluster) IsMember(id string) bool { return c.roles()[id] != "" }
+// IsMember reports whether the node with the given id is a member, in any role.
+func (c *Cluster) IsMember(id string) bool {
+	return hasServer(c.servers(), id) || c.isLightMember(c.peers.get(id))
+}
 
 // AwaitsVote reports whether this node is still waiting for its vote. Once that is over, it returns
 // false until the node restarts.
@@ -115,7 +129,7 @@ func (c *Cluster) awaitVote(ctx context.Context) {
 	for {
 		answer, err := c.CallLeader(ctx, methodVote, nil)
 		oldLeader := errors.Is(err, ErrNoMethod) // its release cannot tell
-		if oldLeader || err == nil && !slices.Equal(answer, []byte{1}) {
+		if oldLeader || c.IsLight() || err == nil && !slices.Equal(answer, []byte{1}) {
 			c.noVoteAwaited.Store(true)
 			return
 		}
@@ -173,6 +187,9 @@ func (c *Cluster) Status() Status {
 		Applied: c.cfg.Applied()}
 	if c.cluster.Load() != nil {
 		s.ClusterID = c.clusterID().String()
+	}
+	if r := c.role.roster.Load(); r != nil {
+		s = Status{ClusterID: s.ClusterID, Term: r.Term}
 	}
 	s.Leader, _ = c.Leader()
 	s.SnapshotIndex, _ = c.store.NewestSnapshot()

@@ -9,19 +9,22 @@ import (
 	"time"
 )
 
-// mux accepts connections on the cluster port and routes them to raft or to the call server,
+// mux accepts connections on the cluster port and routes them to raft, the call server or a tunnel,
 // depending on their first byte. It keeps track of every open connection, including outgoing ones,
 // so that Close can end them all.
 type mux struct {
 	listener net.Listener
 	raft     chan net.Conn // connections for raft, after their hello
+	tunnels  *tunnelListener
 
 	mu    sync.Mutex
 	conns map[net.Conn]struct{} // guarded by mu; nil after close
 }
 
 func newMux(listener net.Listener) *mux {
-	return &mux{listener: listener, raft: make(chan net.Conn), conns: make(map[net.Conn]struct{})}
+	return &mux{
+		listener: listener, raft: make(chan net.Conn), tunnels: newTunnelListener(), conns: make(map[net.Conn]struct{}),
+	}
 }
 
 // track registers conn until it is closed. It returns false if the mux is closed.
@@ -37,6 +40,7 @@ func (m *mux) track(conn net.Conn) (net.Conn, bool) {
 }
 
 func (m *mux) close() {
+	m.tunnels.Close()
 	if m.listener != nil {
 		m.listener.Close()
 	}
@@ -140,6 +144,8 @@ func (c *Cluster) handleConn(ctx context.Context, conn net.Conn) {
 		conn.Close()
 	case proto == protoCall:
 		c.serve(ctx, conn, r, from)
+	case proto == protoTunnel:
+		c.mux.tunnels.deliver(&bufferedConn{Conn: conn, r: r})
 	default:
 		select {
 		case c.mux.raft <- &bufferedConn{Conn: conn, r: r}:
@@ -163,7 +169,7 @@ func (c *Cluster) handshake(raw net.Conn) (conn net.Conn, r *bufio.Reader, proto
 	}
 	r = bufio.NewReaderSize(conn, 64<<10)
 	proto, err = r.ReadByte()
-	if err != nil || (proto != protoRaft && proto != protoCall) {
+	if err != nil || (proto != protoRaft && proto != protoCall && proto != protoTunnel) {
 		c.log.Debug("connection refused: unknown protocol", "addr", conn.RemoteAddr())
 		return conn, nil, 0, "", false
 	}

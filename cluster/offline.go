@@ -59,6 +59,9 @@ func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
 	if err := loadJSON(dir, identityFile, &o.identity); err != nil {
 		return nil, err
 	}
+	if o.identity.Light {
+		return nil, errors.New("this is a light node, which does not hold the log: use the data directory of a voter")
+	}
 	if err := o.c.loadFiles(); err != nil {
 		return nil, err
 	}

@@ -23,12 +23,23 @@ type peer struct {
 	id     string
 	gossip string // address
 	meta
-	alive       bool
-	since       time.Time // when alive last changed
-	refused     bool      // its process has stopped, so it is not alive; gossip has yet to notice
-	seen        bool      // gossip has reported it since this node started; false means known from peers.json only
-	removedBoot uint64    // the boot that was removed from the cluster; 0 means none
+	alive        bool
+	since        time.Time // when alive last changed
+	refused      bool      // its process has stopped, so it is not alive; gossip has yet to notice
+	seen         bool      // gossip has reported it since this node started; false means known from peers.json only
+	removedBoot  uint64    // the boot that was removed from the cluster; 0 means none
+	admittedBoot uint64    // the boot that this node, as the leader, has accepted as a light node; 0 means none
 }
+
+func (p peer) isLight() bool { return p.flags&flagLight != 0 }
+
+func (p peer) isTemporary() bool { return p.flags&flagTemporary != 0 }
+
+// isAdmitted reports whether this node has accepted the current boot as a light node.
+func (p peer) isAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.boot }
+
+// isRemoved reports whether the node was removed, and has not restarted since.
+func (p peer) isRemoved() bool { return p.removedBoot != 0 && p.removedBoot >= p.boot }
 
 func (p peer) status() MemberStatus {
 	switch {
@@ -116,6 +127,9 @@ func (l *peerList) addKnown(s savedPeer) {
 	defer l.mu.Unlock()
 	if l.peers[s.ID] == nil && s.ID != l.self {
 		m := meta{name: s.Name, addr: s.Addr, committed: s.Committed}
+		if s.Light {
+			m.flags = flagLight
+		}
 		l.peers[s.ID] = &peer{id: s.ID, gossip: s.Gossip, meta: m, since: time.Now()}
 	}
 }
@@ -131,6 +145,24 @@ func (l *peerList) markRemoved(id string, removed bool) {
 			p.removedBoot = p.boot
 		}
 	}
+}
+
+func (l *peerList) markAdmitted(id string, boot uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.peers[id]; p != nil {
+		p.admittedBoot = boot
+	}
+}
+
+// get returns a copy of a peer, or the zero value if there is none.
+func (l *peerList) get(id string) peer {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if p := l.peers[id]; p != nil {
+		return *p
+	}
+	return peer{}
 }
 
 func (l *peerList) remove(id string) {
@@ -175,7 +207,7 @@ func (l *peerList) witnesses(id string) (about peer, others []string) {
 		switch {
 		case p.id == id:
 			about = *p
-		case p.id != l.self && p.alive && len(others) < maxWitnesses:
+		case p.id != l.self && p.alive && !p.isLight() && len(others) < maxWitnesses:
 			others = append(others, p.id)
 		}
 	}

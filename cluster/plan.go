@@ -27,11 +27,12 @@ const (
 	addVoter // also promotes a non-voter and updates a voter's address
 	demote
 	remove
+	relieve // makes a non-voter a light node
 )
 
 // String returns the action for logs and errors.
 func (a action) String() string {
-	return [...]string{"nothing", "add as non-voter", "make voter", "make non-voter", "remove"}[a]
+	return [...]string{"nothing", "add as non-voter", "make voter", "make non-voter", "remove", "make light"}[a]
 }
 
 // clusterView is the input of plan.
@@ -42,6 +43,7 @@ type clusterView struct {
 	caughtUp map[string]bool // non-voters that have the log and all blobs, so they may vote
 	now      time.Time
 	max      int           // maximum number of voters
+	holders  int           // how many nodes should hold the log; 0 means all
 	dead     time.Duration // how long a voter must be gone before it is replaced
 	forget   time.Duration // how long a non-voter must be gone before it is removed
 	level    uint32        // of the log; members must be able to apply it
@@ -54,17 +56,19 @@ type clusterView struct {
 //  2. A voter that is shutting down loses its vote if the others would have no majority otherwise.
 //     So one of two nodes can go on alone.
 //  3. A member that moved gets its new address.
-//  4. A newcomer becomes a non-voter. If a dead member has its address, that one is removed first.
+//  4. A newcomer or a light node becomes a non-voter if too few nodes hold the log. If a dead member
+//     has its address, that one is removed first.
 //  5. A voter that is gone loses its vote if the others then tolerate more failures. If there are
 //     more voters than the maximum, one loses its vote, but never the leader.
 //  6. A non-voter that has been gone for days is removed.
+//  7. A non-voter becomes a light node if too many live nodes hold the log.
 //
 // No step leaves the voters without a live majority. Apart from rules 2 and 5, a live voter keeps
 // its vote, even if the number of voters is even: four tolerate as many failures as three, and
 // answers are on more disks.
 func plan(s clusterView) change {
 	rules := []func(clusterView) change{
-		planPromotion, planLeaving, planAddress, planNewcomer, planDemotion, planForget,
+		planPromotion, planLeaving, planAddress, planNewcomer, planDemotion, planForget, planRelief,
 	}
 	for _, rule := range rules {
 		if c := rule(s); c.action != noChange {
@@ -136,13 +140,16 @@ func planNewcomer(s clusterView) change {
 		if !n.alive || n.status() != Alive || n.addr == "" || !s.sameCluster(n) || s.configured(n.id) {
 			continue
 		}
-		if s.nameTaken(n) || uint32(n.max) < s.level {
+		if !s.shouldHoldLog(n) || s.nameTaken(n) || uint32(n.max) < s.level {
 			continue
 		}
-		if n.removedBoot != 0 && n.removedBoot >= n.boot {
-			continue // removed, and not restarted since
+		if n.isRemoved() {
+			continue
 		}
 		old, taken := s.serverAt(n.addr)
+		if !taken && n.isLight() {
+			return change{action: addNonvoter, id: n.id, addr: n.addr, why: "too few nodes hold the log"}
+		}
 		if !taken {
 			return change{action: addNonvoter, id: n.id, addr: n.addr, why: "it joined"}
 		}
@@ -184,6 +191,43 @@ func planForget(s clusterView) change {
 		}
 	}
 	return change{}
+}
+
+// planRelief chooses the non-voter that was added last. Members that are down keep their place, so that the
+// log can tell a former voter that it has lost its vote.
+func planRelief(s clusterView) change {
+	live, last := 0, ""
+	for _, server := range s.servers {
+		if id := string(server.ID); s.peers[id].status() == Alive {
+			live++
+			if server.Suffrage != raft.Voter {
+				last = id
+			}
+		}
+	}
+	if s.holders == 0 || live <= s.holders || last == "" || s.needsVoters() {
+		return change{}
+	}
+	return change{action: relieve, id: last, why: "enough other nodes hold the log"}
+}
+
+// shouldHoldLog reports whether a node that is not in raft's configuration is wanted there. A newcomer takes
+// the place of a member that is down at once. A light node waits until that is gone, or each restart would
+// copy the whole state.
+func (s clusterView) shouldHoldLog(n peer) bool {
+	if n.isTemporary() {
+		return false
+	}
+	holders, isNew := 0, !n.isLight() && !n.isAdmitted()
+	for _, server := range s.servers {
+		if string(server.Address) == n.addr {
+			return true
+		}
+		if id := string(server.ID); !s.gone(id) && (!isNew || s.peers[id].status() == Alive) {
+			holders++
+		}
+	}
+	return s.holders == 0 || holders < s.holders
 }
 
 // sorted returns the peers by id, so that plan is deterministic.
@@ -255,14 +299,7 @@ func (s clusterView) safeWithout(id string) bool {
 	return alive >= majority(rest)
 }
 
-func (s clusterView) configured(id string) bool {
-	for _, server := range s.servers {
-		if string(server.ID) == id {
-			return true
-		}
-	}
-	return false
-}
+func (s clusterView) configured(id string) bool { return hasServer(s.servers, id) }
 
 func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 	for _, server := range s.servers {
@@ -278,7 +315,7 @@ func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 func (s clusterView) nameTaken(newcomer peer) bool {
 	for id, n := range s.peers {
 		if id != newcomer.id && n.name == newcomer.name && n.addr != newcomer.addr &&
-			n.status() == Alive && s.configured(id) {
+			n.status() == Alive && (s.configured(id) || n.isAdmitted()) {
 			return true
 		}
 	}

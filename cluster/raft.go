@@ -44,7 +44,8 @@ func (c *Cluster) openRaft() (err error) {
 	t := c.cfg.Timing
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.cfg.ID)
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = t.Heartbeat, t.Election, t.Lease
+	conf.HeartbeatTimeout, conf.ElectionTimeout = c.raftTimeouts()
+	conf.LeaderLeaseTimeout = t.Lease
 	conf.CommitTimeout = t.Commit
 	conf.MaxAppendEntries = 64
 	conf.TrailingLogs = c.cfg.TrailingLogs
@@ -66,7 +67,7 @@ func (c *Cluster) openRaft() (err error) {
 		if err := c.checkData(conf); err != nil {
 			return err
 		}
-	case len(c.cfg.Join) == 0 && c.cfg.BootstrapExpect <= 1:
+	case len(c.cfg.Join) == 0 && c.cfg.BootstrapExpect <= 1 && !c.IsLight():
 		if err := c.bootstrapAlone(*conf, c.transport); err != nil {
 			return err
 		}

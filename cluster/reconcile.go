@@ -72,6 +72,7 @@ var errMembersChanged = errors.New("the members have changed since this was plan
 type memberChanges struct {
 	busy  chan struct{} // capacity 1; taken while a change is being made
 	index atomic.Uint64 // leader only: log index of the newest change, or of a later entry
+	made  signal        // a change was made
 }
 
 // clusterView collects the input of plan.
@@ -79,6 +80,9 @@ func (c *Cluster) clusterView() clusterView {
 	s := clusterView{
 		self: c.cfg.ID, servers: c.servers(), peers: make(map[string]peer), now: time.Now(),
 		max: c.cfg.MaxVoters, dead: c.cfg.Timing.Dead, forget: c.cfg.Timing.Forget, level: uint32(c.levels().current),
+	}
+	if c.allowsLight() {
+		s.holders = c.cfg.Holders
 	}
 	c.addServersToPeers()
 	for _, n := range c.peers.all() {
@@ -88,7 +92,12 @@ func (c *Cluster) clusterView() clusterView {
 }
 
 // servers returns raft's newest configuration, committed or not.
-func (c *Cluster) servers() []raft.Server { return c.raft.GetConfiguration().Configuration().Servers }
+func (c *Cluster) servers() []raft.Server {
+	if r := c.role.roster.Load(); r != nil {
+		return r.Servers
+	}
+	return c.raft.GetConfiguration().Configuration().Servers
+}
 
 // addServersToPeers adds raft's members to the peer list, unless they are in it. For a member that
 // gossip has never reported, the time it has been gone counts from now. Its address in raft's
@@ -100,19 +109,19 @@ func (c *Cluster) addServersToPeers() {
 	}
 }
 
-// askNewcomers asks the nodes that are not members, but alive according to gossip, whether they run. It
+// askNewcomers asks the nodes that should get the log, and are alive according to gossip, whether they run. It
 // removes the others from the view: gossip needs seconds to notice that a node has died, and the next
 // leader would add a dead node again that was removed in the meantime. A node that this leader has
 // removed and that still runs has missed the message to stop, and gets it again.
 func (c *Cluster) askNewcomers(ctx context.Context, s clusterView) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	for _, n := range s.sorted() {
-		if n.status() != Alive || !s.sameCluster(n) || s.configured(n.id) {
-			continue
-		}
+	newcomers := slices.DeleteFunc(s.sorted(), func(n peer) bool {
+		return n.status() != Alive || !s.sameCluster(n) || s.configured(n.id) || !n.isRemoved() && !s.shouldHoldLog(n)
+	})
+	for _, n := range newcomers {
 		wg.Go(func() {
-			if n.removedBoot != 0 && n.removedBoot >= n.boot {
+			if n.isRemoved() {
 				_ = c.stopNode(ctx, n)
 				return
 			}
@@ -134,7 +143,8 @@ func (c *Cluster) askNewcomers(ctx context.Context, s clusterView) {
 // if both start at the same time.
 func (c *Cluster) refuseDuplicateNames(ctx context.Context, s clusterView, refused map[string]bool) {
 	for _, n := range s.peers {
-		if n.status() == Alive && !s.configured(n.id) && s.sameCluster(n) && s.nameTaken(n) && !refused[n.id] {
+		isNew := n.status() == Alive && !s.configured(n.id) && !n.isAdmitted()
+		if isNew && s.sameCluster(n) && s.nameTaken(n) && !refused[n.id] {
 			_, err := c.callShort(ctx, n.id, methodStop, []byte(ErrNameTaken.Code()))
 			refused[n.id] = err == nil
 			c.log.Warn("node not added: another live member has the same name", "node", n.id, "name", n.name,
@@ -177,6 +187,9 @@ func (c *Cluster) handleApplied(context.Context, string, []byte) ([]byte, error)
 	if c.removed.Load() {
 		return nil, ErrRemoved
 	}
+	if c.cfg.Temporary {
+		return nil, errTooEarly // only a leader of an older release asks, in order to add this node
+	}
 	return binary.BigEndian.AppendUint64(nil, max(c.cfg.Applied(), c.raft.AppliedIndex())), nil
 }
 
@@ -217,10 +230,11 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 		f = c.raft.AddVoter(id, addr, 0, changeTimeout)
 	case demote:
 		f = c.raft.DemoteVoter(id, 0, changeTimeout)
-	case remove:
+	case remove, relieve:
 		f = c.raft.RemoveServer(id, 0, changeTimeout)
 	}
 	err := awaitFuture(ctx, f)
+	c.changes.made.broadcast()
 	if err == nil {
 		c.changes.index.Store(f.Index())
 	}
@@ -235,6 +249,9 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 		_ = c.cfg.Fault.At("cluster.nonvoter.after")
 	case remove:
 		_ = c.cfg.Fault.At("cluster.remove.after")
+	case relieve:
+		c.peers.markAdmitted(step.id, c.peers.get(step.id).boot)
+		_, _ = c.callShort(ctx, step.id, methodRelieved, nil) // otherwise it notices when raft falls silent
 	}
 	c.log.Info("membership changed", "change", step.action, "node", step.id, "why", step.why)
 	c.membersChanged.broadcast()
@@ -261,14 +278,18 @@ func (c *Cluster) handleRemove(ctx context.Context, _ string, body []byte) ([]by
 
 func (c *Cluster) remove(ctx context.Context, id string) error {
 	s := c.clusterView()
-	if !s.configured(id) {
+	if !c.IsMember(id) {
 		return fmt.Errorf("remove %q: %w", id, ErrUnknownMember)
 	}
 	if voters, _ := s.voters(); slices.Contains(voters, id) && !s.safeWithout(id) {
 		return fmt.Errorf("remove %q: %w", id, ErrUnsafe)
 	}
 	c.peers.markRemoved(id, true) // before it is true, because reconcile would add the node again at once
-	switch err := c.applyChange(ctx, change{action: remove, id: id, why: "requested"}, s.servers); {
+	var err error
+	if s.configured(id) {
+		err = c.applyChange(ctx, change{action: remove, id: id, why: "requested"}, s.servers)
+	}
+	switch {
 	case errors.Is(err, errMembersChanged):
 		return c.remove(ctx, id)
 	case errors.Is(err, ErrCopying):

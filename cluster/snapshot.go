@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
@@ -57,6 +59,7 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+			c.whileLight(ctx)
 		}
 		bytes, entries := c.snapshotDue.bytes.Load(), c.snapshotDue.entries.Load()
 		maxBytes := max(c.cfg.SnapshotBytes, c.cfg.StateSize()/4)
@@ -67,9 +70,9 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 		}
 		start := time.Now()
 		c.snapshotDue.needed.Store(false)
-		conf := c.raft.ReloadableConfig()
-		conf.TrailingLogs = trailingLogs(c.cfg.TrailingLogs, maxBytes, bytes, entries-unsized)
-		err := c.raft.ReloadConfig(conf)
+		err := c.reloadRaft(func(conf *raft.ReloadableConfig) {
+			conf.TrailingLogs = trailingLogs(c.cfg.TrailingLogs, maxBytes, bytes, entries-unsized)
+		})
 		if err == nil {
 			err = c.raft.Snapshot().Error()
 		}

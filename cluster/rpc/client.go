@@ -79,6 +79,13 @@ func (c *Client) IsClosed() bool {
 	}
 }
 
+// HasCalls reports whether calls wait for their answers.
+func (c *Client) HasCalls() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.waiting) > 0
+}
+
 // Call sends a request and waits for the answer. The error is ErrUnreachable if the request was not
 // sent, ErrUnknown if it was sent and not answered, and an *Error with the handler's code if the
 // handler failed. The caller may reuse body afterwards.

@@ -263,19 +263,23 @@ func (w *frameWriter) fail(err error) {
 // keepAlive sends a ping whenever nothing else was written for a while. It returns when done is
 // closed.
 func (w *frameWriter) keepAlive(period time.Duration, done <-chan struct{}) {
-	ticker := time.NewTicker(period)
-	defer ticker.Stop()
+	timer := time.NewTimer(period)
+	defer timer.Stop()
 	for {
 		select {
 		case <-done:
 			return
-		case now := <-ticker.C:
-			if now.UnixNano()-w.wrote.Load() >= int64(period/2) {
-				if w.send(kindPing, 0, nil) != nil {
-					return
-				}
+		case <-timer.C:
+		}
+		// A little more than the period, so that a heartbeat with the same period makes pings unnecessary.
+		quiet := period * 3 / 2
+		left := quiet - time.Duration(time.Now().UnixNano()-w.wrote.Load())
+		if left <= 0 || left > quiet { // in the second case, the clock was set back
+			if left = period; w.send(kindPing, 0, nil) != nil {
+				return
 			}
 		}
+		timer.Reset(left)
 	}
 }
 

@@ -1,0 +1,312 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/hashicorp/raft"
+)
+
+// A light node is a member that does not hold the log. Raft does not know it, so it gets from a roster what
+// raft tells the others: who leads and who votes. This file is the side of the node that asks for the roster;
+// roster.go is the leader's.
+
+const (
+	// The pause between two attempts to find the leader grows from the first to the second.
+	minSearchPause, maxSearchPause = 20 * time.Millisecond, 250 * time.Millisecond
+	// promotionPoll is how often a light node that receives the log checks whether it has caught up.
+	promotionPoll = 250 * time.Millisecond
+	// dormantTimeout replaces raft's timeouts on a light node, where each of them would only wake the process.
+	dormantTimeout = time.Hour
+)
+
+// role is what this node knows about being a light node.
+type role struct {
+	roster  atomic.Pointer[roster] // the latest; nil unless this is a light node
+	doubt   chan struct{}          // capacity 1: the leader or the role may have changed
+	changed signal                 // this node became a light node, or stopped being one
+	reload  sync.Mutex             // held while raft's settings are changed
+}
+
+// IsLight reports whether this node does not hold the log. After a promotion, it stays light until its log
+// has nearly caught up.
+func (c *Cluster) IsLight() bool { return c.role.roster.Load() != nil }
+
+// RoleChanged returns a channel that is closed when the result of IsLight changes.
+func (c *Cluster) RoleChanged() <-chan struct{} { return c.role.changed.wait() }
+
+// whileLight waits until this node holds the log, or ctx ends. Loops that look after the log rest here.
+func (c *Cluster) whileLight(ctx context.Context) {
+	for changed := c.RoleChanged(); c.IsLight() && ctx.Err() == nil; changed = c.RoleChanged() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// followRole asks the leader for this node's role whenever raft does not show that it holds the log.
+func (c *Cluster) followRole(ctx context.Context) {
+	var last *roster // the answer to the last request; nil if it failed
+	for pause := minSearchPause; ctx.Err() == nil; {
+		if c.awaitDoubt(ctx); ctx.Err() != nil {
+			return
+		}
+		r, err := c.askRoster(ctx, last)
+		if err == nil {
+			err = c.takeRoster(r, last)
+		}
+		switch {
+		case errors.Is(err, errTooEarly):
+			c.fatal(errTooEarly)
+			return
+		case err != nil:
+			last = nil
+			sleep(ctx, pause)
+			pause = min(2*pause, maxSearchPause)
+		case r.lists(c.cfg.ID):
+			last, pause = r, minSearchPause
+			sleep(ctx, promotionPoll)
+		default:
+			last, pause = r, minSearchPause
+		}
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
+// awaitDoubt waits for as long as this node gets the log from a leader.
+func (c *Cluster) awaitDoubt(ctx context.Context) {
+	for {
+		changed := c.LeaderChanged()
+		if _, known := c.Leader(); !known || c.IsLight() || !c.inOwnLog() {
+			return
+		}
+		select {
+		case <-changed:
+		case <-c.role.doubt:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// inOwnLog reports whether this node's own log says that it holds the log.
+func (c *Cluster) inOwnLog() bool {
+	return hasServer(c.raft.GetConfiguration().Configuration().Servers, c.cfg.ID)
+}
+
+// askRoster returns the leader's roster. If last says that this node is light, the leader answers when the
+// roster changes.
+func (c *Cluster) askRoster(ctx context.Context, last *roster) (*roster, error) {
+	if c.clusterID() == uuid.Nil {
+		return nil, ErrNoLeader
+	}
+	if last == nil || last.lists(c.cfg.ID) {
+		r, err := c.findRoster(ctx)
+		if err != nil {
+			c.forgetLeader()
+		}
+		return r, err
+	}
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watching.Go(func() {
+		select {
+		case <-c.role.doubt: // the connection to a silent leader breaks only after seconds
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	return c.callRoster(ctx, last.Leader, last.version())
+}
+
+// findRoster asks the last leader and two other nodes at once, because any of them may be silent. Nodes that
+// do not lead name the leader.
+func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	type answer struct {
+		from   string
+		roster *roster
+		err    error
+	}
+	answers, asking := make(chan answer), map[string]bool{}
+	ask := func(ids ...string) {
+		for _, id := range ids {
+			if id == "" || asking[id] {
+				continue
+			}
+			asking[id] = true
+			c.wg.Go(func() {
+				r, err := c.callRoster(ctx, id, "")
+				select {
+				case answers <- answer{id, r, err}:
+				case <-ctx.Done():
+				}
+			})
+		}
+	}
+	leader, _ := c.Leader()
+	ask(append(c.informants(), leader)...)
+	again := time.NewTicker(maxSearchPause)
+	defer again.Stop()
+	for hints := 0; len(asking) > 0; {
+		select {
+		case a := <-answers:
+			delete(asking, a.from)
+			switch {
+			case errors.Is(a.err, errTooEarly), errors.Is(a.err, ErrNoMethod) && c.cfg.Temporary:
+				return nil, errTooEarly
+			case a.err != nil:
+			case a.roster.Leader == a.from:
+				return a.roster, nil
+			case hints < joinBatch: // two nodes may name each other for a moment
+				hints++
+				ask(a.roster.Leader)
+			}
+		case <-again.C:
+			hints = 0
+			ask(c.informants()...)
+		case <-ctx.Done():
+			return nil, ErrNoLeader
+		}
+	}
+	return nil, ErrNoLeader
+}
+
+// informants returns two random nodes that may know the leader.
+func (c *Cluster) informants() []string {
+	var ids []string
+	for _, n := range c.peers.all() {
+		if n.id != c.cfg.ID && n.alive && !n.isLight() && n.cluster != uuid.Nil {
+			ids = append(ids, n.id)
+		}
+	}
+	if len(ids) == 0 { // after a split, gossip takes seconds to find them again
+		ids = slices.DeleteFunc(c.Voters(), func(id string) bool { return id == c.cfg.ID })
+	}
+	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	return ids[:min(len(ids), 2)]
+}
+
+func (c *Cluster) callRoster(ctx context.Context, id, known string) (*roster, error) {
+	request, err := json.Marshal(rosterRequest{Boot: c.cfg.Boot, Gossip: c.gossip.addr, Known: known})
+	if err != nil {
+		return nil, err
+	}
+	answer, err := c.call(ctx, id, methodRoster, request)
+	if err != nil {
+		return nil, err
+	}
+	r := new(roster)
+	return r, json.Unmarshal(answer, r)
+}
+
+// forgetLeader records that a light node knows no leader.
+func (c *Cluster) forgetLeader() {
+	if old := c.role.roster.Load(); old != nil && old.Leader != "" {
+		r := *old
+		r.Leader = ""
+		c.role.roster.Store(&r)
+		c.leadership.changed.broadcast()
+	}
+}
+
+// takeRoster gives this node the role that r names. last is the answer before r, or nil.
+func (c *Cluster) takeRoster(r, last *roster) error {
+	old, term := c.role.roster.Load(), c.raft.CurrentTerm()
+	if len(r.Servers) == 0 || old != nil && r.Term < old.Term && old.Leader != "" {
+		return ErrNotLeader // its author no longer leads
+	}
+	switch {
+	case !r.lists(c.cfg.ID):
+		_, raftLeader := c.raft.LeaderWithID()
+		newer := term > r.Term || c.raft.LastIndex() > r.LastIndex
+		if old == nil && raftLeader != "" && newer && c.inOwnLog() {
+			return ErrNotLeader // this node was added while the answer was on its way
+		}
+	case old == nil:
+		return nil
+	case last != nil && last.lists(c.cfg.ID) && c.cfg.Applied() >= last.Applied && c.inOwnLog():
+		return c.switchRole(nil)
+	}
+	if old == nil {
+		return c.switchRole(r)
+	}
+	c.role.roster.Store(r)
+	c.addServersToPeers()
+	if old.version() != r.version() {
+		c.leadership.changed.broadcast()
+		c.membersChanged.broadcast()
+	}
+	return nil
+}
+
+// switchRole makes this a light node with a roster, or with nil a node that holds the log.
+func (c *Cluster) switchRole(r *roster) error {
+	own := identity{Cluster: c.clusterID(), Former: c.formerClusters, Light: r != nil, Removed: c.removed.Load()}
+	if err := c.cfg.saveJSON(identityFile, own); err != nil {
+		c.fatal(fmt.Errorf("save the role of this node: %w", err))
+		return err
+	}
+	c.role.roster.Store(r)
+	c.addServersToPeers()
+	if err := c.reloadRaft(func(conf *raft.ReloadableConfig) {
+		conf.HeartbeatTimeout, conf.ElectionTimeout = c.raftTimeouts()
+	}); err != nil {
+		c.fatal(err)
+	}
+	c.log.Info("role changed", "holds_log", r == nil)
+	c.updateSelf()
+	notify(c.gossip.metaChanged)
+	c.role.changed.broadcast()
+	c.leadership.changed.broadcast()
+	return nil
+}
+
+func (c *Cluster) raftTimeouts() (heartbeat, election time.Duration) {
+	if c.IsLight() {
+		return dormantTimeout, dormantTimeout
+	}
+	return c.cfg.Timing.Heartbeat, c.cfg.Timing.Election
+}
+
+// reloadRaft changes settings of the running raft.
+func (c *Cluster) reloadRaft(change func(*raft.ReloadableConfig)) error {
+	c.role.reload.Lock()
+	defer c.role.reload.Unlock()
+	conf := c.raft.ReloadableConfig()
+	change(&conf)
+	return c.raft.ReloadConfig(conf)
+}
+
+// DoubtLeader makes a light node check who leads. Call it when the leader does not answer in time. On other
+// nodes it does nothing, because raft notices that by itself.
+func (c *Cluster) DoubtLeader() {
+	if c.IsLight() {
+		notify(c.role.doubt)
+	}
+}
+
+// handleRelieved makes this node ask for its role, because the leader no longer sends it the log.
+func (c *Cluster) handleRelieved(context.Context, string, []byte) ([]byte, error) {
+	notify(c.role.doubt)
+	return nil, nil
+}
