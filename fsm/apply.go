@@ -48,13 +48,15 @@ const (
 
 // apply applies one log entry. The result depends on the entry and the state alone.
 func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
+	s.publishing.Lock()
+	defer s.publishing.Unlock()
 	s.mu.Lock()
 	if err := s.flushIfNeeded(e); err != nil {
 		s.mu.Unlock()
 		return nil, err
 	}
 	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, len(e.Commands))}}
-	s.now, a.byHolder = max(s.now, e.NowMs), s.Level() >= Level3
+	s.now, a.byHolder = max(s.now, e.NowMs), a.Level() >= Level3
 	s.index.ready.Advance(s.now)
 	outs := make([]*Outcome, len(e.Commands))
 	for i, c := range e.Commands {
@@ -70,6 +72,7 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 	a.storeFinished()
 	a.storeAudits()
 	a.storeEvents()
+	s.noteForSubscribers(&a.changes)
 	s.advance(index)
 	s.mu.Unlock()
 	s.publish(a.changes)
@@ -103,6 +106,9 @@ func (s *State) advance(index uint64) {
 
 // publish notifies the callers that wait for a task, and the observer.
 func (s *State) publish(c Changes) {
+	if s.IsExcerpt() {
+		return // the log is catching up, and its entries are old news
+	}
 	for _, t := range c.Tasks {
 		if t.New.Status.Final() {
 			s.waiters.notify(t.New)

@@ -166,7 +166,7 @@ func (c *contents) loadAuth(tx store.Tx) error {
 func (s *State) SigningKeys() *SigningKeys {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.auth.keys
+	return s.visible().auth.keys
 }
 
 // SecretRotation returns the rotation of the cluster secret that is in progress, nil if there is
@@ -174,5 +174,5 @@ func (s *State) SigningKeys() *SigningKeys {
 func (s *State) SecretRotation() *SecretRotation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.auth.secretRotation
+	return s.visible().auth.secretRotation
 }

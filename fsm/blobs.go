@@ -122,6 +122,9 @@ func (b *Blob) encodeSize() ([]byte, error) {
 // EachBlob calls f for every blob that a task or an upload refers to, in the order of the digests, once
 // for each reference. It writes the memtable first, then reads the store.
 func (s *State) EachBlob(f func(digest []byte, size int64)) error {
+	if s.IsExcerpt() {
+		return nil
+	}
 	snap, err := s.snapshot()
 	if err != nil {
 		return err

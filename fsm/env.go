@@ -86,7 +86,7 @@ func (a *applier) envRemove(c *EnvRemove) (*Outcome, error) {
 func (s *State) EnvVariable(pack, name string) *EnvVariable {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return cmp.Or(s.auth.env[envKey(name, pack)], s.auth.env[envKey(name, AllPacks)])
+	return cmp.Or(s.visible().auth.env[envKey(name, pack)], s.visible().auth.env[envKey(name, AllPacks)])
 }
 
 // EnvIndex returns a log index after which no environment variable has changed. A node that has
@@ -94,14 +94,14 @@ func (s *State) EnvVariable(pack, name string) *EnvVariable {
 func (s *State) EnvIndex() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.auth.envIndex
+	return s.visible().auth.envIndex
 }
 
 // EnvVariables returns the environment variables for tasks, sorted by name and pack.
 func (s *State) EnvVariables() []*EnvVariable {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.SortedFunc(maps.Values(s.auth.env), func(a, b *EnvVariable) int {
+	return slices.SortedFunc(maps.Values(s.visible().auth.env), func(a, b *EnvVariable) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pack, b.Pack))
 	})
 }

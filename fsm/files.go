@@ -103,6 +103,9 @@ func (s *State) FileUsage() (bytes, uploadMs int64) {
 // an owner, which is "" for a caller without a user account. If there is no such file, FindFile returns
 // ErrNotFound: knowing a digest gives nobody access.
 func (s *State) FindFile(digest [32]byte, user string, mayUse func(owner string) bool) (size int64, err error) {
+	if s.IsExcerpt() {
+		return 0, ErrNoLog
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, owner := range []string{user, ""} {

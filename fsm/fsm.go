@@ -27,7 +27,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 		f.state.skip(l.Index)
 		return []*Outcome(nil)
 	}
-	if l.Index <= f.state.Applied() {
+	if l.Index <= f.state.LogApplied() {
 		return []*Outcome(nil)
 	}
 	var outs []*Outcome

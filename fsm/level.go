@@ -42,7 +42,15 @@ func checkLevel(level uint32) error {
 }
 
 // Level returns the cluster level. It never falls, so a command that it allows stays allowed.
-func (s *State) Level() uint32 { return s.level.Load() }
+func (s *State) Level() uint32 {
+	if e := s.excerpt.Load(); e != nil {
+		return e.level
+	}
+	return s.level.Load()
+}
+
+// Level returns the level at the current log entry, which is lower than an excerpt's while the log catches up.
+func (a *applier) Level() uint32 { return a.level.Load() }
 
 // CheckLevel returns ErrUpgradeNeeded for a command that needs a higher cluster level.
 func (s *State) CheckLevel(c *Command) error {

@@ -26,6 +26,9 @@ type Page struct {
 // List returns tasks, newest first. A page may have fewer than Limit tasks, even none, and still
 // have a Next.
 func (s *State) List(f Filter) (Page, error) {
+	if s.IsExcerpt() {
+		return Page{}, ErrNoLog
+	}
 	if f.Limit <= 0 {
 		f.Limit = 50
 	}

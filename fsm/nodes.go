@@ -216,14 +216,24 @@ func (a *applier) nodeOfBoot(b *NodeBoot) (*Node, *Outcome) {
 func (s *State) Nodes() []*Node {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return append([]*Node{}, s.nodeIndex.present...)
+	return append([]*Node{}, s.visible().nodeIndex.present...)
 }
 
 // Node returns the record of a node, nil if the number is unknown.
 func (s *State) Node(number uint32) *Node {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.nodes[number]
+	return s.visible().nodes[number]
+}
+
+// NodeByID returns the record of a node, nil if there is none or the node was removed.
+func (s *State) NodeByID(id string) *Node {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if n := s.visible().nodes[s.visible().nodeIndex.byID[id]]; !n.GetGone() {
+		return n
+	}
+	return nil
 }
 
 // NodeRemoved reports whether a node was removed or forgotten, and has not registered again since.
@@ -231,7 +241,7 @@ func (s *State) Node(number uint32) *Node {
 func (s *State) NodeRemoved(id string, boot uint64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	n := s.nodes[s.nodeIndex.byID[id]]
+	n := s.visible().nodes[s.visible().nodeIndex.byID[id]]
 	return n.GetGone() && boot <= n.Boot
 }
 

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 )
 
 // RemoveLimit is the number of tasks that one PackRemove fails, unless its sender sets another
@@ -312,14 +314,14 @@ func (x *index) packTasks(key string, limit int) []*unfinishedTask {
 func (s *State) Packs() []*Pack {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return sortedByName(s.packs)
+	return sortedByName(s.visible().packs)
 }
 
 // Pack returns the record of an installed pack, nil if it is not installed.
 func (s *State) Pack(name string) *Pack {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.packs[name]
+	return s.visible().packs[name]
 }
 
 // PackTasks returns the number of unfinished tasks that need a PackKey.
@@ -355,9 +357,13 @@ func (s *State) WatchPacks() (changed func(name string) bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	changes, since := s.index.packChanges, s.applied
+	before := s.excerpt.Load()
 	return func(name string) bool {
 		s.mu.RLock()
 		defer s.mu.RUnlock()
+		if now := s.excerpt.Load(); before != nil || now != nil {
+			return before == nil || now == nil || !proto.Equal(before.packs[name], now.packs[name])
+		}
 		return s.index.packChanges != changes || changes.last[name] > since
 	}
 }

@@ -9,6 +9,9 @@ import (
 
 // Task returns the record of the task with an id, or ErrNotFound.
 func (s *State) Task(id string) (*Task, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNotFound // the store may have an outdated record
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	t, err := s.taskByID(id)

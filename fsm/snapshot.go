@@ -228,18 +228,25 @@ func (s *State) Restore(r io.Reader) error {
 	if err == nil {
 		use, err = s.load(db)
 	}
+	s.publishing.Lock()
+	defer s.publishing.Unlock()
 	if err == nil {
 		err = s.swap(path, use)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("restore state: %w", err), db.Close(), removeStore(path))
 	}
+	s.publishReset()
+	return nil
+}
+
+// publishReset announces that the whole state was replaced.
+func (s *State) publishReset() {
 	s.waiters.notifyAll()
 	s.publish(Changes{
 		Index: s.Applied(), Nodes: true, Packs: true, Users: true, SigningKeys: true, SecretRotation: true,
 		Schedules: true, Webhooks: true, Reset: true,
 	})
-	return nil
 }
 
 // swap replaces the state's store with the one at path. use is what load returned for the new

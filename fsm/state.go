@@ -111,6 +111,11 @@ type State struct {
 	crashed        bool                        // guarded by mu; the store is no longer written, see SimulateCrash
 	broken         atomic.Pointer[brokenError] // why nothing more is applied or written; nil if nothing is wrong
 
+	publishing sync.Mutex              // held from a change until the observer has seen it; taken before mu
+	excerpt    atomic.Pointer[excerpt] // nil unless the node is without the log; changed with both locks held
+	awaited    chan struct{}           // capacity 1; see Awaited
+	subscribed subscriptions           // guarded by mu
+
 	waiters finishWaiters
 	wake    chan struct{} // to the flusher, capacity 1
 	stop    chan struct{}
@@ -134,7 +139,7 @@ func Open(cfg Config) (*State, error) {
 	}
 	s := &State{
 		cfg: cfg, mark: newStoreMark(cfg.Dir, cfg.BootID), write: (*memtable).write,
-		wake: make(chan struct{}, 1), stop: make(chan struct{}),
+		wake: make(chan struct{}, 1), stop: make(chan struct{}), awaited: make(chan struct{}, 1),
 	}
 	s.audit.record = new(Audit)
 	s.waiters.byKey, s.waiters.all = map[Key][]*FinishWatch{}, map[*FinishWatch]struct{}{}
@@ -225,7 +230,7 @@ func (s *State) SimulateCrash() {
 func (s *State) Applied() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.applied
+	return s.visible().applied
 }
 
 // Now returns the cluster's time at the last log entry, in ms since 1970. Use it for timers: it
@@ -234,7 +239,7 @@ func (s *State) Applied() uint64 {
 func (s *State) Now() int64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.now
+	return s.visible().now
 }
 
 // ClockOffset returns the cluster's time minus the members' clocks, in ms. Times that users see or
@@ -242,7 +247,7 @@ func (s *State) Now() int64 {
 func (s *State) ClockOffset() int64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.clockOffset
+	return s.visible().clockOffset
 }
 
 // clock returns the time by the members' clocks, for records. mu is held.
@@ -250,9 +255,24 @@ func (s *State) clock() int64 { return s.now - s.clockOffset }
 
 // WaitApplied waits until reads see the log up to index, or ctx ends.
 func (s *State) WaitApplied(ctx context.Context, index uint64) error {
+	err := s.waitUntil(ctx, func() bool {
+		reached := s.visible().applied >= index
+		if !reached && s.IsExcerpt() {
+			signal(s.awaited)
+		}
+		return reached
+	})
+	if err != nil {
+		return fmt.Errorf("wait for log index %d: %w", index, err)
+	}
+	return nil
+}
+
+// waitUntil calls done with mu held after each change of the state, until it returns true or ctx ends.
+func (s *State) waitUntil(ctx context.Context, done func() bool) error {
 	for {
 		s.mu.Lock()
-		if s.applied >= index {
+		if done() {
 			s.mu.Unlock()
 			return nil
 		}
@@ -264,7 +284,7 @@ func (s *State) WaitApplied(ctx context.Context, index uint64) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("wait for log index %d: %w", index, context.Cause(ctx))
+			return context.Cause(ctx)
 		}
 	}
 }

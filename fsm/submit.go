@@ -99,6 +99,9 @@ func (a *applier) rememberKey(key string, hash []byte, keepMs int64, ids []strin
 // together, so it is enough to check the first one. The leader calls RepeatedSubmit before it
 // applies a limit, because tasks that are already queued need no room.
 func (s *State) RepeatedSubmit(c *Command) (*Outcome, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNoLog
+	}
 	submit := c.GetSubmit()
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -188,7 +188,7 @@ func (a *applier) putUser(name string, u *User) {
 func (s *State) User(name string) *User {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if u := s.users[name]; !u.GetRemoved() {
+	if u := s.visible().users[name]; !u.GetRemoved() {
 		return u
 	}
 	return nil
@@ -198,5 +198,5 @@ func (s *State) User(name string) *User {
 func (s *State) Users() []*User {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.DeleteFunc(sortedByName(s.users), (*User).GetRemoved)
+	return slices.DeleteFunc(sortedByName(s.visible().users), (*User).GetRemoved)
 }

@@ -155,6 +155,9 @@ func (s *State) KeyOf(id string) (k Key, ok bool, err error) {
 // returns the cause. If this node does not know the task, WaitFinished still waits if the id is a
 // task key, because the log entry may be on its way here. Otherwise it returns ErrNotFound.
 func (s *State) WaitFinished(ctx context.Context, id string) (*Task, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNotFound
+	}
 	k, ok, err := s.KeyOf(id)
 	if err != nil {
 		return nil, err

@@ -123,14 +123,14 @@ func (a *applier) webhookAck(c *WebhookAck) (*Outcome, error) {
 func (s *State) Webhook(name string) *Webhook {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.auth.webhooks[name]
+	return s.visible().auth.webhooks[name]
 }
 
 // Webhooks returns the records of all webhooks, sorted by name.
 func (s *State) Webhooks() []*Webhook {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return sortedByName(s.auth.webhooks)
+	return sortedByName(s.visible().auth.webhooks)
 }
 
 // IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more.

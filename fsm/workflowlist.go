@@ -23,6 +23,9 @@ func (s *StepState) Ended() int { return int(s.Task.GetParts().GetCreated()) - s
 
 // WorkflowState returns a workflow with the state of its steps, or ErrNotFound.
 func (s *State) WorkflowState(id string) (*WorkflowState, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNoLog
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	w, err := s.workflowByID(id)
