@@ -49,6 +49,14 @@ type Options struct {
 	State State
 	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 
+	// Upstream answers the requests that need tasks while this node does not hold the log. nil means that it
+	// always does. Otherwise, the next two fields are required.
+	Upstream Upstream
+	// Node is the name of this node.
+	Node string
+	// OnStop calls f when the node begins to shut down, like context.AfterFunc.
+	OnStop func(f func()) (cancel func() bool)
+
 	// Anonymous is what callers may do without a token. Empty means AnonymousNone.
 	Anonymous Anonymous
 	// LoopbackOnly means that the node listens on loopback. Requests without a token must then be
@@ -150,7 +158,7 @@ func New(o Options) http.Handler {
 		RateLimit: o.RateLimit, TrustedProxies: o.TrustedProxies, CORSOrigins: o.CORSOrigins,
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,
 		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now, Level: level,
-		Do: o.Do,
+		Do: o.Do, Upstream: o.Upstream, Node: o.Node, OnStop: o.OnStop, MaxArgs: o.MaxArgs,
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
@@ -174,4 +182,13 @@ func New(o Options) http.Handler {
 		site.New(o.Catalog, o.Version),
 	)
 	return s
+}
+
+// Upstream leads from a light node to the nodes that hold the log.
+type Upstream = rest.Upstream
+
+// ForLightNodes returns the handler for the requests that light nodes pass on. api is a result of New. The
+// handler believes what those nodes say about their callers, so only members of the cluster may reach it.
+func ForLightNodes(api http.Handler) http.Handler {
+	return http.HandlerFunc(api.(*rest.Server).ServePassed)
 }

@@ -26,13 +26,13 @@ type API struct {
 func (a *API) Routes() []rest.Route {
 	return append([]rest.Route{
 		{
-			Method: "GET", Pattern: "/token", Needs: rest.Public, Handle: a.token,
+			Method: "GET", Pattern: "/token", Needs: rest.Public, NoLog: true, Handle: a.token,
 			ID: "getToken", Summary: "Get a token for a user and a password in a JSON body",
 			Doc:  "Browsers cannot send a body with GET. Use POST, which does the same.",
 			Body: wire.Credentials{}, Answer: wire.Token{}, Errors: loginErrors,
 		},
 		{
-			Method: "POST", Pattern: "/token", Needs: rest.Public, Handle: a.token,
+			Method: "POST", Pattern: "/token", Needs: rest.Public, NoLog: true, Handle: a.token,
 			ID: "makeToken", Summary: "Get a token for a user and a password",
 			Doc: "You can use HTTP Basic instead of the body. Without a body, the header `Authorization: Bearer TOKEN` " +
 				"renews a token until 24 hours after its login.",
@@ -40,29 +40,29 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(loginErrors, wire.CodeToken, wire.CodeForbidden),
 		},
 		{
-			Method: "POST", Pattern: "/token/code", Needs: rest.AnyToken, Handle: a.makeLoginCode,
+			Method: "POST", Pattern: "/token/code", Needs: rest.AnyToken, NoLog: true, Handle: a.makeLoginCode,
 			ID: "makeLoginCode", Summary: "Get a code that signs a browser in as you",
 			Doc: "Open `/#login=CODE` in the browser. The page then exchanges the code for a token with `POST /token`. " +
 				"A code works once, and only at this node.",
 			Params: []openapi.Param{codeLifetimeParam}, Answer: wire.Code{},
 		},
 		{
-			Method: "GET", Pattern: "/token/code", Needs: rest.Public, Handle: a.getLoginCode,
+			Method: "GET", Pattern: "/token/code", Needs: rest.Public, NoLog: true, Handle: a.getLoginCode,
 			ID: "getLoginCode", Summary: "Check that nobody has used a code yet",
 			Doc:    "Send the code as the header `Authorization: Bearer CODE`.",
 			Answer: wire.Code{}, Errors: rest.Codes(wire.CodeNotFound),
 		},
 		{
-			Method: "GET", Pattern: "/whoami", Needs: rest.Anyone, Handle: a.whoami,
+			Method: "GET", Pattern: "/whoami", Needs: rest.Anyone, NoLog: true, Handle: a.whoami,
 			ID: "whoami", Summary: "Show who you are and what you may do, with or without a token",
 			Answer: wire.Whoami{},
 		},
 		{
-			Method: "GET", Pattern: "/protected", Needs: rest.AnyToken, Handle: protected,
+			Method: "GET", Pattern: "/protected", Needs: rest.AnyToken, NoLog: true, Handle: protected,
 			ID: "getClaims", Summary: "Show what your token allows", Answer: wire.Object{},
 		},
 		{
-			Method: "GET", Pattern: "/.well-known/jwks.json", Needs: rest.Public, Handle: a.publicKeys,
+			Method: "GET", Pattern: "/.well-known/jwks.json", Needs: rest.Public, NoLog: true, Handle: a.publicKeys,
 			ID: "getPublicKeys", Summary: "Get the public keys that verify tokens", Answer: wire.JWKS{},
 		},
 		{

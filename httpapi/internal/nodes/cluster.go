@@ -78,6 +78,9 @@ const (
 // cluster is GET /cluster.
 func (a *API) cluster(c *rest.Call) (any, error) {
 	v := wire.Cluster{ClusterStatus: a.Cluster.StatusWithReports(c.Request.Context()), Tasks: map[string]int{}}
+	if c.Entrance != nil {
+		v.Node = c.Entrance.Node
+	}
 	health := checkHealth(&v.ClusterStatus)
 	health.checkSchedules(a.Schedules.Schedules())
 	health.checkWebhooks(a.Webhooks)

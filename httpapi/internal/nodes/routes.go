@@ -29,7 +29,7 @@ func (a *API) Routes() []rest.Route {
 	metrics := promhttp.HandlerFor(a.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 	return []rest.Route{
 		{
-			Method: "GET", Pattern: "/ping", Needs: rest.Public, Handle: ping,
+			Method: "GET", Pattern: "/ping", Needs: rest.Public, NoLog: true, Handle: ping,
 			ID: "ping", Summary: "Check that this process answers", Answer: wire.Ping{},
 		},
 		{
@@ -82,16 +82,16 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "unsafe", "copying", "node_alive"),
 		},
 		{
-			Method: "GET", Pattern: "/livez", Needs: rest.Public, Handle: livez,
+			Method: "GET", Pattern: "/livez", Needs: rest.Public, NoLog: true, Handle: livez,
 			ID: "livez", Summary: "Liveness check: this process is running", Answer: rest.PlainText,
 		},
 		{
-			Method: "GET", Pattern: "/readyz", Needs: rest.Public, Handle: a.readyz,
+			Method: "GET", Pattern: "/readyz", Needs: rest.Public, NoLog: true, Handle: a.readyz,
 			ID: "readyz", Summary: "Readiness check: this node can handle requests",
 			Answer: rest.PlainText, OtherAnswers: notReady,
 		},
 		{
-			Method: "GET", Pattern: "/metrics", Needs: auth.MetricsRead,
+			Method: "GET", Pattern: "/metrics", Needs: auth.MetricsRead, NoLog: true,
 			Handle: func(c *rest.Call) (any, error) {
 				metrics.ServeHTTP(c, c.Request)
 				return nil, nil

@@ -28,7 +28,7 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.PackList{},
 		},
 		{
-			Method: "POST", Pattern: "/packs", Needs: auth.PacksWrite, Handle: a.installPack,
+			Method: "POST", Pattern: "/packs", Needs: auth.PacksWrite, NoLog: true, Handle: a.installPack,
 			OtherBodies: archiveTypes,
 			ID:          "installPack", Summary: "Install a pack: send an archive, or JSON with the URL or the name of a pack",
 			Doc: "The installation continues if the connection ends; repeat the request to get its outcome. With " +

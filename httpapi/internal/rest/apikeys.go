@@ -43,7 +43,7 @@ func (c *Call) verifyAPIKey(name string, hash []byte) (*auth.Claims, *auth.Princ
 	if key.ExpiresMs != 0 {
 		claims.Expires = jwt.NewNumericDate(time.UnixMilli(key.ExpiresMs))
 	}
-	return claims, c.Server.principal(u.Name, claims.Rights(), access.RightsOf(u)), nil
+	return claims, principal(c.anonymous(), u.Name, claims.Rights(), access.RightsOf(u)), nil
 }
 
 // validKey returns the API key of a user with this hash, or nil if there is none or it has expired.

@@ -126,6 +126,9 @@ func fieldNames(v any) (names []string) {
 // readBody reads the body up to the limit.
 func (c *Call) readBody() ([]byte, *problem.Problem) {
 	limit, length := c.Server.MaxBody, c.Request.ContentLength
+	if c.Entrance != nil {
+		limit = min(limit, c.Entrance.MaxBody)
+	}
 	if c.BodyLimit > 0 {
 		limit = min(limit, c.BodyLimit)
 	}

@@ -36,23 +36,27 @@ type Call struct {
 	uploading bool  // see BeginUpload
 
 	access.Sender
+	Entrance *Entrance // nil unless a light node has passed the request on
 
 	Buf     []byte // the body of the answer
 	encoded reply  // see Raw
 
+	route   *Route
+	passes  bool // another node answers; see PassOn
 	params  httprouter.Params
 	cancels []context.CancelFunc // of the contexts from Context
 	status  int                  // of the answer; 0 until it is sent
 }
 
 func (c *Call) handle(rt *Route) {
+	c.route = rt
 	c.readValuesHeader()
 	err := c.prepare(rt)
-	reads := rt.Method == http.MethodGet || rt.Reads
+	reads := rt.reads()
 	switch {
 	case err != nil:
 		c.Refuse(err)
-	case c.Claims == nil || !reads && !c.Query.Has("wait"):
+	case c.Claims == nil || !reads && !c.Query.Has("wait") || c.guardedUpstream():
 		c.respond(rt)
 	default:
 		g := &guard{ResponseWriter: c.Writer, recheck: c.rechecker(rt.Needs), confirms: !reads}
@@ -71,7 +75,8 @@ func (c *Call) prepare(rt *Route) error {
 	if p := c.readCommon(); p != nil {
 		return p
 	}
-	if rt.CatchUp && c.Consistency != Stale {
+	c.passes = c.lostLog()
+	if rt.CatchUp && !c.passes && c.Consistency != Stale {
 		c.CatchUp()
 	}
 	return nil
@@ -79,7 +84,13 @@ func (c *Call) prepare(rt *Route) error {
 
 // respond calls the handler of a route, and sends what it returns.
 func (c *Call) respond(rt *Route) {
-	v, err := rt.Handle(c)
+	var v any
+	var err error
+	if c.passes {
+		v, err = c.PassOn(nil)
+	} else if v, err = rt.Handle(c); c.lostLog() && rt.reads() && !c.Began() {
+		err = errNoUpstream // the handler may have read an outdated state
+	}
 	a, ready := v.(*reply)
 	if err == nil && v != nil && !ready {
 		var text []byte

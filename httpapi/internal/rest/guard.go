@@ -25,12 +25,12 @@ const recheckEvery = time.Second
 // or nil if they may. It reads only this node's memory, and is safe to call after the request.
 func (c *Call) rechecker(needed Permission) func() *problem.Problem {
 	api, caller, claims, task, token := c.Server, c.Caller, c.Claims, c.Task, Bearer(c.Request)
-	key := c.APIKey
+	key, taskOf, anonymous := c.APIKey, c.taskOf(), c.anonymous()
 	return func() *problem.Problem {
 		var err error
 		switch {
 		case task != nil:
-			if t, _ := api.TaskOf(token); t == nil {
+			if t, _ := taskOf(token); t == nil {
 				err = auth.ErrTaskEnded
 			}
 		case key != nil:
@@ -52,7 +52,7 @@ func (c *Call) rechecker(needed Permission) func() *problem.Problem {
 		if u == nil || claims.Epoch != 0 && u.Epoch != claims.Epoch || task != nil && !u.HadEpoch(task.OwnerEpoch) {
 			return access.Unauthorized(auth.ErrRevoked)
 		}
-		now := api.principal(caller.Sub, caller.Rights[0], access.RightsOf(u))
+		now := principal(anonymous, caller.Sub, caller.Rights[0], access.RightsOf(u))
 		for _, scope := range []string{string(needed), auth.TasksRead} {
 			if caller.May(scope) && !now.May(scope) {
 				return problem.Forbidden("The user of this token lost the `" + scope + "` scope during the request.")
@@ -197,7 +197,7 @@ func Await[T any](c *Call, read func(context.Context) (*T, error)) (*T, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Wait)
 	defer cancel()
 	record, err := func() (*T, error) {
-		if c.Task != nil {
+		if c.Task != nil && c.Entrance == nil {
 			resume := c.Server.LendCPUs(ctx, c.Task)
 			defer resume()
 		}

@@ -50,11 +50,11 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 		// The Python implementation ignores the Authorization header if a route needs no token,
 		// so its clients may send anything there.
 		invalid := p.Challenge != "" // otherwise, the node could not check the token
-		tokenOptional := needed == TokenOrSubmit && c.Server.anonymous.Submits && c.refuseCrossSite() == nil
+		tokenOptional := needed == TokenOrSubmit && c.anonymous().Submits && c.refuseCrossSite() == nil
 		if !invalid || !tokenOptional {
 			return p
 		}
-		c.Caller, c.TokenProblem = c.Server.anonymous, p
+		c.Caller, c.TokenProblem = c.anonymous(), p
 		c.Warn("ignored the token, so the task has no owner: " + p.Message)
 	}
 	if (needed == TokenOrSubmit || needed == TokenOrRead) && c.keyIsForOtherThings() {
@@ -115,7 +115,7 @@ func (c *Call) identify(needed Permission) *problem.Problem {
 		if p := c.refuseCrossSite(); p != nil {
 			return p
 		}
-		c.Caller = c.Server.anonymous
+		c.Caller = c.anonymous()
 		return nil
 	}
 	scheme, token, _ := strings.Cut(header[0], " ")
@@ -127,7 +127,8 @@ func (c *Call) identify(needed Permission) *problem.Problem {
 		return access.Unauthorized(auth.ErrMalformed)
 	}
 	local := c.Server.LocalToken
-	if local != "" && subtle.ConstantTimeCompare([]byte(token), []byte(local)) == 1 && IsLocal(c.Request) {
+	if local != "" && subtle.ConstantTimeCompare([]byte(token), []byte(local)) == 1 && IsLocal(c.Request) ||
+		c.Entrance != nil && c.Entrance.LocalAdmin {
 		c.Caller = access.LocalAdmin
 		return nil
 	}
@@ -147,7 +148,7 @@ func (c *Call) identify(needed Permission) *problem.Problem {
 // can make their own tokens, as with the Python implementation. If such a token names a user of
 // the cluster, it allows only what this user may do.
 func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
-	if t, ok := c.Server.TaskOf(token); ok {
+	if t, ok := c.taskOf()(token); ok {
 		return c.verifyTask(t)
 	}
 	if local, ok := strings.CutPrefix(token, LocalPrefix); ok {
@@ -167,7 +168,7 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	who := c.Server.principal(claims.Sub, claims.Rights())
+	who := principal(c.anonymous(), claims.Sub, claims.Rights())
 	u := c.Server.Users.User(claims.Sub)
 	if !claims.FromCluster() && (u == nil || claims.Epoch == 0) { // other programs do not know about epochs
 		if u != nil {
@@ -193,9 +194,9 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c.Task, c.OwnerSendsCode = t, c.Server.principal(u.Name, access.RightsOf(u)).May(auth.PacksWrite)
+	c.Task, c.OwnerSendsCode = t, principal(c.anonymous(), u.Name, access.RightsOf(u)).May(auth.PacksWrite)
 	claims := &auth.Claims{Sub: u.Name, Allowed: []string{"*"}}
-	return claims, c.Server.principal(u.Name, claims.Rights(), access.RightsOf(u)), nil
+	return claims, principal(c.anonymous(), u.Name, claims.Rights(), access.RightsOf(u)), nil
 }
 
 // currentUser returns the user that a token was made for. The error is auth.ErrRevoked if the user
@@ -217,8 +218,8 @@ func (c *Call) currentUser(name string, accepts func(*fsm.User) bool) (*fsm.User
 
 // principal returns the caller with this name and these rights. They may also do everything that
 // anonymous callers may do.
-func (a *Server) principal(name string, rights ...auth.Rights) *auth.Principal {
-	return &auth.Principal{Sub: name, Submits: a.anonymous.Submits, Reads: a.anonymous.Reads, Rights: rights}
+func principal(anonymous *auth.Principal, name string, rights ...auth.Rights) *auth.Principal {
+	return &auth.Principal{Sub: name, Submits: anonymous.Submits, Reads: anonymous.Reads, Rights: rights}
 }
 
 // WithActor returns a context that names the caller as the author of commands, for the audit log.
@@ -352,7 +353,7 @@ func (c *Call) identifyByPassword() *problem.Problem {
 		}
 		c.Server.passwords.Add(u.Name, u.Epoch, password)
 	}
-	c.Caller = c.Server.principal(u.Name, access.RightsOf(u))
+	c.Caller = principal(c.anonymous(), u.Name, access.RightsOf(u))
 	return nil
 }
 

@@ -92,6 +92,7 @@ func parseIP(text string) (netip.Addr, bool) {
 func (c *Call) refuseCrossSite() *problem.Problem {
 	origin := c.Request.Header.Get("Origin")
 	switch {
+	case c.Entrance != nil: // that node has checked it
 	case !c.Server.anonymous.Submits: // the caller needs a token anyway, and the answer says so
 	case origin != "" && c.Server.cors.allows(origin): // under any Host
 	case origin != "" && !sameHost(origin, c.Request.Host):

@@ -2,6 +2,7 @@ package rest
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -27,6 +28,9 @@ type Route struct {
 	// is visible on all others at once. Clients that poll can avoid the wait with
 	// ?consistency=stale.
 	CatchUp bool
+	// NoLog means that a light node calls Handle itself, because that needs no tasks, or calls Call.PassOn when
+	// it does. Requests for other routes go to a node that holds the log.
+	NoLog bool
 
 	ID           string           // the name of the function in generated clients
 	Summary      string           // one line
@@ -42,6 +46,9 @@ type Route struct {
 	OtherAnswers []openapi.Answer // neither the normal answer nor errors, such as 304
 	Errors       []string         // error codes, except for those that every route can return
 }
+
+// reads reports whether the route changes nothing.
+func (rt *Route) reads() bool { return rt.Method == http.MethodGet || rt.Reads }
 
 // MediaType is the type of an answer that is not a JSON value.
 type MediaType string
@@ -90,6 +97,11 @@ func (rt *Route) AllErrors() []string {
 	all := slices.Concat(rt.Errors, []string{wire.CodeInternal, wire.CodeTooMany})
 	if rt.Needs != Public {
 		all = append(all, wire.CodeToken, "no_keys", wire.CodeForbidden, wire.CodeTimeout, wire.CodeBadRequest)
+	}
+	if !rt.NoLog && rt.reads() {
+		all = append(all, ReadErrors...)
+	} else if !rt.NoLog {
+		all = append(all, WriteErrors...)
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

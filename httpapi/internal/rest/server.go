@@ -38,6 +38,9 @@ type Options struct {
 	Do       func(context.Context, *fsm.Command) (*fsm.Outcome, error)
 	TaskOf   func(token string) (t *fsm.Task, ok bool)
 	LendCPUs func(ctx context.Context, t *fsm.Task) (resume func())
+	Upstream Upstream
+	OnStop   func(f func()) (cancel func() bool)
+	Node     string
 
 	Anonymous      access.Anonymous
 	LoopbackOnly   bool
@@ -48,6 +51,7 @@ type Options struct {
 	CORSOrigins    []string
 
 	MaxBody, MaxLargeBodies int64
+	MaxArgs                 int64
 	WorkDir                 string
 	CheckSpace              func(size int64) error
 	WriteTimeout            time.Duration
@@ -161,6 +165,7 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 		start := a.Now()
 		c := a.calls.Get().(*Call)
 		c.Writer, c.Request, c.params = w, r, ps
+		c.Entrance, _ = r.Context().Value(entranceKey{}).(*Entrance)
 		finished := false
 		defer func() {
 			if !finished { // the handler panicked, so the call does not go back to the pool
@@ -187,7 +192,7 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 
 // serveUnrouted is serve for requests that match no route.
 func (a *Server) serveUnrouted(err error, m *routeMetrics) http.Handler {
-	handle := a.serve(&Route{Needs: Public, Handle: func(*Call) (any, error) { return nil, err }}, m)
+	handle := a.serve(&Route{Needs: Public, NoLog: true, Handle: func(*Call) (any, error) { return nil, err }}, m)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, nil) })
 }
 

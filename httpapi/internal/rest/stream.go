@@ -44,6 +44,9 @@ func (w *Stream) SetLastLine(line func(*problem.Problem) []byte) {
 
 // Write sends a part of the answer.
 func (w *Stream) Write(part []byte) (int, error) {
+	if w.c.lostLog() {
+		return 0, errNoUpstream
+	}
 	if !w.c.Began() {
 		w.c.Header()["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects parts before it passes them on
 		w.c.BeginAnswer(http.StatusOK, w.contentType)

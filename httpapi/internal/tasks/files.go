@@ -52,6 +52,9 @@ func (a *API) upload(c *rest.Call) (any, error) {
 			return nil, c.RefuseUpload(problem.OfWrite(err))
 		}
 	}
+	if c.Server.IsLight() {
+		return c.PassOn(nil)
+	}
 	if c.TokenProblem != nil { // otherwise the file would belong to nobody, and the task could not use it
 		return nil, c.TokenProblem
 	}

@@ -39,7 +39,7 @@ type API struct {
 func (a *API) Routes() []rest.Route {
 	return []rest.Route{
 		{
-			Method: "POST", Pattern: "/task", Needs: rest.TokenOrSubmit, Handle: a.submit,
+			Method: "POST", Pattern: "/task", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.submit,
 			ID: "submitTask", Summary: "Submit a task; ?wait= waits for its result",
 			Params: []openapi.Param{rest.WaitParam, IdempotencyParam}, Body: wire.Submission{},
 			Answer: wire.Task{}, Or202: true, Errors: SubmitErrors,
@@ -135,7 +135,7 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
 		},
 		{
-			Method: "POST", Pattern: "/files", Needs: rest.TokenOrSubmit, Handle: a.upload,
+			Method: "POST", Pattern: "/files", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.upload,
 			ID: "uploadFile", Summary: "Upload a file for the args of tasks",
 			Doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +
 				"deleted after an hour. Otherwise, it is kept as long as the task.",
@@ -154,12 +154,12 @@ func (a *API) Routes() []rest.Route {
 			Params: typesParams, Answer: wire.TaskTypes{}, OtherAnswers: []openapi.Answer{notModified},
 		},
 		{
-			Method: "POST", Pattern: RunPattern, Needs: rest.TokenOrSubmit, Handle: a.run,
+			Method: "POST", Pattern: RunPattern, Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.run,
 			ID: "runTask", Summary: "Submit a task of this type: the body has its args, the query its options",
 			Params: runParams, Body: wire.Object{}, Answer: wire.Task{}, Or202: true, Errors: SubmitErrors,
 		},
 		{
-			Method: "POST", Pattern: "/tasks/batch", Needs: rest.TokenOrSubmit, Handle: a.submitBatch,
+			Method: "POST", Pattern: "/tasks/batch", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.submitBatch,
 			ID: "submitBatch", Summary: "Submit up to 10,000 tasks, all or none",
 			Params: []openapi.Param{IdempotencyParam}, Body: wire.Batch{}, Answer: wire.BatchQueued{},
 			Errors: SubmitErrors,

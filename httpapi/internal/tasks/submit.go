@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -26,7 +27,12 @@ const (
 
 // Submitter returns what checks the tasks of a request.
 func (a *API) Submitter(c *rest.Call) *admit.Submitter {
-	by := a.Rules.For(&c.Sender)
+	rules := a.Rules
+	if c.Entrance != nil && c.Entrance.MaxArgs < rules.MaxArgs {
+		stricter := *rules
+		stricter.MaxArgs, rules = c.Entrance.MaxArgs, &stricter
+	}
+	by := rules.For(&c.Sender)
 	by.Trace = admit.ReadTrace(c.Request.Header)
 	return by
 }
@@ -59,14 +65,18 @@ func (a *API) run(c *rest.Call) (any, error) {
 }
 
 // submitOne checks and queues one task, and answers. content is what must be the same when the
-// client repeats an Idempotency-Key.
+// client repeats an Idempotency-Key, beginning with the body.
 func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte) (any, error) {
 	k, err := ReadIdempotencyKey(c, content...)
 	if err != nil {
 		return nil, err
 	}
 	n := new(fsm.NewTask)
-	if p := a.Submitter(c).NewTask(c.Request.Context(), request, n); p != nil {
+	p := a.Submitter(c).NewTask(c.Request.Context(), request, n)
+	if needsLog(c, p, n) {
+		return c.PassOn(content[0])
+	}
+	if p != nil {
 		out, err := a.Repeated(c, k, p)
 		if err != nil {
 			return nil, err
@@ -102,6 +112,9 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 
 	var out *fsm.Outcome
 	tasks, p := by.NewBatch(c.Request.Context(), list, count, c.Server.Now)
+	if needsLog(c, p, tasks...) {
+		return c.PassOn(body)
+	}
 	if p == nil {
 		out, err = a.enqueue(c, tasks, k)
 	} else {
@@ -113,6 +126,13 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 	b := jsonbuf.Strings(append(c.Buf[:0], `{"ids":`...), out.Ids)
 	b = a.appendReleases(b, tasks)
 	return c.JSON(http.StatusOK, c.AppendWarnings(append(b, '}'))), nil
+}
+
+// needsLog reports whether this is a light node that cannot answer a submission with the problem p, which may
+// be nil. It does not know files, the limits of other tasks, or whether a refused request repeats an earlier one.
+func needsLog(c *rest.Call, p *problem.Problem, tasks ...*fsm.NewTask) bool {
+	hasLimit := func(n *fsm.NewTask) bool { return n.Limit != nil }
+	return c.Server.IsLight() && (p != nil || slices.ContainsFunc(tasks, hasLimit))
 }
 
 // enqueue queues tasks, all or none.

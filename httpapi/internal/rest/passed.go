@@ -1,0 +1,90 @@
+package rest
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"net/http"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+)
+
+// entranceHeader carries an Entrance. Only ServePassed reads it, so clients cannot forge one.
+const entranceHeader = "Pytasks-Entrance"
+
+// Entrance describes the light node that has received a request and passed it on, and what only that node
+// knows about the caller. All other tokens are checked by both nodes.
+type Entrance struct {
+	Node       string           `json:"node"` // its name
+	Addr       string           `json:"addr"` // of the client
+	Anonymous  access.Anonymous `json:"anonymous"`
+	MaxBody    int64            `json:"max_body"`
+	MaxArgs    int64            `json:"max_args"`
+	LocalAdmin bool             `json:"local_admin,omitempty"` // the caller has that node's LocalToken
+	Task       []byte           `json:"task,omitempty"`        // the caller is this fsm.Task, which runs there
+
+	task *fsm.Task
+}
+
+type entranceKey struct{}
+
+// entrance returns the value of entranceHeader for this request.
+func (c *Call) entrance() (string, error) {
+	a := c.Server
+	e := Entrance{
+		Node: a.Node, Addr: c.Request.RemoteAddr, Anonymous: a.Anonymous, MaxBody: a.MaxBody, MaxArgs: a.MaxArgs,
+		LocalAdmin: c.Caller == access.LocalAdmin,
+	}
+	if t := c.Task; t != nil {
+		caller := &fsm.Task{
+			Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release, Attempt: t.Attempt,
+			Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Priority: t.Priority, Trace: t.Trace,
+		}
+		var err error
+		if e.Task, err = caller.MarshalVT(); err != nil {
+			return "", err
+		}
+	}
+	text, err := json.Marshal(e)
+	return base64.StdEncoding.EncodeToString(text), err
+}
+
+// ServePassed answers a request that a light node has passed on. That node has applied its own rules for
+// proxies, origins and rates. Only members of the cluster may be able to reach this handler.
+func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
+	e := new(Entrance)
+	text, err := base64.StdEncoding.DecodeString(r.Header.Get(entranceHeader))
+	if err == nil {
+		err = json.Unmarshal(text, e)
+	}
+	if err == nil && e.Task != nil {
+		e.task = new(fsm.Task)
+		err = e.task.UnmarshalVT(e.Task)
+	}
+	if err != nil || a.IsLight() {
+		w.WriteHeader(http.StatusMisdirectedRequest)
+		return
+	}
+	r = r.WithContext(context.WithValue(r.Context(), entranceKey{}, e))
+	r.RemoteAddr = e.Addr
+	r.Header.Set("Via", "pytasks") // see IsLocal
+	a.router.ServeHTTP(w, r)
+}
+
+// anonymous returns the caller without a token, by the rules of the node that the client has called.
+func (c *Call) anonymous() *auth.Principal {
+	if c.Entrance != nil {
+		return c.Entrance.Anonymous.Principal()
+	}
+	return c.Server.anonymous
+}
+
+// taskOf returns the Options.TaskOf for this request. The node that runs a task ends the task's requests.
+func (c *Call) taskOf() func(token string) (*fsm.Task, bool) {
+	if e := c.Entrance; e != nil {
+		return func(string) (*fsm.Task, bool) { return e.task, e.task != nil }
+	}
+	return c.Server.TaskOf
+}
