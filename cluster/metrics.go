@@ -161,7 +161,7 @@ func (c *Cluster) gauges() (all []prometheus.Collector) {
 }
 
 func (c *Cluster) sinceLastContact() float64 {
-	if c.raft.State() == raft.Leader {
+	if _, known := c.Leader(); c.raft.State() == raft.Leader || known && c.IsLight() {
 		return 0
 	}
 	last := c.raft.LastContact()

@@ -88,7 +88,7 @@ func (c *calls) handlers() map[string]cluster.Handler {
 			}
 			return []byte(c.link.state.Node(binary.BigEndian.Uint32(body)).GetName()), nil
 		},
-		methodHeartbeat: func(_ context.Context, _ string, body []byte) ([]byte, error) {
+		methodHeartbeat: func(_ context.Context, from string, body []byte) ([]byte, error) {
 			h := new(fsm.Heartbeat)
 			if err := h.UnmarshalVT(body); err != nil {
 				return nil, fmt.Errorf("decode heartbeat: %w", err)
@@ -96,7 +96,7 @@ func (c *calls) handlers() map[string]cluster.Handler {
 			if err := c.leader.sched.Heartbeat(h); err != nil {
 				return nil, err
 			}
-			return binary.BigEndian.AppendUint64(nil, c.link.state.Applied()), nil
+			return binary.BigEndian.AppendUint64(nil, c.link.noteHeartbeat(from, h)), nil
 		},
 		methodNotice: func(_ context.Context, _ string, body []byte) ([]byte, error) {
 			n := new(fsm.AssignmentNotice)

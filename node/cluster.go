@@ -50,6 +50,9 @@ func (a *clusterAPI) StatusWithReports(ctx context.Context) httpapi.ClusterStatu
 		if r := reports[n.ID]; r != nil {
 			n.Checks, n.StartedAt, n.ClockOffset = r.Checks, r.StartedAt, r.clockOffset
 			n.FreeDisk, n.FreeMemory = r.FreeDisk, r.FreeMemory
+			if r.Load != nil {
+				n.Load = float64(*r.Load) / 255
+			}
 		}
 	}
 	return s

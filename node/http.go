@@ -22,6 +22,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/node/internal/light"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/taskpacks/fetch"
@@ -146,8 +147,12 @@ func (n *Node) openAPI() error {
 	if cfg.Pprof {
 		options.Debug = debugHandler(n.state)
 	}
+	upstream := light.NewUpstream(n.cluster, n.state)
+	options.Upstream, options.Node = upstream, cfg.Name
+	options.OnStop = func(f func()) func() bool { return context.AfterFunc(n.accepting, f) }
+	api := httpapi.New(options)
 	n.server = &http.Server{
-		Handler:           closingClients(&n.closeClients, httpapi.New(options)),
+		Handler:           closingClients(&n.closeClients, api),
 		ErrorLog:          slog.NewLogLogger(n.log.With("component", "http").Handler(), slog.LevelDebug),
 		MaxHeaderBytes:    16 << 10,
 		ReadHeaderTimeout: 5 * time.Second,
@@ -155,6 +160,7 @@ func (n *Node) openAPI() error {
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       90 * time.Second,
 	}
+	n.tunnelServer = light.NewServer(n.server, httpapi.ForLightNodes(api))
 	return nil
 }
 

@@ -99,15 +99,18 @@ func (l *leader) now() int64 { return cmp.Or(l.sched.Time(), l.link.state.Now())
 // heartbeat reports to the leader that this node is alive. It returns the log index that the leader
 // has applied.
 func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64, err error) {
-	h.TimeMs = l.sched.Time()
+	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.cluster.Load()))
 	if l.link.cluster.IsLeader() {
-		return l.link.state.Applied(), l.sched.Heartbeat(h)
+		return l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
 	}
 	body, err := h.MarshalVT()
 	if err != nil {
 		return 0, fmt.Errorf("encode heartbeat: %w", err)
 	}
 	answer, err := l.link.cluster.CallLeader(ctx, methodHeartbeat, body)
+	if errors.Is(err, cluster.ErrUnknown) {
+		l.link.cluster.DoubtLeader()
+	}
 	if err != nil {
 		return 0, err
 	}

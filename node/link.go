@@ -4,11 +4,14 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/internal/light"
 	"pytasks/scheduler"
 )
 
@@ -29,7 +32,8 @@ type link struct {
 	cluster *cluster.Cluster // set by connect
 	ready   chan struct{}    // closed by connect
 	state   *fsm.State
-	self    string // id of this node
+	self    string        // id of this node
+	source  *light.Source // of updates for light nodes
 
 	mu       sync.Mutex
 	watching time.Time            // when watchMembers began; guarded by mu
@@ -99,6 +103,9 @@ func (l *link) NotifyAssigned(id string, n *fsm.AssignmentNotice) {
 	if id == l.self {
 		return // its executor observes its own state
 	}
+	if l.source.Subscription(id) != nil {
+		return // a light node, whose updates have the tasks
+	}
 	n.EnvIndex = l.state.EnvIndex()
 	go func() {
 		body, err := n.MarshalVT()
@@ -133,6 +140,21 @@ func (l *link) Pressure(id string) uint8 {
 	return l.loads[id]
 }
 
+// noteHeartbeat records the load of a node. It returns the log index that the node must have applied to know
+// which tasks it has.
+func (l *link) noteHeartbeat(id string, h *fsm.Heartbeat) (index uint64) {
+	l.mu.Lock()
+	if _, known := l.loads[id]; known && h.Load != nil {
+		l.loads[id] = uint8(h.GetLoad())
+	}
+	l.mu.Unlock()
+	index = l.state.Applied()
+	if sub := l.source.Subscription(id); sub != nil {
+		return sub.Needed()
+	}
+	return index
+}
+
 // IsVoter reports whether a node votes; see scheduler.Cluster.
 func (l *link) IsVoter(id string) bool { return l.cluster.IsVoter(id) }
 
@@ -147,17 +169,22 @@ func (l *link) Voters() []string { return l.cluster.Voters() }
 
 // Peers returns the ids of the other nodes that are up, voters first; see storage.Cluster.
 func (l *link) Peers() []string {
-	var voters, others []string
+	var voters, standbys, others []string
 	for _, m := range l.cluster.Members() {
 		switch {
 		case m.ID == l.self || m.Status != cluster.Alive:
 		case m.Role == cluster.Voter:
 			voters = append(voters, m.ID)
+		case m.Role == cluster.Nonvoter:
+			standbys = append(standbys, m.ID)
 		default:
 			others = append(others, m.ID)
 		}
 	}
-	return append(voters, others...)
+	if l.cluster.IsLight() { // or a hundred nodes would fetch a new pack from the same voter
+		rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
+	}
+	return slices.Concat(voters, standbys, others)
 }
 
 // Members returns all nodes that gossip knows.
@@ -215,6 +242,11 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 			}
 		}
 		l.mu.Lock()
+		if l.state.Level() >= fsm.Level3 { // heartbeats bring the load
+			for id := range loads {
+				loads[id] = l.loads[id]
+			}
+		}
 		l.loads, l.failed = loads, failed
 		l.mu.Unlock()
 		select {
@@ -253,14 +285,7 @@ func (l *link) acceptsTasks(id string) bool {
 }
 
 // record returns the record of a node, nil if there is none.
-func (l *link) record(id string) *fsm.Node {
-	for _, n := range l.state.Nodes() {
-		if n.Id == id {
-			return n
-		}
-	}
-	return nil
-}
+func (l *link) record(id string) *fsm.Node { return l.state.NodeByID(id) }
 
 // stepDown transfers leadership to another node and returns its id. It prefers a node that accepts
 // tasks.

@@ -14,6 +14,7 @@
 //	membership.go, drain.go        registration, heartbeats, draining
 //	temporary.go                   when a temporary node stops by itself
 //	tasks.go, logs.go, cluster.go  what the API shows and changes
+//	light.go                       what differs on a node without the log
 //	report.go                      checks of this node, and reports of the others
 //
 // Most parts are packages of their own: executor runs tasks, packs manages their code, and storage,
@@ -99,6 +100,7 @@ type Node struct {
 	backups      *backup.Schedule // nil without --backup-every
 	installer    *packs.Installer
 	server       *http.Server
+	tunnelServer *http.Server // for requests that light nodes pass on
 
 	accepting     context.Context // ends when the node stops accepting requests
 	stopAccepting context.CancelFunc

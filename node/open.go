@@ -18,6 +18,7 @@ import (
 	"pytasks/node/datadir"
 	"pytasks/node/events"
 	"pytasks/node/executor"
+	"pytasks/node/internal/light"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -125,6 +126,7 @@ func (n *Node) openScheduler() error {
 		Now: n.host.Now, Fault: n.host.Fault, Logger: n.log.With("component", "scheduler"), Registry: n.registry,
 	})
 	n.leader = &leader{link: n.link, sched: n.sched, fault: n.host.Fault}
+	n.link.source = light.NewSource(n.state, n.leader.now)
 	n.queue = fsm.NewQueue(n.leader, n.log.With("component", "queue"))
 	n.queue.WaitVisible = n.link.waitVisible
 	return nil
@@ -165,7 +167,7 @@ func (n *Node) openPacks() (err error) {
 	n.onClose(n.runtime.Close)
 	n.runtime.SetVariables(func(pack string) ([]string, error) { return n.env.ForPack(pack) })
 	n.packs = packs.NewLoader(packs.LoaderConfig{
-		Compiled: n.compiled, State: n.state, Blobs: n.blobs, Open: n.openPack,
+		Compiled: n.compiled, State: packState{n.state, n.link}, Blobs: n.blobs, Open: n.openPack,
 		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, Logger: n.log,
 		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
@@ -221,7 +223,7 @@ func (n *Node) openExecutor() error {
 		Capacity: (&fsm.Node{Resources: n.resources()}).Capacity(), GPUs: machine.FirstGPUs(n.cfg.GPUs),
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: n.files, Reporter: n.tasks, Applied: n.state.Applied,
-		Results: &stepResults{n.state, stepReader}, MaxArgs: n.cfg.MaxArgs,
+		Results: &stepResults{n.link, stepReader}, MaxArgs: n.cfg.MaxArgs,
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
@@ -255,6 +257,7 @@ func (n *Node) nodeUp() (*fsm.NodeUp, error) {
 	up := &fsm.NodeUp{
 		Id: n.dir.ID, Name: n.cfg.Name, Boot: n.dir.Boot, Slots: uint32(n.cfg.CPUs),
 		Packs: nodePacks, Http: n.URL(), Version: buildVersion(), Labels: parseLabels(n.cfg.Labels),
+		Temporary: n.cfg.Temporary,
 	}
 	if n.state.Level() >= fsm.Level2 {
 		up.Isolation = &fsm.Isolation{Layers: n.sandbox.Layers(), Gaps: n.sandbox.Gaps()}
@@ -286,14 +289,16 @@ func (n *Node) openCluster(ctx context.Context) error {
 		handlers[method] = h
 	}
 	maps.Copy(handlers, n.upkeep.Handlers())
+	maps.Copy(handlers, n.link.source.Handlers())
 	clusterCfg := cluster.Config{
 		Dir: dir, ID: n.dir.ID, Boot: n.dir.Boot, Name: cfg.Name, MachineLoad: host.Load,
 		GossipAddr: cfg.Gossip, Addr: cfg.Cluster, Advertise: cfg.Advertise,
 		Join: cfg.Join, BootstrapExpect: cfg.BootstrapExpect, MaxVoters: cfg.MaxVoters,
+		Temporary: cfg.Temporary, Remembers: func(id string) bool { return n.state.NodeByID(id) != nil },
 		Secrets: n.secrets.Ring(), OnMismatch: n.secrets.Mismatch,
-		FSM: n.state.FSM(), Applied: n.state.Applied, StateSize: n.state.Size, FetchBlobs: n.fetchBlobs,
+		FSM: n.state.FSM(), Applied: n.state.LogApplied, StateSize: n.state.Size, FetchBlobs: n.fetchBlobs,
 		Levels: cluster.Levels{
-			Max: fsm.MaxLevel, Since: n.dir.UpgradedAt(), Delay: cfg.UpgradeDelay,
+			Max: fsm.MaxLevel, Light: fsm.Level3, Since: n.dir.UpgradedAt(), Delay: cfg.UpgradeDelay,
 			Current: n.state.Level, RaiseEntry: fsm.LevelRaiseEntry,
 		},
 		Handlers: n.link.whenReady(handlers), OnLinkDown: n.sched.Suspect, Fatal: n.Fail,
@@ -326,6 +331,9 @@ func (n *Node) openCluster(ctx context.Context) error {
 func (n *Node) fetchBlobs(ctx context.Context) error {
 	select {
 	case <-n.link.ready:
+		if err := n.state.WaitWhole(ctx); err != nil {
+			return err
+		}
 		return n.blobs.FetchAll(ctx)
 	case <-ctx.Done():
 		return fsm.ErrNoLeader

@@ -32,6 +32,7 @@ type report struct {
 	FreeDisk   *int64          `json:"free_disk"`   // in bytes
 	FreeMemory *int64          `json:"free_memory"` // of the machine, in bytes; nil if unknown
 	Now        time.Time       `json:"now"`
+	Load       *byte           `json:"load"` // of the machine, 0 to 255; nil if only gossip has it
 
 	clockOffset time.Duration // Now, minus the time of the node that asks
 }
@@ -65,6 +66,7 @@ type latestReport struct {
 func (r *reporter) own() *report {
 	free := r.disk.Free()
 	own := &report{Checks: r.Ready(), StartedAt: &r.startedAt, FreeDisk: &free, Now: r.now()}
+	own.Load = new(r.link.cluster.Load())
 	if r.freeMemory != nil {
 		if memory := r.freeMemory(); memory > 0 {
 			own.FreeMemory = &memory

@@ -55,6 +55,7 @@ func (n *Node) Run(ctx context.Context) error {
 		n.log.Error("stopping after an error", "err", cause)
 	}
 	_ = n.server.Close()
+	_ = n.tunnelServer.Close()
 	stopLoops()
 	closed := make(chan error, 1)
 	go func() { // if a disk hangs, this goroutine never ends
@@ -89,6 +90,7 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 		n.host.Watch(ctx, n.cluster.SetLoad, n.trimState)
 		return nil
 	})
+	n.startLightLoops(start)
 	start("events", n.events.Run)
 	start("webhooks", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.webhooks.Lead) })
 	start("executor", n.exec.Run)
@@ -173,7 +175,7 @@ func (n *Node) leaveCluster(stopHeartbeats func()) {
 	_ = n.listener.Close() // new clients fail to connect, and can safely use another node
 	time.Sleep(httpLinger)
 	ctx, cancel = context.WithTimeout(context.Background(), httpDrain)
-	if err := n.server.Shutdown(ctx); err != nil {
+	if err := errors.Join(n.server.Shutdown(ctx), n.tunnelServer.Shutdown(ctx)); err != nil {
 		n.log.Warn("some requests were interrupted", "err", err)
 	}
 	cancel()

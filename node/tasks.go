@@ -14,6 +14,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/httpapi"
+	"pytasks/node/internal/light"
 	"pytasks/node/storage"
 )
 
@@ -263,7 +264,7 @@ func (n *nodeNames) fetch(ctx context.Context, t *fsm.Task) error {
 
 // stepResults implements executor.Results.
 type stepResults struct {
-	state  *fsm.State
+	link   *link
 	reader results.Reader
 }
 
@@ -271,7 +272,12 @@ type stepResults struct {
 func (r *stepResults) Args(
 	ctx context.Context, index uint64, t *fsm.Task, args []byte, limit int,
 ) (*results.Filled, error) {
-	if err := r.state.WaitApplied(ctx, index); err != nil {
+	if r.link.state.IsExcerpt() {
+		remote := r.reader
+		remote.State = light.NewReader(ctx, r.link.cluster, index)
+		return remote.Args(ctx, t, args, limit)
+	}
+	if err := r.link.state.WaitApplied(ctx, index); err != nil {
 		return nil, err
 	}
 	return r.reader.Args(ctx, t, args, limit)

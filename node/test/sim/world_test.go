@@ -225,7 +225,7 @@ func (w *world) newWorkload(cfg history.Config) (*history.Workload, func()) {
 	return load, transport.CloseIdleConnections
 }
 
-// compareStates checks that the states of all nodes are equal, byte for byte.
+// compareStates checks that the states of all nodes that hold the log are equal, byte for byte.
 func (w *world) compareStates() {
 	type view struct{ name, state string }
 	var views []view
@@ -236,6 +236,9 @@ func (w *world) compareStates() {
 			if n == nil {
 				w.violation("%s is down at the end", m.name)
 				return
+			}
+			if n.Parts().State.IsExcerpt() {
+				continue
 			}
 			index, sum, err := n.Parts().State.Digest()
 			if err != nil {

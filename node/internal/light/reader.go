@@ -1,0 +1,163 @@
+package light
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"pytasks/fsm"
+)
+
+// maxAhead is how many parts of a step a Reader fetches at once.
+const maxAhead = 1024
+
+// query names what methodRead returns. One of Workflow, Task and Pack is set.
+type query struct {
+	Index    uint64 `json:"index,omitempty"`    // the answer includes the log up to here
+	Workflow string `json:"workflow,omitempty"` // an id
+	Pack     string `json:"pack,omitempty"`     // an fsm.PackKey, whose unfinished tasks are counted
+	Task     []byte `json:"task,omitempty"`     // a key
+	// If Parts is not 0, the answer has up to that many parts of Task instead, beginning with From.
+	From  uint32 `json:"from,omitempty"`
+	Parts uint32 `json:"parts,omitempty"`
+}
+
+type reply struct {
+	Records [][]byte `json:"records"` // an empty one does not exist
+	Count   int      `json:"count"`
+}
+
+func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	var q query
+	if err := json.Unmarshal(body, &q); err != nil {
+		return nil, fmt.Errorf("decode query: %w", err)
+	}
+	if s.state.IsExcerpt() {
+		return nil, fsm.ErrNoLog
+	}
+	if err := s.state.WaitApplied(ctx, q.Index); err != nil {
+		return nil, err
+	}
+	var r reply
+	size := 0
+	add := func(record interface{ MarshalVT() ([]byte, error) }, err error) error {
+		if err != nil {
+			return err
+		}
+		b, err := record.MarshalVT()
+		r.Records, size = append(r.Records, b), size+len(b)
+		return err
+	}
+	var err error
+	switch {
+	case q.Pack != "":
+		r.Count = s.state.PackTasks(q.Pack)
+	case q.Workflow != "":
+		err = add(s.state.Workflow(q.Workflow))
+	case len(q.Task) != len(fsm.Key{}):
+		err = fsm.ErrInvalid
+	case q.Parts == 0:
+		err = add(s.state.TaskByKey(fsm.Key(q.Task)))
+	default:
+		var step *fsm.Task
+		step, err = s.state.TaskByKey(fsm.Key(q.Task))
+		end := min(q.From+q.Parts, step.GetParts().GetTotal())
+		for part := q.From; part < end && size < maxPart && err == nil; part++ {
+			err = add(s.state.Part(step, part))
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(r)
+}
+
+// Reader reads records from the leader, for one operation of one goroutine. It implements results.State.
+type Reader struct {
+	ask func(query) (reply, error)
+
+	lastTask *fsm.Task // arguments often refer to one step many times
+	step     fsm.Key   // whose parts were fetched last
+	from     uint32    // number of the first of them
+	parts    [][]byte
+}
+
+// NewReader returns a reader that sees the log up to index, and works until ctx ends.
+func NewReader(ctx context.Context, c Cluster, index uint64) *Reader {
+	return &Reader{ask: func(q query) (r reply, err error) {
+		leader, known := c.Leader()
+		if !known {
+			return r, fsm.ErrNoLeader
+		}
+		q.Index = index
+		body, err := json.Marshal(q)
+		if err == nil {
+			body, err = c.Call(ctx, leader, methodRead, body)
+		}
+		if err == nil {
+			err = json.Unmarshal(body, &r)
+		}
+		if len(r.Records) == 0 {
+			r.Records = [][]byte{nil}
+		}
+		return r, err
+	}}
+}
+
+// PackTasks returns the number of unfinished tasks that need an fsm.PackKey.
+func (r *Reader) PackTasks(key string) (int, error) {
+	answer, err := r.ask(query{Pack: key})
+	return answer.Count, err
+}
+
+// Workflow returns a workflow, or fsm.ErrNotFound.
+func (r *Reader) Workflow(id string) (*fsm.Workflow, error) {
+	answer, err := r.ask(query{Workflow: id})
+	if err != nil {
+		return nil, err
+	}
+	w := new(fsm.Workflow)
+	return w, w.UnmarshalVT(answer.Records[0])
+}
+
+// TaskByKey returns a task, nil if there is none.
+func (r *Reader) TaskByKey(k fsm.Key) (*fsm.Task, error) {
+	if r.lastTask != nil && fsm.Key(r.lastTask.Key) == k {
+		return r.lastTask, nil
+	}
+	answer, err := r.ask(query{Task: k[:]})
+	if err != nil {
+		return nil, err
+	}
+	r.lastTask, err = decodeTask(answer.Records[0])
+	return r.lastTask, err
+}
+
+// Part returns the task of a part of a step, nil if there is none. If the caller reads one part after the
+// other, Part fetches more and more of them ahead.
+func (r *Reader) Part(step *fsm.Task, part uint32) (*fsm.Task, error) {
+	key, end := fsm.Key(step.Key), r.from+uint32(len(r.parts))
+	if key != r.step || part < r.from || part >= end {
+		count := 1
+		if key == r.step && part == end {
+			count = min(4*len(r.parts), maxAhead)
+		}
+		answer, err := r.ask(query{Task: step.Key, From: part, Parts: uint32(count)})
+		if err != nil {
+			return nil, err
+		}
+		r.step, r.from, r.parts = key, part, answer.Records
+	}
+	return decodeTask(r.parts[part-r.from])
+}
+
+func decodeTask(record []byte) (*fsm.Task, error) {
+	if len(record) == 0 {
+		return nil, nil
+	}
+	t := new(fsm.Task)
+	if err := t.UnmarshalVT(record); err != nil {
+		return nil, fmt.Errorf("decode task: %w", err)
+	}
+	return t, nil
+}

@@ -1,0 +1,43 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+
+	"pytasks/fsm"
+	"pytasks/node/internal/light"
+)
+
+// startLightLoops starts both sides of package light, because the role of a node can change at any time.
+func (n *Node) startLightLoops(start func(name string, run func(context.Context) error)) {
+	follower := &light.Follower{Cluster: n.cluster, State: n.state, Executor: n.exec, Logger: n.log.With("component", "light")}
+	start("excerpt", follower.Run)
+	start("updates", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.link.source.Lead) })
+	start("tunnels", func(context.Context) error {
+		err := n.tunnelServer.Serve(n.cluster.Tunnels())
+		if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
+			return nil
+		}
+		return err
+	})
+}
+
+// packState is the state as package packs reads it.
+type packState struct {
+	*fsm.State
+	link *link
+}
+
+// PackTasks returns the number of unfinished tasks that need an fsm.PackKey. A light node asks the leader. It
+// needs the number only to describe a pack that it has just installed, so an error counts as none.
+func (s packState) PackTasks(key string) int {
+	if !s.IsExcerpt() {
+		return s.State.PackTasks(key)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), freshTimeout)
+	defer cancel()
+	count, _ := light.NewReader(ctx, s.link.cluster, 0).PackTasks(key)
+	return count
+}
