@@ -260,6 +260,11 @@ func setValue(value []byte, target any) (err error) {
 		*t = new(big.Int)
 		return setBig(value, *t)
 	}
+	return decodeNumbers(value, target)
+}
+
+// decodeNumbers is json.Unmarshal that keeps all digits.
+func decodeNumbers(value []byte, target any) error {
 	dec := json.NewDecoder(bytes.NewReader(value))
 	dec.UseNumber() // in a field of type any, a float64 would lose digits
 	return dec.Decode(target)

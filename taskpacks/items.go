@@ -59,6 +59,19 @@ func (i *Items) Add(item json.RawMessage) int64 {
 	return int64(len(i.lines))
 }
 
+// restore adds the list of items in a checkpoint. It leaves out as many as this attempt has yielded before it read
+// the checkpoint, because the earlier attempt began with the same.
+func (i *Items) restore(list json.RawMessage) {
+	i.mu.Lock()
+	skip := bytes.Count(i.lines, []byte("\n"))
+	i.mu.Unlock()
+	for item := range rawjson.Elements(list) {
+		if skip--; skip < 0 {
+			i.Add(item)
+		}
+	}
+}
+
 // List returns all items as a JSON array.
 func (i *Items) List() json.RawMessage {
 	i.mu.Lock()
