@@ -27,6 +27,10 @@
 // its CPUs: the worker sends {"waiting": true} and then {"waiting": false}, and continues when it
 // receives {"resumed": true}. A worker exits when descriptor 3 is closed.
 //
+// A request has "saved": true if the task has a checkpoint. During a call, the worker may send {"checkpoint": {...}}
+// to read or replace that, and gets one reply for each: see checkpoint.go. After {"move": true}, the task continues
+// on another node, whatever the answer is.
+//
 // At any time, even during a call, the node may send a byte on descriptor 5 to ask for a stack
 // trace. The worker answers on descriptor 6 with the text and a zero byte.
 //
@@ -34,7 +38,7 @@
 // ready, each frame in either direction has five more bytes in front: the number of the call, big endian, and a kind.
 //
 //	r   a request; dir, tmp and env, except for PYTASKS_TOKEN, are the same in all of them
-//	m   to the worker: {"stop": true}, {"resumed": true} or {"stack": true}
+//	m   to the worker: {"stop": true}, {"resumed": true}, {"stack": true}, {"node_stopping": true} or a reply
 //	m   from it: the frames above that come before an answer, and
 //	      {"started": THREAD, "on_loop": false}   before any code of the call runs
 //	      {"stopping": true, "held_up": false}    after "stop"; held_up blames other calls for a timeout

@@ -46,10 +46,17 @@ func (c *callFiles) provide(args json.RawMessage) (json.RawMessage, error) {
 		c.keepOnly(nil)
 		return args, nil
 	}
-	c.provided = map[string]taskpacks.File{}
 	used := map[inputKey]bool{}
 	defer c.keepOnly(used)
-	return taskpacks.ReplaceFiles(args, func(f taskpacks.File) (json.RawMessage, error) {
+	return c.add(args, used)
+}
+
+// add is provide for one more value, and removes nothing. It adds the files to used.
+func (c *callFiles) add(value json.RawMessage, used map[inputKey]bool) (json.RawMessage, error) {
+	if c.provided == nil {
+		c.provided = map[string]taskpacks.File{}
+	}
+	return taskpacks.ReplaceFiles(value, func(f taskpacks.File) (json.RawMessage, error) {
 		if _, ok := f.SHA256(); !ok {
 			return nil, nil // not a file
 		}
@@ -102,23 +109,33 @@ func (c *callFiles) collect(result json.RawMessage) (json.RawMessage, error) {
 	if c == nil {
 		return result, nil
 	}
+	paths := c.expected
+	c.expected = nil
+	return c.collectPaths("result", result, paths)
+}
+
+// collectPaths is collect with the expected paths. what is the name of the value in errors.
+func (c *callFiles) collectPaths(what string, result json.RawMessage, paths []string) (json.RawMessage, error) {
+	if c == nil {
+		return result, nil
+	}
 	expected := map[string]bool{}
-	for _, path := range c.expected {
+	for _, path := range paths {
 		expected[path] = true
 	}
-	c.expected = nil
 	stored := map[taskpacks.File]json.RawMessage{} // a result may have the same file many times
 	return taskpacks.ReplaceFiles(result, func(f taskpacks.File) (json.RawMessage, error) {
 		if f.Digest != "" || !expected[f.Path] {
 			return nil, nil // the cluster has the file already, or this is not a file
 		}
 		saved, known := c.provided[f.Path]
-		if known && c.placed[keyOf(saved)].unchanged() { // a file in the arguments, perhaps with another name
+		if placed := c.placed[keyOf(saved)]; known && placed != nil && placed.unchanged() {
+			// A file in the arguments or the checkpoint, perhaps with another name.
 			saved.Name, saved.Type = cmp.Or(f.Name, saved.Name), cmp.Or(f.Type, saved.Type)
 			return json.Marshal(saved)
 		}
 		if stored[f] == nil {
-			saved, err := c.save(f)
+			saved, err := c.save(what, f)
 			if err != nil {
 				return nil, err
 			}
@@ -132,11 +149,11 @@ func (c *callFiles) collect(result json.RawMessage) (json.RawMessage, error) {
 
 // save stores a file of the code. The node may have more rights than the code, so it opens only files
 // in the folders of the call, and does not follow links that lead out of them.
-func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
+func (c *callFiles) save(what string, f taskpacks.File) (taskpacks.File, error) {
 	refuse := func(format string, args ...any) (taskpacks.File, error) {
 		return f, taskpacks.Permanent(&taskpacks.Error{
 			Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
-			Message: head("the result has the file " + strconv.Quote(f.Path) + ", " + fmt.Sprintf(format, args...)),
+			Message: head("the " + what + " has the file " + strconv.Quote(f.Path) + ", " + fmt.Sprintf(format, args...)),
 		})
 	}
 	inside, err := filepath.Rel(c.base, f.Path)
@@ -172,6 +189,23 @@ func (c *callFiles) save(f taskpacks.File) (taskpacks.File, error) {
 		content = &valueFile{file, root, inside}
 	}
 	return c.store.Save(content, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)
+}
+
+// removeValues removes those of the files that the worker has written only for the node.
+func (c *callFiles) removeValues(paths []string) {
+	if c == nil || len(paths) == 0 {
+		return
+	}
+	root, err := os.OpenRoot(c.base)
+	if err != nil {
+		return
+	}
+	defer root.Close()
+	for _, path := range paths {
+		if inside, err := filepath.Rel(c.base, path); err == nil && strings.HasPrefix(filepath.Base(path), valuePrefix) {
+			root.Remove(inside)
+		}
+	}
 }
 
 // valuePrefix starts the names of the files to which a runner writes large values.

@@ -23,8 +23,13 @@ type Folder struct {
 }
 
 // NewFolder creates an empty Folder. The caller must call Remove.
-func (h *Host) NewFolder() (*Folder, error) {
-	f := &Folder{host: h, user: h.cfg.Sandbox.NewTaskUser()}
+func (h *Host) NewFolder() (*Folder, error) { return h.folderFor(h.cfg.Sandbox.NewTaskUser()) }
+
+// NewSibling creates another empty Folder for the same program. The caller must call Remove.
+func (f *Folder) NewSibling() (*Folder, error) { return f.host.folderFor(f.user) }
+
+func (h *Host) folderFor(user sandbox.User) (*Folder, error) {
+	f := &Folder{host: h, user: user}
 	dir, err := h.newFolder(h.cfg.Dir, 0)
 	if err != nil {
 		return nil, err
@@ -56,13 +61,14 @@ func (f *Folder) GiveTo(p *Program, dir string) error {
 // Walk calls visit for everything in the folder, sorted by name, and for folders before their content. It
 // does not follow links. Unlike fs.WalkDir, it accepts names that are not UTF-8.
 func (f *Folder) Walk(visit func(name string, info fs.FileInfo) error) error {
-	return f.walk(".", visit)
+	return f.WalkIn(".", visit)
 }
 
 // maxFolderPath limits the paths in a Folder, in bytes. It is PATH_MAX of Linux.
 const maxFolderPath = 4096
 
-func (f *Folder) walk(dir string, visit func(string, fs.FileInfo) error) error {
+// WalkIn is Walk for the content of the subfolder dir.
+func (f *Folder) WalkIn(dir string, visit func(string, fs.FileInfo) error) error {
 	if len(dir) > maxFolderPath {
 		return fmt.Errorf("the path %.80q... is longer than %d bytes", dir, maxFolderPath)
 	}
@@ -78,7 +84,7 @@ func (f *Folder) walk(dir string, visit func(string, fs.FileInfo) error) error {
 	for _, info := range entries {
 		name := path.Join(dir, info.Name())
 		if err = visit(name, info); err == nil && info.IsDir() {
-			err = f.walk(name, visit)
+			err = f.WalkIn(name, visit)
 		}
 		if err != nil {
 			return err
@@ -114,6 +120,18 @@ func (f *Folder) Open(name string) (*os.File, error) {
 		return file, nil
 	}
 	return nil, errors.Join(err, file.Close())
+}
+
+// OpenPipe opens a named pipe of the program for reading and writing.
+func (f *Folder) OpenPipe(name string) (*os.File, error) {
+	file, err := f.Root.OpenFile(name, os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	if info, err := file.Stat(); err != nil || info.Mode().Type() != fs.ModeNamedPipe || f.user != 0 && !f.owns(info) {
+		return nil, errors.Join(fmt.Errorf("%s is not a named pipe of the task", name), file.Close())
+	}
+	return file, nil
 }
 
 func (f *Folder) owns(info fs.FileInfo) bool {

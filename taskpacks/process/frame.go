@@ -42,6 +42,7 @@ type Request struct {
 	Step      bool  // other tasks may get the result
 	RunsCode  bool  // the caller may send code in Args; see taskpacks.Spec.RunsCode
 	MaxResult int64 // the largest result, in bytes; 0 if it is not known
+	Saved     bool  // the task has a checkpoint
 
 	Parent      string // the id of the task that submitted this one, or ""
 	Traceparent string // the W3C trace context of the task, or ""
@@ -78,6 +79,9 @@ func (r *Request) frame(dir, tmp string, files []string) []byte {
 	}
 	if r.Tags {
 		b = append(b, `,"tags":true`...)
+	}
+	if r.Saved {
+		b = append(b, `,"saved":true`...)
 	}
 	if r.Step {
 		b = append(b, `,"step":true`...)
@@ -137,6 +141,9 @@ type answer struct {
 	Waiting  *bool             `json:"waiting"`
 	Result   json.RawMessage   `json:"result"`
 	Error    *failure          `json:"error"`
+
+	Checkpoint *question `json:"checkpoint"`
+	Move       bool      `json:"move"` // the call is about to end, and wants to continue on another node
 
 	// Only shared workers send these.
 	Started    int     `json:"started"` // the id of the thread that runs the code

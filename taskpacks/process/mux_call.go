@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -48,6 +46,9 @@ type sharedCall struct {
 	items      *taskpacks.Items
 	size       int64 // of the items, in bytes
 	heldUp     bool  // other calls have kept it from running
+
+	questions chan func() []byte // see question.begin; nil before the first one
+	replying  sync.WaitGroup
 }
 
 // call runs a request. The error is errNoSeat, or wraps errUnread, if no code has run.
@@ -77,7 +78,7 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 	defer taskpacks.StackFrom(ctx).Show(c.readStack)()
 	m.send(c.number, frameRequest, req.frame(m.w.dir.path, m.w.host.shortTmp(m.w.tmp.path), c.files.paths()))
 
-	end, err := c.await(ctx)
+	end, err := c.await(ctx, call.Stopping)
 	isTimeout := errors.Is(errors.Join(ctx.Err(), context.Cause(ctx)), context.DeadlineExceeded)
 	c.heldUp = c.heldUp && isTimeout && req.Attempt <= maxHeldUpAttempt
 	switch {
@@ -91,7 +92,7 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 
 // await returns the last frame of the call, or nil if the worker has ended first. It stops the call when ctx ends,
 // or when one of its frames causes an error, which it then returns.
-func (c *sharedCall) await(ctx context.Context) (end *received, failed error) {
+func (c *sharedCall) await(ctx context.Context, stopping <-chan struct{}) (end *received, failed error) {
 	var (
 		cfg           = &c.mux.w.host.cfg
 		done          = ctx.Done()
@@ -113,6 +114,9 @@ func (c *sharedCall) await(ctx context.Context) (end *received, failed error) {
 				failed = cmp.Or(failed, err)
 				stop()
 			}
+		case <-stopping:
+			stopping = nil
+			c.mux.tell(c, "node_stopping")
 		case <-done:
 			stop()
 		case <-silent:
@@ -152,6 +156,10 @@ func (c *sharedCall) handle(ctx context.Context, r *received) (err error) {
 		if c.size = c.items.Add(r.Item); c.size > limit {
 			return tooLarge(c.size, limit)
 		}
+	case r.Checkpoint != nil:
+		return c.reply(ctx, r.Checkpoint)
+	case r.Move:
+		return taskpacks.ErrMove // stops all that the call has started
 	case r.Waiting != nil:
 		return c.setWaiting(ctx, *r.Waiting)
 	case r.Progress != nil:
@@ -262,17 +270,8 @@ func (c *sharedCall) collect(result json.RawMessage) (json.RawMessage, error) {
 	if c.files == nil || len(c.files.expected) == 0 {
 		return result, nil
 	}
-	paths := c.files.expected
-	result, err := c.files.collect(result)
-	if root, openErr := os.OpenRoot(c.files.base); openErr == nil {
-		defer root.Close()
-		for _, path := range paths {
-			if inside, err := filepath.Rel(c.files.base, path); err == nil && strings.HasPrefix(filepath.Base(path), valuePrefix) {
-				root.Remove(inside)
-			}
-		}
-	}
-	return result, err
+	defer c.files.removeValues(c.files.expected)
+	return c.files.collect(result)
 }
 
 // deliver passes a frame to the call. It waits if the call is busy with earlier ones.
@@ -310,6 +309,7 @@ func (c *sharedCall) note(text string) {
 
 func (c *sharedCall) leave() {
 	close(c.left)
+	c.finishReplies()
 	c.mux.w.log.drain()
 	c.mux.remove(c)
 	c.logMu.Lock()

@@ -31,7 +31,14 @@ type Output struct {
 type Streams struct {
 	Stdin          io.Reader // nil means no input
 	Stdout, Stderr io.Writer // nil leaves them as in RunOnce
+
+	// During runs beside the program, and must return when ctx ends, which it does with the program. It may be nil.
+	During func(ctx context.Context, hold HoldOutput)
 }
+
+// HoldOutput calls f when the writers of Streams have all that the program has written so far. They get nothing
+// more until f returns. stdout is Output.Stdout until now.
+type HoldOutput func(f func(stdout []byte))
 
 // RunOnce runs a program until it exits, with stdin as its input. The program starts in an empty
 // folder, which is also its HOME and TMPDIR. Standard error goes to the log of ctx's call, and so
@@ -105,14 +112,27 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 			io.Copy(stdinWriter, s.Stdin) // fails if the program does not read its input, which is fine
 		}
 	})
-	results := []*capture{h.capture(g, fd4Reader)}
-	if s.Stdout != nil {
+	fd4, printed := &capture{g: g}, &capture{g: g}
+	copying.Go(newCopier(fd4Reader, fd4).run)
+	var output *copier
+	if stdoutReader != nil {
+		if s.Stdout == nil {
+			stdout.to = printed
+		}
+		output = newCopier(stdoutReader, stdout)
+		copying.Go(output.run)
+	}
+	running, ended := context.WithCancel(context.WithoutCancel(ctx))
+	if s.During != nil {
 		copying.Go(func() {
-			defer stdoutReader.f.Close()
-			io.Copy(stdout, stdoutReader) // stdout keeps the error
+			s.During(running, func(f func([]byte)) {
+				if output != nil {
+					defer output.hold()()
+				}
+				defer log.hold()()
+				f(printed.kept)
+			})
 		})
-	} else if p.Stdout {
-		results = append(results, h.capture(g, stdoutReader))
 	}
 
 	stopReturned := make(chan struct{})
@@ -121,6 +141,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		g.stop(nil, 1)
 	})
 	<-g.done
+	ended()
 	finished := cancelStop()
 	if !finished {
 		<-stopReturned
@@ -133,15 +154,8 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	if g.status.Signaled() {
 		out.Signal = int(g.status.Signal())
 	}
-	longest := int64(0)
-	for _, c := range results {
-		<-c.ended
-		longest = max(longest, c.size)
-	}
-	out.FD4 = results[0].kept
-	if len(results) > 1 {
-		out.Stdout = results[1].kept
-	}
+	out.FD4, out.Stdout = fd4.kept, printed.kept
+	longest := max(fd4.size, printed.size)
 
 	switch {
 	case !finished:
@@ -174,30 +188,19 @@ func (w *killingWriter) Write(p []byte) (int, error) {
 
 // capture holds the output that is a program's result.
 type capture struct {
-	kept  []byte
-	size  int64         // bytes read so far
-	ended chan struct{} // closed when everything has been read
+	g    *group
+	kept []byte
+	size int64 // bytes so far; it stops counting beyond Config.MaxResult
 }
 
-// capture reads a result. It kills the program if the result is longer than Config.MaxResult.
-func (h *Host) capture(g *group, in *outputReader) *capture {
-	c := &capture{ended: make(chan struct{})}
-	h.wg.Go(func() {
-		defer close(c.ended)
-		defer in.f.Close()
-		buf := make([]byte, 32<<10)
-		for {
-			n, err := in.Read(buf)
-			c.size += int64(n)
-			if c.size > h.cfg.MaxResult {
-				g.kill()
-				return
-			}
-			c.kept = append(c.kept, buf[:n]...)
-			if err == io.EOF {
-				return
-			}
+// Write kills the program if the result is longer than Config.MaxResult.
+func (c *capture) Write(p []byte) (int, error) {
+	if limit := c.g.host.cfg.MaxResult; c.size <= limit {
+		if c.size += int64(len(p)); c.size > limit {
+			c.g.kill()
+		} else {
+			c.kept = append(c.kept, p...)
 		}
-	})
-	return c
+	}
+	return len(p), nil
 }

@@ -190,6 +190,13 @@ func (l *logPipe) drain() {
 	}
 }
 
+// hold forwards what is in the pipe, and then nothing until release is called.
+func (l *logPipe) hold() (release func()) {
+	l.drain()
+	l.mu.Lock()
+	return l.mu.Unlock
+}
+
 // forward reads once and forwards the output.
 func (l *logPipe) forward(read func(p []byte) int) int {
 	l.mu.Lock()

@@ -198,7 +198,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	}
 	w.leaks.countCall(a.Error != nil)
 	unread := err == io.EOF && w.unread() == len(frame)
-	w.reusable = err == nil && ctx.Err() == nil && w.isAlone()
+	w.reusable = err == nil && ctx.Err() == nil && !a.Move && w.isAlone()
 	printed := ""
 	if w.reusable {
 		w.log.finishCall()
@@ -208,6 +208,8 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 	}
 
 	switch {
+	case a.Move && ctx.Err() == nil: // even with a result: the code has caught the exception, and left out work
+		return nil, taskpacks.ErrMove
 	case fileErr != nil:
 		return nil, fileErr
 	case err == nil && a.Result != nil:
@@ -250,7 +252,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			return a, errUnread
 		}
 	}
-	items, resume := taskpacks.ItemsFrom(ctx), func() {}
+	items, resume, moves := taskpacks.ItemsFrom(ctx), func() {}, false
 	for {
 		a, err = readAnswer(w.answers, w.host.cfg.MaxResult)
 		switch {
@@ -263,6 +265,12 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			if size := items.Add(a.Item); size > w.host.cfg.MaxResult {
 				return a, tooLarge(size, w.host.cfg.MaxResult)
 			}
+		case a.Checkpoint != nil:
+			if err := w.reply(ctx, a.Checkpoint); err != nil {
+				return answer{}, err
+			}
+		case a.Move:
+			moves = true
 		case a.Files != nil:
 			w.files.expect(a.Files)
 		case a.Spent != "":
@@ -285,6 +293,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			if a.Yielded {
 				a.Result = items.List()
 			}
+			a.Move = moves
 			return a, nil
 		}
 	}

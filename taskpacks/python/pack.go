@@ -340,7 +340,7 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		result, err := p.pool.CallFor(ctx, group, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
 			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
-			MaxResult: call.MaxResult, StartEnv: startEnv,
+			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0,
 			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
 		})
 		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {

@@ -75,6 +75,12 @@ class SharedWorker(_runtime.Runtime):
         if call is not None:
             call.report(frame)
 
+    def checkpoints(self, call: Call) -> _runtime.Checkpoints:
+        own = running.get()
+        if own is None or own.call is not call:  # a thread that serves many calls
+            own = next((other for other in list(self.calls.values()) if other.call is call), None)
+        return own and own.find_checkpoints() or super().checkpoints(call)
+
     def waiting(self) -> Waiting:
         return Waiting(None if self.forked else running.get())
 
@@ -167,6 +173,10 @@ class SharedWorker(_runtime.Runtime):
                 self.stopper.stop(call)
             elif "resumed" in message:
                 call.resume()
+            elif "reply" in message and call.checkpoints is not None:
+                call.checkpoints.receive(frame)
+            elif "node_stopping" in message:
+                call.is_node_stopping = True
             elif "stack" in message:
                 self.send(number, MESSAGE, to_json({"stack": self.read_stack(call)}).encode())
 

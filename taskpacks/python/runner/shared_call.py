@@ -21,6 +21,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
+    from .checkpoints import Shared
+
 MESSAGE, LOG, END = b"m", b"l", b"e"  # kinds of frames
 
 # The call to which the running code belongs. Threads and asyncio tasks get it from the code that starts them.
@@ -29,6 +31,9 @@ running: contextvars.ContextVar[SharedCall | None] = contextvars.ContextVar("pyt
 
 class SharedCall(_runtime.Scope):
     """A call, and all that it has started."""
+
+    checkpoints: Shared | None = None  # None until it uses them
+    is_node_stopping = False
 
     def __init__(self, worker: Any, number: int, request: dict[str, Any], has_tags: bool) -> None:
         super().__init__()
@@ -149,6 +154,18 @@ class SharedCall(_runtime.Scope):
         self.worker.send(self.number, END, frame.encode(errors="replace"))
         while self.resumes:
             self.resume()
+        if self.checkpoints is not None:
+            self.checkpoints.close()
+
+    def find_checkpoints(self) -> Shared | None:
+        """Returns its checkpoints, or None if its code has returned."""
+        if self.checkpoints is None:
+            from .checkpoints import Shared
+
+            with self.lock:
+                if self.checkpoints is None and self.results is not None:
+                    self.checkpoints = Shared(self)
+        return None if self.has_returned else self.checkpoints
 
     # ---- Frames ----
 

@@ -38,6 +38,7 @@ class Worker(_runtime.Runtime):
         self.call = None  # the running call
         self.folder = None  # its working directory
         self.results = None  # writes what it returns or yields
+        self.own_checkpoints = None  # None until it uses them
         self.running = False  # True while the pack's code runs and stop may interrupt it
         self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
         self.stop_pending = False  # stop was called while writing was True
@@ -46,7 +47,7 @@ class Worker(_runtime.Runtime):
         self.asyncio_task = None  # the asyncio task of the running call
         self.muted_threads = set()  # threads that an earlier call left running
         self.prints = {}  # for each thread that is printing: an object that stands for this print, by thread id
-        self.wait_lock = threading.Lock()  # held while a thread tells the node that the task waits or continues
+        self.wait_lock = threading.Lock()  # held while a thread tells the node of a wait, or reads a reply
         self.waits = 0  # the threads of the call that wait for other tasks; guarded by wait_lock
 
     def install(self):
@@ -60,6 +61,18 @@ class Worker(_runtime.Runtime):
 
     def waiting(self):
         return Waiting(self)
+
+    def checkpoints(self, call):
+        if call is not self.call or self.is_leftover():
+            return super().checkpoints(call)
+        if self.own_checkpoints is None:
+            from .checkpoints import Alone
+
+            with self.lock:
+                if call is not self.call:
+                    return super().checkpoints(call)
+                self.own_checkpoints = self.own_checkpoints or Alone(self)
+        return self.own_checkpoints
 
     def read_stack(self):
         from pytasks import _stack
@@ -230,7 +243,7 @@ class Worker(_runtime.Runtime):
             self.results.arguments = None  # the next call can reuse a mapping only if nothing refers to it
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
             with self.wait_lock, self.lock:
-                self.call = None
+                self.call = self.own_checkpoints = None
 
     def run_task(self, task, values, has_tags):
         try:

@@ -5,6 +5,10 @@ import math
 import os
 import time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Coroutine
+
 
 class Call:
     """The running call of a task."""
@@ -17,6 +21,53 @@ class Call:
 
     def __repr__(self):
         return "Call(id=%r, attempt=%r, node=%r)" % (self.id, self.attempt, self.node)
+
+    @property
+    def saved(self) -> "Any":
+        """The state that an earlier attempt has saved last, or None. Reading it also restores the items that a
+        generator had yielded until then."""
+        return runtime.checkpoints(self).saved()
+
+    def save(self, state: object) -> None:
+        """Replaces the task's checkpoint, and returns when a majority of the cluster has it on disk. state is any
+        exact value, and may contain Files. Others raise a TypeError. In a local call, this does nothing."""
+        runtime.checkpoints(self).save(state)
+
+    def save_async(self, state: object) -> "Coroutine[Any, Any, None]":
+        """Is like save, but you await it, so that the event loop goes on."""
+        return runtime.checkpoints(self).save_async(state)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether a drain, a shutdown or the node's time limit is going to stop this attempt."""
+        return runtime.checkpoints(self).is_stopping()
+
+    def move(self) -> None:
+        """Ends this attempt with a TaskStopped, so that another node continues from the checkpoint at once. The attempt
+        does not count. It raises a RuntimeError unless stopping is true."""
+        runtime.checkpoints(self).move()
+
+
+class Checkpoints:
+    """The checkpoints of a local call, which has no next attempt."""
+
+    def saved(self) -> "Any":
+        return None
+
+    def save(self, state: object) -> None:
+        pass
+
+    def save_async(self, state: object) -> "Coroutine[Any, Any, None]":
+        async def nothing() -> None:
+            pass
+
+        return nothing()
+
+    def is_stopping(self) -> bool:
+        return False
+
+    def move(self) -> None:
+        raise RuntimeError("the task cannot move, because its node is not stopping: check current().stopping first")
 
 
 class Scope:
@@ -48,6 +99,12 @@ class Runtime:
 
     def current(self):
         """Returns the running Call, or None."""
+
+    def checkpoints(self, call: Call) -> Checkpoints:
+        """Returns the checkpoints of a call."""
+        if call.id:
+            raise RuntimeError("only a running attempt can use its checkpoint, and only in its own process")
+        return Checkpoints()
 
     def scope(self):
         """Returns the Scope of the running call, or None if it has the process to itself."""

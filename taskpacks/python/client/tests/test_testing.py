@@ -47,7 +47,31 @@ def interrupted():
     raise KeyboardInterrupt
 
 
+@task(max_attempts=3)
+def resumes():
+    state = current().saved or {0: (0, b"x" * 100_000)}
+    for n in range(state[0][0], 3):
+        yield [n, current().attempt, len(state[0][1])]
+        current().save({0: (n + 1, state[0][1])})
+        if n < 2 and current().id:
+            yield "after the checkpoint"
+            raise OSError
+
+
+@task
+def saves_a_socket():
+    with socket.socket() as connection:
+        current().save([connection])
+
+
 class EagerTest(EagerTasks, unittest.TestCase):
+    def test_checkpoints(self):
+        self.assertEqual(resumes.remote(), [[n, n + 1, 100_000] for n in range(3)])
+        self.assertEqual(list(resumes()), [[n, 1, 100_000] for n in range(3)])
+        self.assertRaisesRegex(TypeError, r"state\[0\] is a socket", saves_a_socket.remote)
+        self.assertFalse(current().stopping)
+        self.assertRaisesRegex(RuntimeError, "not stopping", current().move)
+
     def setUp(self):
         patch = mock.patch.object(socket.socket, "connect", side_effect=AssertionError("a connection"))
         self.connect = patch.start()

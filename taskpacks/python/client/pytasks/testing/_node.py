@@ -255,6 +255,12 @@ class Runtime(_runtime.Runtime):
         attempt = active[-1].current() if active else None
         return attempt.call if attempt else None
 
+    def checkpoints(self, call: _runtime.Call) -> _runtime.Checkpoints:
+        for attempt in [attempt for node in active for attempt in node.attempts]:
+            if attempt.call is call:
+                return attempt.checkpoints
+        return super().checkpoints(call)
+
     def progress(self, fraction: float, text: str, data: Any = None) -> None:
         attempt = active[-1].current() if active else None
         if attempt:

@@ -38,6 +38,7 @@ class RecordedCall:
         self._error: dict[str, Any] | None = None
         self._progress: dict[str, Any] | None = None
         self._items: list[str] | None = None  # the JSON of what a generator has yielded
+        self._saved: tuple[str, list[str]] | None = None  # the JSON of its checkpoint, and the items until then
         self._futures: list[TaskFuture] = []  # that wait for it
 
     def __repr__(self) -> str:

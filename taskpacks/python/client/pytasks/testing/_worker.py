@@ -17,6 +17,7 @@ from .. import _hooks, _runtime
 from .._errors import TaskStopped
 from .._failures import ClusterError
 from .._values import decode_with_files, to_json
+from ._checkpoints import Checkpoints
 
 # These modules are not in this package's source, so type checkers cannot find them: see pytasks._runner.
 errors, pack, params, results = (
@@ -53,6 +54,7 @@ class Attempt:
         self.refused: list[Any] = []  # the futures of its calls that were not accepted
         self.results = results.Results({"task": record.type, "dir": "", "tags": True}, record._code.exact, id)
         self.results.send_file = files.upload
+        self.checkpoints = Checkpoints(record, files)
 
     def run(self) -> tuple[str, dict[str, Any] | None]:
         """Returns the JSON of the result, or the error as a worker describes it."""
@@ -77,10 +79,10 @@ class Attempt:
         if inspect.iscoroutine(result):
             result = self.loops.run(result)
         elif inspect.isasyncgen(result):
-            self.record._items = []
+            self.record._items = self.record._items or []  # it may have read its checkpoint
             self.loops.run(self.keep_async_items(result))
         elif inspect.isgenerator(result):
-            self.record._items = []
+            self.record._items = self.record._items or []
             try:
                 for item in result:
                     self.keep_item(item)
