@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -195,7 +194,7 @@ func (c *command) run(ctx context.Context, args json.RawMessage) (json.RawMessag
 	if c.usesFiles() {
 		return c.runWithFiles(ctx, p, args)
 	}
-	out, err := c.start(ctx, p, args, nil)
+	out, err := c.start(ctx, p, args, &resumable{host: c.host})
 	if err != nil {
 		return nil, err
 	}
@@ -209,15 +208,19 @@ func callEnv(call taskpacks.Call) []string {
 	}, call.Env...)
 }
 
-// start runs the program until it has succeeded or failed. stdout may be nil.
+// start runs the program until it has succeeded or failed.
 func (c *command) start(
-	ctx context.Context, p process.Program, args json.RawMessage, stdout io.Writer,
+	ctx context.Context, p process.Program, args json.RawMessage, r *resumable,
 ) (out process.Output, err error) {
 	var stdin []byte
 	if p.Argv, stdin, err = c.prepare(args); err != nil {
 		return out, taskpacks.Permanent(err)
 	}
-	out, err = c.host.RunStreams(ctx, p, process.Streams{Stdin: bytes.NewReader(stdin), Stdout: stdout})
+	streams := process.Streams{Stdin: bytes.NewReader(stdin)}
+	if r.stdout != nil {
+		streams.Stdout = r.stdout
+	}
+	out, err = r.run(ctx, p, streams)
 	if err != nil {
 		return out, c.startError(err)
 	}

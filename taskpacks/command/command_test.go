@@ -229,7 +229,9 @@ func TestEnvironment(t *testing.T) {
 	if err := json.Unmarshal(text, &env); err != nil {
 		t.Fatal(err)
 	}
-	for _, key := range []string{"PATH", "LANG", "HOME", "TMPDIR", "GORACE", roleKey} {
+	for _, key := range []string{
+		"PATH", "LANG", "HOME", "TMPDIR", "GORACE", roleKey, "PYTASKS_CHECKPOINT", "PYTASKS_SAVE", "PYTASKS_STOPPING",
+	} {
 		delete(env, key)
 	}
 	want := map[string]string{"PYTASKS_PACK_DIR": dir, "PYTASKS_TASK_ID": "id", "PYTASKS_ATTEMPT": "2", "PYTASKS_NODE": "n1", "EXTRA": "a=b"}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"unicode/utf8"
@@ -56,16 +55,13 @@ func (c *command) runWithFiles(ctx context.Context, p process.Program, args json
 	if err := w.fill(ctx, inputs); err != nil {
 		return nil, err
 	}
-	if err := w.giveTo(&p); err != nil {
-		return nil, err
-	}
-	var stdout io.Writer
+	r := &resumable{host: c.host, work: w, returnsFiles: c.output == viaFiles}
 	output := &spool{store: w.store, name: c.name + ".out"}
 	defer output.discard()
 	if c.output == viaFile {
-		stdout = output
+		r.stdout = output
 	}
-	out, err := c.start(ctx, p, args, stdout)
+	out, err := c.start(ctx, p, args, r)
 	var result any
 	switch {
 	case err != nil:

@@ -88,9 +88,6 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		return nil, err
 	}
 	p, notes := s.program(ctx, job)
-	if err := w.giveTo(&p); err != nil {
-		return nil, err
-	}
 	stdout, stderr := &spool{store: w.store, name: "stdout"}, &spool{store: w.store, name: "stderr"}
 	defer stdout.discard()
 	defer stderr.discard()
@@ -103,7 +100,11 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		defer stdin.Close()
 		streams.Stdin = stdin
 	}
-	out, err := s.host.RunStreams(ctx, p, streams)
+	r := &resumable{host: s.host, work: w, returnsFiles: true, stdout: stdout, stderr: stderr}
+	out, err := r.run(ctx, p, streams)
+	if _, notPrepared := errors.AsType[*prepareError](err); notPrepared || errors.Is(err, taskpacks.ErrMove) {
+		return nil, err
+	}
 	if _, notStarted := errors.AsType[*process.StartError](err); notStarted || errors.Is(err, taskpacks.ErrClosed) ||
 		errors.Is(ctx.Err(), context.Canceled) {
 		return nil, cmp.Or(err, ctx.Err())

@@ -173,6 +173,18 @@ func (w *workdir) save(e Entry) (taskpacks.File, error) {
 	return w.store.Save(file, string(e.Path), "")
 }
 
+// openEntry opens a file with the size that it had in the listing. A log may grow during a checkpoint.
+func (w *workdir) openEntry(e Entry) (io.ReadCloser, error) {
+	file, err := w.Open(w.name(e))
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.LimitReader(file, e.Size), file}, nil
+}
+
 // saveTree stores entries. If some cannot be stored, it returns the others and an error.
 func (w *workdir) saveTree(entries []Entry) (t Tree, err error) {
 	const maxFiles = maxResultFiles - 2 // standard output and error are files, too
@@ -180,7 +192,7 @@ func (w *workdir) saveTree(entries []Entry) (t Tree, err error) {
 	var errs []error
 	for _, group := range archives {
 		s := &spool{store: w.store, name: "files.tar"}
-		err := WriteArchive(s, group, func(e Entry) (io.ReadCloser, error) { return w.Open(w.name(e)) })
+		err := WriteArchive(s, group, w.openEntry)
 		if file, saveErr := s.file(); err != nil || saveErr != nil {
 			errs = append(errs, cmp.Or(saveErr, err))
 		} else {
