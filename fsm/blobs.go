@@ -96,10 +96,9 @@ func (t *Task) eachFile(f func(blobRef, *Blob)) {
 	each(blobSavedFile, t.Saved.GetFiles())
 }
 
-// blobBytes returns the total size of the arguments, the result and the checkpoint that a record refers to.
-func (t *Task) blobBytes() int64 {
-	return t.ArgsBlob.GetSize() + t.ResultBlob.GetSize() + t.Saved.GetValueBlob().GetSize()
-}
+// blobBytes returns the total size of the arguments and the result that a record refers to. A checkpoint does not
+// count: nothing refuses it when the queue is full, so a few large ones would keep all new tasks out.
+func (t *Task) blobBytes() int64 { return t.ArgsBlob.GetSize() + t.ResultBlob.GetSize() }
 
 // addBlobs adds the references of a new record.
 func (m *memtable) addBlobs(t *Task) {

@@ -83,6 +83,10 @@
 // OnAbort gets a handler if it ends without its code knowing, see abort.go. The model of TestModel does not
 // know these: TestLinkedTasks checks them.
 //
+// # Checkpoints
+//
+// A running attempt can store its state in the task's record, where the next attempt finds it: see checkpoint.go.
+//
 // # Cached results
 //
 // When a task with a cache key becomes ready, it ends at once with a copy of the result of an equal

@@ -30,7 +30,7 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 // drawKind draws a command that is usually valid in the model's state.
 func drawKind(rt *rapid.T, m *model) *Command {
 	reason := rapid.SampledFrom([]string{ReasonWorkerLost, ReasonWorkerLost, ReasonWorkerLost, ReasonDrain, ReasonNotStarted})
-	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 35, 35, 35}
+	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35}
 	switch kind := rapid.SampledFrom(kinds).Draw(rt, "command"); kind {
 	case 1:
 		return drawSubmit(rt, m)
@@ -164,6 +164,11 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			return drawRaise(rt)
 		}
 		return drawWorkflow(rt, m, kind)
+	case 44:
+		if m.level < Level3 {
+			return drawKind(rt, m)
+		}
+		return drawCheckpoint(rt, m)
 	case 39:
 		if m.level < Level3 {
 			return levelRaise(Level3)
@@ -260,6 +265,7 @@ func drawUp(rt *rapid.T, m *model) *Command {
 	c.GetNodeUp().Labels = rapid.SampledFrom([][]*Label{nil, nil, {{Key: "zone", Value: "us"}}}).Draw(rt, "labels")
 	c.GetNodeUp().Isolation = rapid.SampledFrom([]*Isolation{nil, {Layers: []string{"landlock"}}}).Draw(rt, "isolation")
 	c.GetNodeUp().Resources = rapid.SampledFrom([]*Resources{nil, {CpuMilli: 4000}}).Draw(rt, "resources")
+	c.GetNodeUp().Temporary = m.level >= Level3 && rapid.Bool().Draw(rt, "temporary")
 	return c
 }
 
@@ -333,6 +339,7 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 	n.Tagged = m.level >= Level3 && rapid.Bool().Draw(rt, "tagged")
 	if m.level >= Level3 {
 		n.Parent = rapid.SampledFrom([]string{"", "a"}).Draw(rt, "parent")
+		n.LostAfterMs = rapid.SampledFrom([]int64{0, 60_000}).Draw(rt, "lost after")
 	}
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")

@@ -33,11 +33,11 @@ func goldenCommands() []*Command {
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
 		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
-		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"},
+		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
-		RunsCode: true, Protected: true,
+		RunsCode: true, Protected: true, LostAfterMs: 60000,
 	}
 	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
@@ -47,7 +47,11 @@ func goldenCommands() []*Command {
 			IdempotencyKey: "once", BodyHash: []byte{0xde, 0xad}, KeepKeyMs: 86400000,
 		}}},
 		{Kind: &Command_Assign{&Assign{Key: key[:], Attempt: 2, NodeBoot: at, Pack: "test@1.0", Unconfirmed: true}}},
-		{Kind: &Command_Begin{&Begin{Key: key[:], Attempt: 2}}},
+		{Kind: &Command_Begin{&Begin{Key: key[:], Attempt: 2, LeaseMs: 30000}}},
+		{Kind: &Command_Checkpoint{&Checkpoint{Key: key[:], Attempt: 2, Saved: &Saved{
+			Number: 7, Attempt: 2, TimeMs: 1700000000100, Value: []byte(`{"step":7}`), ValueBlob: task.ArgsBlob,
+			Files: task.Files, Release: "1.0",
+		}}}},
 		{Kind: &Command_Finish{&Finish{
 			Key: key[:], Attempt: 2, Result: []byte(`3`), Error: failure,
 			Reason: ReasonError, RunUs: 1234, Permanent: true, RetryInMs: 250, Log: []byte("step 1\n"),
@@ -70,6 +74,7 @@ func goldenCommands() []*Command {
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
+			Temporary: true,
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{&NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
@@ -209,6 +214,7 @@ func TestGoldenBefore(t *testing.T) {
 	unlink := func(n *NewTask) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
+		n.LostAfterMs = 0
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
@@ -242,7 +248,10 @@ func TestGoldenBefore(t *testing.T) {
 			r := c.GetWebhookAck().Progress.Retries[0]
 			r.Count, r.AfterIndex, r.AfterPosition = 0, 0, 0
 		},
-		"node_up":      func(c *Command) { n := c.GetNodeUp(); n.Labels, n.Isolation, n.Resources = nil, nil, nil },
+		"node_up": func(c *Command) {
+			n := c.GetNodeUp()
+			n.Labels, n.Isolation, n.Resources, n.Temporary = nil, nil, nil, false
+		},
 		"node_drain":   func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
 		"pack_put":     func(c *Command) { p := c.GetPackPut(); p.Script, p.Unlisted = false, false },
 		"schedule_put": func(c *Command) { c.GetSchedulePut().Plan.Tagged = false },

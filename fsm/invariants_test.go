@@ -55,8 +55,10 @@ func (c *comparison) steps(changes []Changes) {
 				c.t.Fatalf("attempt %d follows attempt %d of %v", t.Attempt, old.Attempt, old)
 			case t.Attempt > old.Attempt && t.Status != Status_STARTED:
 				c.t.Fatalf("a new attempt that is %v", t.Status)
-			case t.Failures < old.Failures || t.Lost < old.Lost:
+			case t.Failures < old.Failures || t.Lost < old.Lost && t.Saved == old.Saved:
 				c.t.Fatalf("failures or losses shrank: %v to %v", old, t)
+			case t.Saved != nil && (t.Status.Final() || t.Saved.Number < old.Saved.GetNumber()):
+				c.t.Fatalf("a checkpoint went back, or outlasts its task: %v to %v", old, t)
 			case t.Status.Final() != (t.FinishedMs != 0):
 				c.t.Fatalf("%v, finished at %d", t.Status, t.FinishedMs)
 			}
@@ -96,7 +98,7 @@ func (c *comparison) records(s *State, want *model) {
 		default:
 			counts.Tasks[t.Status]++
 			counts.Live++
-			counts.LiveBytes += int64(len(t.Args)+len(t.Log)) + t.ArgsBlob.GetSize()
+			counts.LiveBytes += int64(len(t.Args)+len(t.Log)+proto.Size(t.Saved)) + t.ArgsBlob.GetSize()
 		}
 	}
 	for _, w := range want.workflows {
@@ -192,6 +194,12 @@ func (c *comparison) blobs(s *State, want *model) {
 		for _, f := range t.Files {
 			names[fmt.Sprintf("%x of %s, %d", f.Blob.Digest, key, 2)] = f.Blob.Size
 		}
+		if b := t.Saved.GetValueBlob(); b != nil {
+			names[fmt.Sprintf("%x of %s, %d", b.Digest, key, 5)] = b.Size
+		}
+		for _, f := range t.Saved.GetFiles() {
+			names[fmt.Sprintf("%x of %s, %d", f.Blob.Digest, key, 6)] = f.Blob.Size
+		}
 		for _, f := range t.ResultFiles {
 			names[fmt.Sprintf("%x of %s, %d", f.Blob.Digest, key, 3)] = f.Blob.Size
 		}
@@ -261,7 +269,7 @@ func (c *comparison) index(s *State, want *model) {
 		}
 		p := placed{
 			where: "due", kind: t.Type, status: t.Status, priority: uint8(t.Priority), order: t.Order, due: dueOf(t), ends: endOf(t),
-			lastNode: t.NodeBoot.GetNode(), lastBoot: t.NodeBoot.GetBoot(), attempt: t.Attempt, size: len(t.Args) + len(t.Log),
+			lastNode: t.NodeBoot.GetNode(), lastBoot: t.NodeBoot.GetBoot(), attempt: t.Attempt, size: len(t.Args) + len(t.Log) + proto.Size(t.Saved),
 		}
 		if p.ends != 0 && (next == 0 || p.ends < next) {
 			next = p.ends

@@ -112,6 +112,7 @@ func (l *linked) draw() *Command {
 		return assign(Key(t.Key), t.Attempt+1, place(1, 1))
 	case "end":
 		return oneOf(l, finish(key, attempt, `1`), fail(key, attempt), begin(key, attempt), letFinish(running.ID()),
+			save(key, attempt, running.Saved.GetNumber()+1, `1`, fileOf("s", 3)),
 			fail(key, attempt, func(f *Finish) { f.Reason = ReasonTimeout }),
 			&Command{Kind: &Command_Requeue{&Requeue{Key: key[:], Attempt: attempt, Reason: ReasonWorkerLost}}})
 	case "again":

@@ -24,7 +24,7 @@ func (m *model) nodeUp(c *NodeUp) *Outcome {
 		n.UpMs, n.Draining = m.clock(), false
 	}
 	n.Name, n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Name, c.Boot, c.Slots, c.Packs, c.Http, c.Version
-	n.Down, n.Gone = false, false
+	n.Down, n.Gone, n.Temporary = false, false, c.Temporary
 	n.StartLabels, n.Isolation, n.Resources = c.Labels, c.Isolation, c.Resources
 	for i, other := range m.nodes {
 		if other.Id != c.Id && other.Name == c.Name { // that node is down
@@ -54,6 +54,10 @@ func (m *model) changeNode(p *NodeBoot, f func(*Node)) *Outcome {
 	}
 	n = proto.CloneOf(n)
 	f(n)
+	if n.Temporary && n.Down {
+		n.Gone, n.Slots, n.Packs, n.Http, n.Version = true, 0, nil, "", ""
+		n.StartLabels, n.Isolation, n.Resources = nil, nil, nil
+	}
 	m.nodes[n.Number] = n
 	return &Outcome{}
 }

@@ -96,6 +96,8 @@ func (m *model) obey(c *Command) *Outcome {
 		return m.assign(k.Assign)
 	case *Command_Finish:
 		return m.finish(k.Finish)
+	case *Command_Checkpoint:
+		return m.checkpoint(k.Checkpoint)
 	case *Command_Requeue:
 		t, out := m.running(k.Requeue.Key, k.Requeue.Attempt)
 		if t != nil {
@@ -209,7 +211,7 @@ func (m *model) change(t *Task, f func(*Task)) Status {
 	f(t)
 	key := Key(t.Key)
 	if t.Status == Status_SUCCESS || t.Status == Status_FAILURE || t.Status == Status_REVOKED {
-		t.FinishedMs = m.clock()
+		t.FinishedMs, t.Saved = m.clock(), nil
 		m.keepOutcome(t)
 		m.ended[key] = m.index
 		m.file(t, m.now, m.index)
@@ -328,7 +330,7 @@ func (m *model) newTask(n *NewTask) *Task {
 		Key: n.Key, CustomId: n.CustomId, Type: n.Type, Args: n.Args, Priority: min(n.Priority, 9), Retry: n.Retry, Tags: n.Tags,
 		TimeoutMs: n.TimeoutMs, CreatedMs: m.clock(), DueMs: n.EtaMs, Order: m.order, Release: n.Release, ArgsBlob: n.ArgsBlob,
 		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit, Tagged: n.Tagged,
-		Parent: n.Parent,
+		Parent: n.Parent, LostAfterMs: n.LostAfterMs,
 	}
 	if m.level >= Level2 {
 		t.OwnerEpoch = m.users[m.sub].GetEpoch()

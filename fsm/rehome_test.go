@@ -23,8 +23,7 @@ func (m *model) rehome() (requeued int) {
 	}
 	m.settle()
 	for i, n := range m.nodes {
-		m.nodes[i] = proto.CloneOf(n)
-		m.nodes[i].Down, m.nodes[i].Gone = true, true
+		m.changeNode(place(i, n.Boot), func(n *Node) { n.Down, n.Gone = true, true })
 	}
 	m.signing, m.rotation = nil, nil
 	if m.level >= Level2 {

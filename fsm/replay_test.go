@@ -125,6 +125,7 @@ func (c *coverage) check(t *testing.T) {
 		"Submit ID_TAKEN", "Submit KEY_REUSED", "Submit INVALID",
 		"Assign STARTED", "Assign INVALID", "Assign NOT_FOUND",
 		"Finish SUCCESS", "Finish RETRY", "Finish FAILURE", "Finish STALE", "Finish NOT_FOUND", "Finish INVALID",
+		"Checkpoint STARTED", "Checkpoint STALE", "Checkpoint INVALID",
 		"Requeue PENDING", "Requeue FAILURE", "Requeue STALE", "Requeue NOT_FOUND",
 		"Cancel REVOKED", "Cancel FINISHED", "Cancel NOT_FOUND", "Tick OK", "Purge OK",
 		"NodeUp OK", "NodeUp NAME_TAKEN", "NodeUp INVALID", "NodeDown OK", "NodeDown STALE", "NodeDown NOT_FOUND",
