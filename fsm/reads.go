@@ -78,6 +78,14 @@ func (s *State) PendingCounts() map[QueueKey]int {
 	return s.index.ready.Counts()
 }
 
+// StartableCounts returns how many pending tasks of each queue would start now if the nodes had room for all.
+// Unlike PendingCounts, it counts no more tasks than their limits have left.
+func (s *State) StartableCounts() map[QueueKey]int {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.index.ready.Startable()
+}
+
 // HasQueue reports whether any unfinished task needs exactly what key says. special is the number
 // of queues whose tasks need more than their pack and one CPU.
 func (s *State) HasQueue(key QueueKey) (ok bool, special int) {

@@ -261,7 +261,7 @@ type queueCollector struct{ *Scheduler }
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, desc := range []*prometheus.Desc{
 		tasksDesc, bytesDesc, keysDesc, keyBytesDesc, fileBytesDesc, schedulesDesc, workflowsDesc, waitingDesc,
-		pendingDesc, capacityDesc, usedDesc,
+		pendingDesc, capacityDesc, usedDesc, demandDesc,
 	} {
 		ch <- desc
 	}
@@ -310,6 +310,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(pendingDesc, float64(waitsFor[false]), "node")
 	held := counts.Tasks[fsm.Status_PENDING] - waitsFor[true] - waitsFor[false] - t.flight.assigningTasks()
 	gauge(pendingDesc, float64(max(0, held)), "limit")
+	c.collectDemand(ch, nodes)
 	var capacity, used fsm.Amounts
 	for _, w := range nodes.workers {
 		if w.Alive {
