@@ -12,7 +12,7 @@ groups:
           description: All nodes are down, Prometheus does not find them, or its password is wrong. See Status > Targets in Prometheus.
 
       - alert: PytasksNodeDown
-        expr: up{job="pytasks"} == 0
+        expr: up{job="pytasks"} == 0 unless on (job, instance) last_over_time(pytasks_node_temporary[1d]) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -54,7 +54,9 @@ groups:
           description: The nodes are overloaded, their disks are slow (pytasks_raft_store_seconds), or the network between them is unreliable.
 
       - alert: PytasksNodeLags
-        expr: pytasks_raft_last_contact_seconds > 15 or pytasks_raft_lag_entries > 1000
+        expr: |
+          (pytasks_raft_last_contact_seconds > 15 or pytasks_raft_lag_entries > 1000)
+          unless on (job, instance) pytasks_node_temporary == 1
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -141,7 +143,7 @@ groups:
   - name: pytasks-nodes
     rules:
       - alert: PytasksDiskShort
-        expr: pytasks_disk_free_bytes < pytasks_disk_floor_bytes
+        expr: pytasks_disk_free_bytes < pytasks_disk_floor_bytes unless on (job, instance) pytasks_node_temporary == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -74,6 +74,34 @@ tests:
         eval_time: 13m
         exp_samples: [{labels: 'ALERTS{alertname="PytasksNotSeen", alertstate="firing", severity="critical"}', value: 1}]
 
+  - name: a temporary node is cut off and switched off, and so is another node later
+    interval: 15s
+    input_series:
+      - {series: 'up{job="pytasks", instance="a"}', values: "1x400"}
+      - {series: 'up{job="pytasks", instance="b"}', values: "1x300 0x100"}
+      - {series: 'pytasks_node_temporary{job="pytasks", instance="b"}', values: "0x300 stale"}
+      - {series: 'up{job="pytasks", instance="t"}', values: "1x20 0x380"}
+      - {series: 'pytasks_node_temporary{job="pytasks", instance="t"}', values: "1x20 stale"}
+      - {series: 'pytasks_raft_last_contact_seconds{job="pytasks", instance="t"}', values: "0+15x20 stale"}
+      - {series: 'pytasks_disk_free_bytes{job="pytasks", instance="t"}', values: "1e8x20 stale"}
+      - {series: 'pytasks_disk_floor_bytes{job="pytasks", instance="t"}', values: "5e8x20 stale"}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 60m, exp_samples: []}
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 80m
+        exp_samples: [{labels: 'ALERTS{alertname="PytasksNodeDown", alertstate="firing", job="pytasks", instance="b", severity="warning"}', value: 1}]
+
+  - name: the query for autoscalers in docs/operate/monitoring.md, across a change of the leader
+    interval: 15s
+    input_series:
+      - {series: 'pytasks_resource_demand{instance="a", resource="cpus", waits_for="room"}', values: "40x16 stale"}
+      - {series: 'pytasks_resource_demand{instance="b", resource="cpus", waits_for="room"}', values: "_x17 40 900 40 40"}
+    promql_expr_test:
+      - expr: 'ceil(min_over_time(sum(pytasks_resource_demand{resource="cpus"})[2m:15s]) / 16)'
+        eval_time: 5m
+        exp_samples: [{labels: '{}', value: 3}]
+
   - name: Prometheus finds no nodes
     interval: 15s
     input_series:

@@ -41,6 +41,13 @@ func (n *Node) openMetrics() error {
 			}
 			return 0
 		})
+	gauge("pytasks_node_temporary", "1 if this node was started with --temporary, so that it may go at any time.",
+		func() float64 {
+			if n.cfg.Temporary {
+				return 1
+			}
+			return 0
+		})
 	gauge("pytasks_node_isolated", "1 if the code of tasks runs in a sandbox and cannot read the node's secrets.",
 		func() float64 {
 			if n.sandbox.Holds() {

@@ -50,12 +50,15 @@ type Upgrade struct {
 	At         time.Time `json:"at" doc:"When the level can rise at the earliest. Until then, you can go back to the previous release."`
 }
 
+// FewNodes is the size up to which texts for people name every node of a cluster. Larger ones are summarized.
+const FewNodes = 12
+
 // NodeStatus is one node of the cluster.
 type NodeStatus struct {
 	Name     string  `json:"name"`
 	ID       string  `json:"id"`
 	Status   string  `json:"status" enum:"alive,failed,left"`
-	Role     string  `json:"role" enum:"voter,nonvoter,none"`
+	Role     string  `json:"role" enum:"voter,nonvoter,light,none" doc:"Voters and nonvoters hold the log. A light node runs tasks and answers requests without it."`
 	Leader   bool    `json:"leader"`
 	Draining bool    `json:"draining" doc:"The node takes no new tasks."`
 	Slots    int     `json:"slots" doc:"How many tasks that need one CPU the node runs at once."`
@@ -73,6 +76,8 @@ type NodeStatus struct {
 	Labels map[string]string `json:"labels" doc:"Tasks can require nodes with certain labels."`
 
 	Isolation *Isolation `json:"isolation" doc:"The sandbox in which the node runs tasks. Null while it is unknown."`
+
+	Temporary bool `json:"temporary,omitempty" doc:"The node was started with --temporary: it never holds the log, and is forgotten when it is gone."`
 
 	UntilResumed bool `json:"until_resumed" doc:"The node drains until it is resumed, even after a restart."`
 	Drained      bool `json:"drained" doc:"The node drains until it is resumed, and no task runs there any more."`

@@ -28,12 +28,15 @@ func checkHealth(s *wire.ClusterStatus) healthReport {
 	default:
 		h.checkVoters(s.Nodes)
 	}
-	h.checkStopped(s)
-	h.checkVersions(s)
+	settled := *s
+	settled.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), comesOrGoes)
+	h.checkStopped(&settled)
+	h.checkVersions(&settled)
 	h.checkDraining(s.Nodes)
-	h.checkReports(s)
-	h.checkClocks(s.Nodes)
-	h.describeIsolation(s.Nodes)
+	h.checkSilent(settled.Nodes)
+	h.checkReports(&settled)
+	h.checkClocks(settled.Nodes)
+	h.describeIsolation(settled.Nodes)
 	slices.SortStableFunc(h.Problems, func(a, b wire.HealthProblem) int {
 		return cmp.Compare(a.Severity, b.Severity) // "error" comes before "warning"
 	})
@@ -145,31 +148,51 @@ func (h *healthReport) checkStopped(s *wire.ClusterStatus) {
 	if s.Leader == "" { // explainNoLeader names them, and no node can be removed now
 		return
 	}
+	down := namesOf(s.Nodes, func(n wire.NodeStatus) bool { return n.Role == "light" && isDown(n) })
+	stopped := namesOf(s.Nodes, func(n wire.NodeStatus) bool { return n.Role == "light" && n.Status == "left" })
+	summarized := map[string]bool{"failed": areMany(down, s.Nodes), "left": areMany(stopped, s.Nodes)}
 	for _, n := range s.Nodes {
 		fix := "Start it again, or remove it if it will not come back: pytasks node rm " + n.Name
 		switch {
+		case n.Role == "light" && summarized[n.Status]:
+		case isDown(n) && n.Running > 0:
+			h.problem(n.Name, fix, "Node %s is down. Other nodes run its tasks again when their lost_after has passed.", n.Name)
 		case isDown(n):
 			h.problem(n.Name, fix, "Node %s is down. Other nodes run its tasks again.", n.Name)
 		case n.Status == "left" && n.Role != "none":
 			h.note("Node %s is stopped. %s", n.Name, fix)
 		}
 	}
+	const fixAll = "Start them again, or remove those that will not come back. " +
+		"Machines that come and go should use --temporary. To list them: pytasks node ls --status "
+	if summarized["failed"] {
+		h.problem("", fixAll+"failed", "%s are down. They do not vote, and other nodes run their tasks again.", subjectOf(down))
+	}
+	if summarized["left"] {
+		h.note("%s are stopped. %s", subjectOf(stopped), fixAll+"left")
+	}
 }
 
 // checkVersions compares the versions of the nodes, and describes the progress of an upgrade.
 func (h *healthReport) checkVersions(s *wire.ClusterStatus) {
-	versions := map[string][]string{}
+	versions, ofPermanent := map[string][]string{}, map[string]bool{}
 	for _, n := range s.Nodes {
 		if n.Status == "alive" && n.Version != "" { // it is empty until the cluster has registered the node
 			versions[n.Version] = append(versions[n.Version], n.Name)
+			if !n.Temporary {
+				ofPermanent[n.Version] = true
+			}
 		}
 	}
 	if len(versions) > 1 {
 		var parts []string
 		for _, version := range slices.Sorted(maps.Keys(versions)) {
-			parts = append(parts, version+" on "+strings.Join(versions[version], ", "))
+			parts = append(parts, version+" on "+strings.Join(shortList(versions[version]), ", "))
 		}
 		h.problem("", "Upgrade the remaining nodes.", "The nodes run different versions: %s.", strings.Join(parts, "; "))
+		if len(ofPermanent) <= 1 {
+			h.Problems[len(h.Problems)-1].Severity = "warning"
+		}
 	}
 	switch u := s.Upgrade; {
 	case u == nil:
@@ -185,13 +208,20 @@ func (h *healthReport) checkVersions(s *wire.ClusterStatus) {
 // checkDraining notes which nodes take no new tasks. It is a problem if all nodes are drained.
 func (h *healthReport) checkDraining(nodes []wire.NodeStatus) {
 	drained, takesTasks := "", false
+	light := namesOf(nodes, func(n wire.NodeStatus) bool {
+		return n.Role == "light" && !comesOrGoes(n) && (n.UntilResumed || n.Draining && n.Status == "alive")
+	})
+	if areMany(light, nodes) {
+		h.note("%s take no new tasks. To list them: pytasks node ls --status draining,drained", subjectOf(light))
+	}
 	for _, n := range nodes {
 		alive := n.Status == "alive"
 		takesTasks = takesTasks || alive && !n.Draining
-		if n.UntilResumed {
+		if n.UntilResumed && !comesOrGoes(n) {
 			drained = n.Name
 		}
 		switch {
+		case comesOrGoes(n), n.Role == "light" && areMany(light, nodes):
 		case n.Drained && alive:
 			h.note("Node %s is drained%s To use it again: pytasks node resume %[1]s", n.Name, adviseStopping(n, nodes))
 		case n.Drained:
@@ -229,76 +259,6 @@ func adviseStopping(n wire.NodeStatus, nodes []wire.NodeStatus) string {
 		return ", but do not stop it: the cluster would stop. Start " + listNodes(down) + " first."
 	default:
 		return ": it runs no tasks. If you stop it, the cluster stops until it is back."
-	}
-}
-
-// needLeader are the checks that fail because there is no leader.
-var needLeader = []string{CheckLeader, CheckRegistered, CheckLogin, CheckVote, CheckLog}
-
-// checkReports adds the problems that the nodes report. If several nodes report the same one, it
-// appears once.
-func (h *healthReport) checkReports(s *wire.ClusterStatus) {
-	type finding struct {
-		ready  bool
-		detail string
-	}
-	var findings []finding
-	reportedBy := map[finding][]string{}
-	for _, n := range s.Nodes {
-		if n.Status != "alive" {
-			continue
-		}
-		if n.Checks == nil {
-			h.note("Node %s did not answer within a second, so its own checks are missing here.", n.Name)
-		}
-		for _, check := range n.Checks {
-			explained := !check.OK && (check.Name == CheckNode || s.Leader == "" && slices.Contains(needLeader, check.Name))
-			if check.Detail == "" || explained { // checkDraining and explainNoLeader say it better
-				continue
-			}
-			f := finding{check.OK, check.Detail}
-			if reportedBy[f] == nil {
-				findings = append(findings, f)
-			}
-			reportedBy[f] = append(reportedBy[f], n.Name)
-		}
-	}
-	for _, f := range findings {
-		names := reportedBy[f]
-		node, verb := names[0], "is"
-		if len(names) > 1 {
-			node, verb = "", "are"
-		}
-		subject := strings.Replace(listNodes(names), "n", "N", 1)
-		if f.ready {
-			h.problem(node, "", "%s: %s.", subject, f.detail)
-		} else {
-			h.problem(node, "", "%s %s not ready: %s.", subject, verb, f.detail)
-		}
-	}
-}
-
-// maxClockDifference is less than the 30 seconds that tokens tolerate, so that operators can act in
-// time.
-const maxClockDifference = 10 * time.Second
-
-// checkClocks reports the nodes whose clocks differ from the median.
-func (h *healthReport) checkClocks(nodes []wire.NodeStatus) {
-	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
-		return n.Status != "alive" || n.StartedAt == nil // it did not answer, so its clock is unknown
-	})
-	slices.SortStableFunc(known, func(a, b wire.NodeStatus) int { return cmp.Compare(a.ClockOffset, b.ClockOffset) })
-	for _, n := range known {
-		median := known[len(known)/2]
-		ahead, direction := n.ClockOffset-median.ClockOffset, "ahead of"
-		if ahead < 0 {
-			ahead, direction = -ahead, "behind"
-		}
-		if ahead > maxClockDifference {
-			h.problem(n.Name, "Set the clock, and use NTP to keep it correct. "+
-				"Nodes refuse tokens from a clock that is 30 seconds ahead.",
-				"The clock of node %s is %s %s that of node %s.", n.Name, ahead.Round(time.Second), direction, median.Name)
-		}
 	}
 }
 
@@ -368,20 +328,27 @@ func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
 	note("Tasks on %s run in a sandbox.", sandbox)
 	note("Tasks on %s can read the files and secrets of pytasks there, because --isolation is off. "+
 		"To change that, restart with --isolation default.", off)
-	for _, n := range nodes {
-		if n.Isolation != nil && n.Status == "alive" {
-			for _, gap := range n.Isolation.Gaps {
+	h.describeGaps(nodes)
+}
+
+// describeGaps says what the sandboxes do not prevent.
+func (h *healthReport) describeGaps(nodes []wire.NodeStatus) {
+	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
+		return n.Isolation == nil || n.Status != "alive"
+	})
+	having := map[string][]string{}
+	for _, n := range known {
+		for _, gap := range n.Isolation.Gaps {
+			having[gap] = append(having[gap], n.Name)
+		}
+	}
+	for _, n := range known {
+		for _, gap := range n.Isolation.Gaps {
+			if names := having[gap]; !areMany(names, nodes) {
 				h.note("On node %s, %s.", n.Name, gap)
+			} else if names[0] == n.Name {
+				h.note("On %s, %s.", listNodes(names), gap)
 			}
 		}
 	}
-}
-
-// listNodes returns names as part of a sentence: "node a", or "nodes a, b and c".
-func listNodes(names []string) string {
-	last := len(names) - 1
-	if last == 0 {
-		return "node " + names[0]
-	}
-	return "nodes " + strings.Join(names[:last], ", ") + " and " + names[last]
 }
