@@ -88,6 +88,9 @@ func summarize(v *client.Cluster) string {
 		return ""
 	}
 	text := fmt.Sprintf("%s, %d voting: %s.\n", plural(len(v.Nodes), "node"), len(voters), strings.Join(voters, ", "))
+	if isLarge(v.Nodes) {
+		text += describeNodes(v.Nodes)
+	}
 	if v.Leader != "" {
 		text += fmt.Sprintf("Node %s is the leader.\n", v.Leader)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
-	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -22,48 +20,6 @@ func (c *cli) nodeCommand() *cobra.Command {
 	return group("node", "List, drain, label and remove nodes",
 		c.nodeListCommand(), c.nodeHealthCommand(), c.nodeDrainCommand(), c.nodeResumeCommand(), c.nodeLabelCommand(),
 		c.nodeRemoveCommand())
-}
-
-func (c *cli) nodeListCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the nodes", Args: exactly()})
-	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		view, err := api.Cluster(ctx)
-		if err != nil {
-			return err
-		}
-		if c.json {
-			return c.printJSON(view.Raw)
-		}
-		if problem := view.WhyNoLeader(); problem != nil {
-			fmt.Fprintln(c.out, c.paint(term.Red, "! "+problem.String()))
-		}
-		hasGPUs := slices.ContainsFunc(view.Nodes, func(n client.Member) bool { return n.Resources.GPU > 0 })
-		gpus := func(text string) []string { // the column GPUS, which is left out if no node has any
-			if !hasGPUs {
-				return nil
-			}
-			return []string{text}
-		}
-		table := c.table(slices.Concat(
-			[]string{"NAME", "ROLE", "STATUS", "TASKS", "CPUS", "MEMORY"},
-			gpus("GPUS"),
-			[]string{"HTTP", "VERSION", "LABELS"})...)
-		for _, n := range view.Nodes {
-			role, status := n.Role, n.Status
-			if n.Name == view.Leader {
-				role = "leader"
-			}
-			status += drainSuffix(&n)
-			cpus := fmt.Sprintf("%v of %v", n.Used.CPU, n.Resources.CPU)
-			table.Row(slices.Concat(
-				[]string{n.Name, role, status, strconv.Itoa(n.Running), cpus, memoryUse(&n)},
-				gpus(fmt.Sprintf("%d of %d", n.Used.GPU, n.Resources.GPU)),
-				[]string{n.HTTP, n.Version, fsm.FormatWhere(n.Labels)})...)
-			table.Mark(2, statusStyle(status))
-		}
-		return table.Flush()
-	})
-	return c.watchable(cmd)
 }
 
 // memoryUse returns how much memory the tasks on a node need, and how much the node has, if that is known.

@@ -107,7 +107,7 @@ func (c *cli) showPack(p *httpapi.PackView) error {
 	for _, name := range p.Packages {
 		table.Row("package", name)
 	}
-	for _, n := range p.Nodes {
+	for _, n := range mergePackNodes(p.Nodes) {
 		table.Row("node", n.Name, n.Status+" "+n.Error)
 		table.Mark(2, statusStyle(n.Status))
 	}

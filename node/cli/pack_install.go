@@ -168,12 +168,12 @@ func archiveType(body []byte) string {
 }
 
 // awaitNodes waits until all nodes can run a pack, or have failed. It writes a line to w for each
-// of them.
+// of them, or for many with the same outcome.
 func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *httpapi.PackView, w io.Writer) error {
 	b := c.progressBar("waiting for the nodes")
 	defer b.Close()
 	w = b.Above(w)
-	printed := map[string]bool{}
+	printed, silent, checked := map[string]bool{}, map[string]bool{}, time.Now()
 	for {
 		p, _, err := api.Pack(ctx, installed.Name)
 		if err != nil {
@@ -182,12 +182,14 @@ func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *htt
 		if p.Release != installed.Release {
 			return nil // somebody installed another release
 		}
-		var waiting []string
-		for _, n := range p.Nodes {
-			if n.Status == httpapi.PackPreparing {
-				waiting = append(waiting, n.Name)
-				continue
-			}
+		if time.Since(checked) > 2*c.interval() {
+			silent, checked = silentNodes(ctx, api, p.Nodes), time.Now()
+		}
+		done, waiting := splitPreparing(p.Nodes, silent)
+		if isLarge(p.Nodes) && len(waiting) > 0 {
+			done = nil // the bar shows the progress
+		}
+		for _, n := range mergePackNodes(done) {
 			if line := n.Name + " " + n.Status; !printed[line] {
 				printed[line] = true
 				if n.Error != "" {
@@ -201,11 +203,45 @@ func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *htt
 		if len(waiting) == 0 {
 			return nil
 		}
-		b.Update(1-float64(len(waiting))/float64(len(p.Nodes)), "waiting for "+strings.Join(waiting, ", "))
+		b.Update(1-float64(len(waiting))/float64(len(p.Nodes)), "waiting for "+someNames(waiting))
 		if err := client.Pause(ctx, installPause); err != nil {
 			return err
 		}
 	}
+}
+
+// silentNodes returns the names of the nodes that the others cannot reach. The cluster may wait for them for as
+// long as the lost_after of their tasks. It returns none if the caller may not read the state of the cluster.
+func silentNodes(ctx context.Context, api *client.Client, nodes []httpapi.PackNode) map[string]bool {
+	view, err := api.Cluster(ctx)
+	if err != nil {
+		return nil
+	}
+	silent := map[string]bool{}
+	for _, n := range nodes {
+		silent[n.Name] = true
+	}
+	for _, m := range view.Nodes {
+		if m.Status == "alive" {
+			delete(silent, m.Name)
+		}
+	}
+	return silent
+}
+
+// splitPreparing returns the nodes that nobody needs to wait for, and the names of the others.
+func splitPreparing(nodes []httpapi.PackNode, silent map[string]bool) (done []httpapi.PackNode, waiting []string) {
+	for _, n := range nodes {
+		switch {
+		case n.Status != httpapi.PackPreparing:
+			done = append(done, n)
+		case silent[n.Name]:
+			done = append(done, httpapi.PackNode{Name: n.Name, Status: "not reachable", Error: "the pack follows later"})
+		default:
+			waiting = append(waiting, n.Name)
+		}
+	}
+	return done, waiting
 }
 
 // managerOptions are the flags of manager.py, which belongs to the older Python implementation. cobra

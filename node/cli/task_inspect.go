@@ -41,8 +41,12 @@ run it. The first characters of the id are enough, if no other id has them.`,
 		}
 		fmt.Fprintln(c.out)
 		table := c.table("NODE", "WHY NOT THERE")
+		var reasons [][2]string
 		for _, n := range e.Nodes {
-			table.Row(n.Node, n.Reason)
+			reasons = append(reasons, [2]string{n.Node, n.Reason})
+		}
+		for _, row := range mergeAlike(reasons, func(row *[2]string) *string { return &row[0] }) {
+			table.Row(row[:]...)
 		}
 		return table.Flush()
 	})

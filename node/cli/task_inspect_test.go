@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -24,5 +26,20 @@ func TestTaskFailures(t *testing.T) {
 	}
 	if got := api.Requests()[0]; !strings.Contains(got, "/tasks/failures?retried=false&type=shop.%2A") {
 		t.Errorf("asked for %s", got)
+	}
+}
+
+func TestShowCheckpoint(t *testing.T) {
+	api, url := clienttest.New(t)
+	api.Override = func(w http.ResponseWriter, _ *http.Request) bool {
+		fmt.Fprint(w, `{"id":"long","status":"STARTED","pending_reason":"node a is silent","lost_after":300,
+			"checkpoint":{"number":7,"attempt":2,"saved_at":"2030-01-15T12:00:00Z","size":3145728}}`)
+		return true
+	}
+	_, out, errs := runCLI(t, nil, "task", "get", "long", "--addr", url)
+	for _, want := range []string{"STARTED (node a is silent)", "5m without contact", "number 7, 3", "2030-01-1", "by attempt 2"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("got\n%s%s\nwant %q", out, errs, want)
+		}
 	}
 }

@@ -355,3 +355,21 @@ func TestTopStops(t *testing.T) {
 		cancel()
 	}
 }
+
+// TestNodeListOnTerminal: a large cluster gets a summary, and the nodes that matter most.
+func TestNodeListOnTerminal(t *testing.T) {
+	url := hundredNodes(t)
+	for all, last := range map[string]string{"--all=false": "and 80 more; use --all", "--all": "n89"} {
+		p := openPTY(t, 120, 40)
+		if code := onTerminal(p, nil).execute(t.Context(), []string{"node", "ls", all, "--addr", url}); code != 0 {
+			t.Fatalf("%s: exit code %d", all, code)
+		}
+		p.shows(t, last)
+		rest, found := p.shown(), false
+		for _, text := range []string{"99 alive", "n92", "n97", "n95", "n90", "n00"} {
+			if _, rest, found = strings.Cut(rest, text); !found {
+				t.Fatalf("%s: %s is missing or out of order in\n%s", all, text, p.shown())
+			}
+		}
+	}
+}

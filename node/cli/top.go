@@ -152,7 +152,8 @@ func (c *cli) topLive(ctx context.Context, api *client.Client, screen *os.File) 
 	}
 }
 
-// showTop prints the state of the cluster. It shows only as many running tasks as fit into lines.
+// showTop prints the state of the cluster. It shows only as many running tasks as fit into lines. The nodes
+// of a large cluster get half of the room.
 func (c *cli) showTop(w io.Writer, v *client.TopView, lines int) error {
 	out := c.out
 	c.out = w
@@ -165,12 +166,17 @@ func (c *cli) showTop(w io.Writer, v *client.TopView, lines int) error {
 	if err := c.showCounts(v); err != nil {
 		return err
 	}
+	free := lines - 11 // the others are headings, counts and blank lines
+	shown := v.Cluster.Nodes
+	if isLarge(shown) {
+		fmt.Fprint(w, describeNodes(shown))
+		free -= 3 // the summary, and the number of other nodes
+		shown = importantFirst(v.Cluster)[:min(len(shown), max(1, free/2))]
+	}
+	free -= len(shown)
 	nodes := c.table("NODE", "ROLE", "STATUS", "BUSY", "WAITING", "LOAD", "VERSION")
-	for _, n := range v.Cluster.Nodes {
-		role, status := n.Role, n.Status
-		if n.Name == v.Cluster.Leader {
-			role = "leader"
-		}
+	for _, n := range shown {
+		role, status := roleOf(v.Cluster, &n), n.Status
 		if n.Draining {
 			status += ", draining"
 		}
@@ -181,9 +187,11 @@ func (c *cli) showTop(w io.Writer, v *client.TopView, lines int) error {
 	if err := nodes.Flush(); err != nil {
 		return err
 	}
+	if more := len(v.Cluster.Nodes) - len(shown); more > 0 {
+		fmt.Fprintf(w, "and %d more\n", more)
+	}
 	fmt.Fprintln(w)
 	running := c.table("RUNNING FOR", "TASK", "TYPE", "NODE", "ATTEMPT", "OWNER")
-	free := lines - 11 - len(v.Cluster.Nodes) // 11 lines are headings, counts and blank lines
 	for i, t := range v.Running {
 		if i >= max(free, 1) {
 			break
