@@ -246,7 +246,8 @@ function updateHeader(cluster) {
   health = cluster.health;
   healthTime = performance.now();
   isOutdated = cluster.nodes.find((n) => n.name === cluster.node)?.version !== firstVersion;
-  nodes = cluster.nodes.filter((n) => n.status === "alive" && n.http && n.name !== cluster.node);
+  nodes = cluster.nodes.filter((n) => n.status === "alive" && n.http && n.name !== cluster.node && !n.temporary)
+    .slice(0, 12);
   showFrame();
 }
 

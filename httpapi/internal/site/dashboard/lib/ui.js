@@ -72,15 +72,19 @@ export const meters = (node) => [
     h("span", {}, `${Math.round(100 * node.load)} % busy`, node.free_memory && `, ${bytes(node.free_memory)} of memory free`)),
 ];
 
-function meter(name, used, all, format) {
+// meter shows how much of one resource is in use.
+export function meter(name, used, all, format) {
   const part = all ? Math.min(1, used / all) : 0;
   return h("div", { class: "meter" }, h("span", {}, name), h("span", {}, `${format(used)} of ${format(all)}`),
     h("div", { class: "bar" }, h("div", { style: { width: 100 * part + "%" } })));
 }
 
 // nodeState says in one word what a node does.
-export const nodeState = (n) =>
+export const nodeState = (n) => (n.temporary && n.status !== "alive" && "Gone") ||
   ({ failed: "Down", left: "Stopped" })[n.status] || (n.drained ? "Drained" : n.draining ? "Draining" : "Up");
+
+export const nodeBadge = (n) =>
+  h("span", { class: "badge " + ({ Up: "success", Down: "failure" }[nodeState(n)] || "") }, nodeState(n));
 
 // code shows text that people copy, with a button that copies it.
 export const code = (text) => h("div", { class: "code" }, h("pre", { tabindex: 0 }, text), copyButton(text));

@@ -3,10 +3,12 @@
 import { get, post, remove } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, plural } from "../lib/format.js";
+import { isLarge } from "../lib/manynodes.js";
 import {
-  card, code, confirm, dialog, dialogButtons, facts, field, meters, nodeState, notice, problems, signInTo, time,
+  card, code, confirm, dialog, dialogButtons, facts, field, meters, nodeBadge, notice, problems, signInTo, time,
 } from "../lib/ui.js";
 import { limitCard } from "./nodes/limits.js";
+import { nodeList } from "./nodes/list.js";
 
 export const show = (page) => page.live(async (consistency) => {
   const { signal } = page;
@@ -17,6 +19,7 @@ export const show = (page) => page.live(async (consistency) => {
 function draw(page, cluster, limits) {
   const { health } = cluster;
   page.showHealth(cluster);
+  if (page.path[0]) return drawOne(page, cluster, page.path[0]);
   const voters = cluster.nodes.filter((n) => n.role === "voter" && n.status === "alive");
   page.render("Nodes",
     h("div", { class: "heading" }, h("h1", {}, "Nodes"), page.can.nodes
@@ -24,23 +27,34 @@ function draw(page, cluster, limits) {
       : signInTo(page, "manage nodes")),
     problems(health),
     notice("info", health.notes.map((text) => h("p", { key: text }, text))),
-    h("div", { class: "columns" }, cluster.nodes.map((n) => nodeCard(page, n, cluster))),
+    isLarge(cluster.nodes) ? nodeList(page, cluster, () => draw(page, cluster, limits))
+      : h("div", { class: "columns" }, cluster.nodes.map((n) => nodeCard(page, n, cluster))),
     limitCard(page, limits));
 }
 
-const roles = { voter: "Votes", nonvoter: "Has a copy of the data, does not vote", none: "Not a member yet" };
+function drawOne(page, cluster, name) {
+  const found = cluster.nodes.filter((n) => n.name === name);
+  page.render(name,
+    h("div", { class: "heading" }, h("h1", {}, "Node " + name), h("a", { class: "button", href: "#nodes" }, "All nodes")),
+    problems({ problems: cluster.health.problems.filter(({ node }) => node === name) }),
+    found.length ? found.map((n) => nodeCard(page, n, cluster)) : h("p", { class: "card" }, "This node is not in the cluster."));
+}
+
+const roles = {
+  voter: "Votes", nonvoter: "Has a copy of the data, does not vote", light: "Light: runs tasks without a copy of the data",
+  none: "Not a member yet",
+};
 
 function nodeCard(page, n, cluster) {
-  const state = nodeState(n);
   const labels = Object.entries(n.labels).map(([name, value]) => `${name}=${value}`);
   return card(n.name, { key: n.id, actions: [
     n.leader && h("span", { class: "badge started" }, "Leader"),
-    h("span", { class: "badge " + { Up: "success", Down: "failure" }[state] }, state),
+    nodeBadge(n),
   ] },
   meters(n),
   facts(
     ["Running", n.running ? h("a", { href: "#tasks?status=STARTED&node=" + n.name }, plural(n.running, "task")) : "no task"],
-    ["Role", roles[n.role]],
+    ["Role", n.temporary ? "Temporary: is forgotten when it is gone" : roles[n.role]],
     ["Labels", labels.join(", ") || "none"],
     ["Free disk", n.free_disk && bytes(n.free_disk)],
     ["Up since", n.status === "alive" && n.started_at && time(n.started_at)],
@@ -74,7 +88,7 @@ function nodeActions(n, act, { nodes, health }) {
       : n.status === "alive" && h("button", { onclick: drain }, "Drain"),
     h("button", { onclick: () => editLabels(n, act) }, "Edit labels"),
     n.leader && othersCanLead && h("button", { onclick: stepDown }, "Transfer leadership"),
-    n.status !== "alive" && h("button", { class: "danger", onclick: forget }, "Remove"),
+    n.status !== "alive" && !n.temporary && h("button", { class: "danger", onclick: forget }, "Remove"),
   ];
 }
 
@@ -86,7 +100,7 @@ const askHowToDrain = (name, consequence) => dialog(`Drain ${name}?`, (close) =>
   };
   return h("form", { class: "form", onsubmit },
     h("p", {}, "It takes no new tasks. Running tasks have some time to finish. The rest start again on other nodes, " +
-      "from the beginning."),
+      "from their last checkpoint or from the beginning."),
     consequence,
     field("Time to finish", h("input", { name: "timeout", autocomplete: "off" }),
       "Such as 10m or 2h. Leave it empty for the node's --drain-timeout, which is 30s unless you changed it."),

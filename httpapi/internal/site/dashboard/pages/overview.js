@@ -4,6 +4,7 @@ import { address, get, inPath, isDefaultAddress } from "../lib/api.js";
 import "../lib/chart.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, short } from "../lib/format.js";
+import { importantFirst, isLarge, kindLinks, totals } from "../lib/manynodes.js";
 import { card, code, meters, nodeState, notice, problems } from "../lib/ui.js";
 
 export const show = (page) => page.live(async () => {
@@ -63,13 +64,16 @@ const speed = ({ points }) => card("Waiting and running", {}, h("time-chart", { 
   ],
 } }));
 
-// nodes shows all nodes, and how much of each is in use.
-function nodes({ nodes, health }) {
+// nodes shows all nodes, and how much of each is in use. Of a large cluster, it shows the sum and the first few.
+function nodes(cluster) {
+  const { nodes, health } = cluster;
+  const shown = isLarge(nodes) ? importantFirst(cluster).slice(0, 4) : nodes;
   const actions = h("a", { href: "#nodes" }, "Manage nodes");
   return card(plural(nodes.length, "node"), { actions },
     // The first note says how many nodes can fail, unless a problem does.
     (health.can_fail > 0 || !health.problems.length) && h("p", { class: "muted" }, health.notes[0]),
-    h("ul", { class: "node-grid" }, nodes.map((n) => h("li", { key: n.id, class: "node " + n.status },
+    isLarge(nodes) && [totals(nodes), kindLinks(cluster)],
+    h("ul", { class: "node-grid" }, shown.map((n) => h("li", { key: n.id, class: n.temporary ? "node" : "node " + n.status },
       h("a", { href: "#tasks?status=STARTED&node=" + n.name }, n.name),
       h("span", { class: "muted" }, n.status === "alive" && !n.draining ? plural(n.running, "task") : nodeState(n)),
       meters(n)))));

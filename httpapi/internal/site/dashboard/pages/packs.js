@@ -4,6 +4,7 @@ import { get, inPath, post, remove } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, firstLine, plural } from "../lib/format.js";
 import { acceptDrops, chooseInstall, dropHint, progress, warningsFor } from "../lib/install.js";
+import { mergeAlike, someNames } from "../lib/manynodes.js";
 import { attempt, card, code, confirm, notice, say, signInTo, time } from "../lib/ui.js";
 
 export async function show(page) {
@@ -19,7 +20,7 @@ export async function show(page) {
   });
 }
 
-const names = (list) => list.map(({ name }) => name).join(", ");
+const names = (list) => someNames(list.map(({ name }) => name));
 
 // variablesOf returns the environment variables that the tasks of a pack need, and those that are set for it.
 // Each has set if it has a value: who set it, when, and for which packs.
@@ -121,7 +122,7 @@ const nodeStates = {
 };
 
 function nodesCard({ nodes }) {
-  const others = nodes.filter((n) => n.status !== "ready");
+  const others = mergeAlike(nodes.filter((n) => n.status !== "ready"), "name");
   return card("Nodes", {}, h("p", {}, readyOn(nodes)), others.length > 0 && h("ul", { class: "packs" }, others.map((n) =>
     h("li", { key: n.name }, h("span", {}, nodeStates[n.status], n.name), h("span", { class: "reason" }, n.error)))));
 }

@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { readable } from "../lib/exact.js";
 import { ago, bytes, count, date, duration, plural, sentence } from "../lib/format.js";
 import { print } from "../lib/json.js";
+import { mergeAlike } from "../lib/manynodes.js";
 import {
   actionButton, badge, card, confirm, copyButton, errorNotice, facts, isFinished, notice, say, signInTo, withCode,
 } from "../lib/ui.js";
@@ -204,7 +205,8 @@ function waiting({ task, why }) {
     last && h("p", {}, endInWords(last)),
     why?.nodes.length > 0 && h("div", { class: "table" }, h("table", {},
       h("thead", {}, h("tr", {}, h("th", {}, "Node"), h("th", {}, "Why it does not run there"))),
-      h("tbody", {}, why.nodes.map((n) => h("tr", { key: n.node }, h("td", {}, n.node), h("td", {}, n.reason)))))));
+      h("tbody", {}, mergeAlike(why.nodes, "node").map((n) =>
+        h("tr", { key: n.node }, h("td", {}, n.node), h("td", {}, n.reason)))))));
 }
 
 const isEmpty = (value) => value === null || (typeof value === "object" && Object.keys(value).length === 0);
