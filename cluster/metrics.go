@@ -183,7 +183,7 @@ type memberCollector struct{ c *Cluster }
 
 var (
 	memberDesc = prometheus.NewDesc("pytasks_cluster_members",
-		"Members that this node knows, by status.", []string{"status"}, nil)
+		"Members that this node knows, by status. Temporary nodes count only while they are alive.", []string{"status"}, nil)
 	voterDesc = prometheus.NewDesc("pytasks_cluster_voters",
 		"Voting members, as this node sees it. The cluster works while more than half of them are alive.", nil, nil)
 	aliveDesc = prometheus.NewDesc("pytasks_cluster_voters_alive",
@@ -205,6 +205,9 @@ func (m *memberCollector) Collect(ch chan<- prometheus.Metric) {
 	count := map[MemberStatus]int{Alive: 0, Failed: 0, Left: 0}
 	voters, alive := 0, 0
 	for _, member := range m.c.Members() {
+		if member.Temporary && member.Status != Alive {
+			continue
+		}
 		count[member.Status]++
 		if member.Role != Voter {
 			continue

@@ -80,12 +80,14 @@ func (a *clusterAPI) Status() httpapi.ClusterStatus {
 			out.Upgrade.WaitingFor = append(out.Upgrade.WaitingFor, m.Name)
 		}
 		r := records[m.ID]
-		if r == nil && m.Role == cluster.None && (m.Status != cluster.Alive || a.state.NodeRemoved(m.ID, m.Boot)) {
-			continue // removed; only gossip still remembers it
+		holdsLog := m.Role == cluster.Voter || m.Role == cluster.Nonvoter
+		if r == nil && !holdsLog && (m.Status != cluster.Alive || a.state.NodeRemoved(m.ID, m.Boot)) {
+			continue // removed or forgotten; only gossip still remembers it
 		}
 		n := httpapi.NodeStatus{
 			Name: m.Name, ID: m.ID, Status: string(m.Status), Role: string(m.Role), Leader: m.Leader,
 			Load: float64(m.Load) / 255, Address: m.GossipAddr, Packs: []string{}, Labels: map[string]string{},
+			Temporary: m.Temporary,
 		}
 		if r != nil {
 			n.Name, n.Slots, n.HTTP, n.Version = r.Name, int(r.Slots), r.Http, r.Version
@@ -181,12 +183,14 @@ func (a *clusterAPI) refuseRunning(ctx context.Context, id string) error {
 		}
 	}
 	if name == "" {
-		return nil
+		return a.refuseLeased(id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if _, err := a.cluster.Probe(ctx, id); err != nil {
+	if _, err := a.cluster.Probe(ctx, id); errors.Is(err, cluster.ErrRefused) {
 		return nil // it is not running, whatever gossip says
+	} else if err != nil {
+		return a.refuseLeased(id)
 	}
 	var left string
 	switch len(voters) {
@@ -203,6 +207,23 @@ func (a *clusterAPI) refuseRunning(ctx context.Context, id string) error {
 	return &codedError{"node_alive", fmt.Sprintf("node %s is running. Without it there would be %s. "+
 		"To stop it for a while, drain it or just stop it. To remove it for good, stop it first, or add --force",
 		name, left)}
+}
+
+// refuseLeased returns an error if a node that does not answer has attempts that may run on for long. Its removal
+// would start them a second time.
+func (a *clusterAPI) refuseLeased(id string) error {
+	n := a.state.NodeByID(id)
+	for _, assigned := range a.state.Assigned(n.GetNumber()) {
+		t, err := a.state.TaskByKey(assigned.Key)
+		if err != nil {
+			return err
+		}
+		if t != nil && t.Lease() > fsm.MinLease {
+			return &codedError{"node_alive", fmt.Sprintf("node %s does not answer, but may still run tasks. "+
+				"Wait until they have moved, or add --force if the machine is off", n.Name)}
+		}
+	}
+	return nil
 }
 
 // Drain stops a node from running tasks until Resume.
