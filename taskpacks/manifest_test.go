@@ -58,6 +58,7 @@ func TestManifestSpecsProblems(t *testing.T) {
 		{`"f": {"timeout": "-1s"}`, `timeout "-1s": use a duration`},
 		{`"f": {"retry_on": ["crash", "ValueError"]}`, `retry_on "ValueError": use any of error, timeout`},
 		{`"f": {"max_attempts": -1}`, `max_attempts -1: use 1 or more`},
+		{`"f": {"lost_after": "5s"}`, `lost_after 5s: use a time from 15s to 24h`},
 		{`"f": {"memory": -1}`, `memory -1: use a size such as "4GB"`},
 		{`"f": {"cpu": -1}`, `cpu -1: use a number of CPUs`},
 		{`"f": {"gpu": 1001}`, `gpu 1001: use a number of GPUs`},

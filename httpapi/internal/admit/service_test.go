@@ -250,7 +250,7 @@ func TestServiceOptionsNeedLevel3(t *testing.T) {
 	s, _ := shop(func(o *httpapi.Options) { o.State = level2{} })
 	for _, call := range []string{
 		"shop.plain?after=a", "shop.plain?release=latest", "shop.plain?on_abort=shop.plain", "shop.plain?traceparent=" + trace,
-		"shop.aborted", order,
+		"shop.aborted", order, "shop.plain?lost_after=5m",
 	} {
 		if w := s.Do("POST", "/run/"+call, "{}"); apitest.Decode(t, w).Code != "upgrade_needed" {
 			t.Errorf("%s: got %s, want upgrade_needed", call, w.Body)
@@ -266,6 +266,24 @@ func TestServiceOptionsNeedLevel3(t *testing.T) {
 	apitest.WantStatus(t, s.Do("POST", "/run/shop.plain?release=current", "{}", "Authorization", "Bearer task-p", "traceparent", trace), 200)
 	if n := s.Tasks.Last(t); n.Parent != "" || n.Trace != nil {
 		t.Errorf("got %v, want a task without parent and trace", n)
+	}
+}
+
+func TestLostAfter(t *testing.T) {
+	if taskpacks.MinLostAfter != fsm.MinLostAfter || taskpacks.MaxLostAfter != fsm.MaxLostAfter || fsm.MinLostAfter < fsm.MinLease {
+		t.Error("packs, the state and leases disagree about the range of lost_after")
+	}
+	s, catalog := shop()
+	catalog.ByKey["shop.aborted"].LostAfter = time.Hour
+	for value, want := range map[string]int64{"15": 15_000, "1d": 86_400_000, "14.9": 0, "25h": 0, "0": 0, "-20": 0, "soon": 0} {
+		w := s.Do("POST", "/run/"+order+"?lost_after="+value, "{}")
+		if want == 0 {
+			if w.Code < 400 || !strings.Contains(w.Body.String(), "lost_after") {
+				t.Errorf("%s: got %d %s, want an error about lost_after", value, w.Code, w.Body)
+			}
+		} else if n := s.Tasks.Last(t); n.LostAfterMs != want || n.OnAbort.LostAfterMs != 3_600_000 {
+			t.Errorf("%s: got %v, want %d ms, and an hour for its handler", value, n, want)
+		}
 	}
 }
 

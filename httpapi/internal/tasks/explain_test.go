@@ -23,6 +23,7 @@ func TestExplain(t *testing.T) {
 		"pending":   {&fsm.Task{Status: fsm.Status_PENDING, Explanation: why}, "no room", `"advice":"Wait.","nodes":[{"node":"a","reason":"is full"}]`},
 		"no leader": {&fsm.Task{Status: fsm.Status_PENDING}, "no leader answers", `"nodes":[]`},
 		"started":   {&fsm.Task{Status: fsm.Status_STARTED, Attempt: 2, NodeBoot: &fsm.NodeBoot{Node: 7}}, "attempt 2 is on node ", ""},
+		"silent":    {&fsm.Task{Status: fsm.Status_STARTED, Explanation: &fsm.Explanation{Reason: "a is silent"}}, "a is silent", ""},
 		"finished":  {&fsm.Task{Status: fsm.Status_SUCCESS}, "has ended", ""},
 	} {
 		tt.task.CustomId, tt.task.Args = "a", []byte("{}")
@@ -64,4 +65,22 @@ func TestStack(t *testing.T) {
 		}
 	}
 	apitest.WantStatus(t, s.Do("GET", "/task/b/stack", ""), 404)
+}
+
+// TestCheckpointOnSilentNode: a task says that its node is silent and where it would continue, but not what it saved.
+func TestCheckpointOnSilentNode(t *testing.T) {
+	s := apitest.New()
+	s.Tasks.Tasks["a"] = &fsm.Task{
+		CustomId: "a", Args: []byte("{}"), Status: fsm.Status_STARTED, Release: "2", Explanation: &fsm.Explanation{Reason: "silent"},
+		Saved: &fsm.Saved{
+			Number: 7, Attempt: 2, TimeMs: apitest.Created, Value: []byte(`"private"`), Release: "1",
+			Files: []*fsm.File{{Name: "private", Blob: &fsm.Blob{Size: 1000}}},
+		},
+	}
+	w := s.Do("GET", "/task/a", "")
+	text, got := w.Body.String(), apitest.DecodeAs[wire.Task](t, w)
+	want := wire.Checkpoint{Number: 7, Attempt: 2, SavedAt: "2030-01-02T02:04:05.678Z", Size: 1009, Files: 1, Release: "1"}
+	if got.Checkpoint == nil || *got.Checkpoint != want || got.Pending != "silent" || strings.Contains(text, "private") {
+		t.Errorf("got %s, want the reason and %+v", text, want)
+	}
 }

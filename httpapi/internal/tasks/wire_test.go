@@ -90,6 +90,8 @@ func fullTask(status fsm.Status) *fsm.Task {
 		Trace:  &fsm.Trace{Traceparent: "t", Tracestate: "a=1", Baggage: "b=2"},
 		Reason: "error", Error: &fsm.Failure{Type: "E", Message: "m", Traceback: "t", Exception: `{}`},
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},
+		LostAfterMs:  60_000,
+		Saved:        &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
 	}
 }
 
