@@ -88,8 +88,8 @@ func (c *Call) respond(rt *Route) {
 	var err error
 	if c.passes {
 		v, err = c.PassOn(nil)
-	} else if v, err = rt.Handle(c); c.lostLog() && rt.reads() && !c.Began() {
-		err = errNoUpstream // the handler may have read an outdated state
+	} else {
+		v, err = c.handleHere(rt)
 	}
 	a, ready := v.(*reply)
 	if err == nil && v != nil && !ready {
@@ -105,7 +105,7 @@ func (c *Call) respond(rt *Route) {
 	case a != nil:
 		c.send(a)
 	}
-	if c.uploading {
+	if c.uploading && c.Entrance == nil { // a light node stops sending, and discards the rest itself
 		c.discardUpload()
 	}
 }

@@ -6,9 +6,10 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"maps"
 	"net/http"
+	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/fsm"
@@ -18,7 +19,7 @@ import (
 )
 
 // A light node has no tasks in its state. It checks the caller, and passes the request on to a node that holds
-// the log, unless the route is marked with NoLog. passed.go is the other side.
+// the log, unless the route is marked with NoLog. passwait.go has waits and streams; passed.go is the other side.
 
 // Upstream leads from a light node to those that hold the log.
 type Upstream interface {
@@ -35,8 +36,10 @@ type Upstream interface {
 const passPause = 100 * time.Millisecond
 
 var (
-	errNoUpstream = problem.New("no_leader", "This node reaches none of the nodes that hold the log. Try again.")
-	errNoAnswer   = problem.New(wire.CodeUnknown, "This node passed the request on, but got no answer. It may or "+
+	errNoUpstream = problem.New("no_leader", "This node reaches none of the nodes that hold the log. "+
+		"Nothing was queued or changed; try again, or use another node.")
+	errLostLog  = problem.New("no_leader", "This node stopped holding the log during the request. Try again.")
+	errNoAnswer = problem.New(wire.CodeUnknown, "This node passed the request on, but got no answer. It may or "+
 		"may not have taken effect. Check that, or send it again with the same Idempotency-Key.")
 )
 
@@ -48,6 +51,26 @@ func (c *Call) lostLog() bool {
 	return c.route != nil && !c.route.NoLog && !c.passes && c.Server.IsLight()
 }
 
+// handleHere calls the handler of a route. If the node becomes light in the meantime, the handler may have read
+// an outdated state, so another node answers.
+func (c *Call) handleHere(rt *Route) (any, error) {
+	var start time.Time
+	if c.Wait > 0 {
+		start = time.Now()
+	}
+	v, err := rt.Handle(c)
+	switch {
+	case !rt.reads() || !c.lostLog() || c.Began():
+		return v, err
+	case rt.Method != http.MethodGet: // the handler has used up the body
+		return nil, errLostLog
+	case c.Wait > 0:
+		c.Wait = max(c.Wait-time.Since(start), time.Millisecond)
+	}
+	c.Header().Del(wire.StaleHeader)
+	return c.PassOn([]byte{})
+}
+
 // guardedUpstream reports whether the other node ends the request when its token does. It can do so more
 // politely than this one, but does not know the tokens that this node has made for its own machine.
 func (c *Call) guardedUpstream() bool {
@@ -56,76 +79,64 @@ func (c *Call) guardedUpstream() bool {
 
 // PassOn lets a node that holds the log answer the request. body is nil unless the handler has read it.
 func (c *Call) PassOn(body []byte) (any, error) {
-	c.passes = true
-	p := &passing{Call: c, body: body}
+	if c.Entrance != nil { // this node has just become light, too
+		return nil, errLostLog
+	}
+	c.passes, c.Warnings = true, nil // the other node finds them again
+	p := &passing{Call: c, method: c.Request.Method, url: *c.Request.URL, reads: c.route.reads(), body: body}
 	switch size := c.Request.ContentLength; {
 	case body != nil || size == 0:
-	case size > 0 && size < min(smallBody, c.Server.MaxBody) || c.route.reads():
+	case size > 0 && size < min(smallBody, c.Server.MaxBody) || p.reads:
 		var refused *problem.Problem
 		if p.body, refused = c.readBody(); refused != nil {
 			return nil, refused
 		}
 	default:
 		p.upload = &passedUpload{from: c.BeginUpload()}
-		defer p.upload.detach()
+		defer func(u *passedUpload) { // a client that still waits for "100 Continue" sends nothing to discard
+			c.uploading = u.detach() || c.Request.Header.Get("Expect") == ""
+		}(p.upload)
 	}
 	c.ExtendDeadline(maxUpload) // the other node limits the time
 	ctx, cancel := context.WithCancel(c.Request.Context())
 	defer cancel()
-	answer, err := p.await(ctx)
+	if p.isEndless() {
+		defer c.Server.OnStop(func() { p.endWhenQuiet(ctx, cancel) })()
+	}
+	get := p.send
+	if c.Wait > 0 && p.reads {
+		get = p.await
+	} else if c.Wait > 0 {
+		get = p.startAndAwait
+	}
+	answer, err := get(ctx)
 	c.ReleaseBody()
 	if err != nil {
 		return nil, err
 	}
 	defer answer.Body.Close()
-	if answer.Header.Get("X-Accel-Buffering") != "" && c.route.reads() { // a stream, which its client resumes
-		defer c.Server.OnStop(cancel)()
-	}
 	return nil, p.relay(answer)
 }
 
 // passing is a request on its way to another node.
 type passing struct {
 	*Call
+	method string
+	url    url.URL
+	reads  bool // sending it twice does no harm
 	body   []byte
 	upload *passedUpload // instead of body, if that is too large to keep
-}
+	until  time.Time     // when ?wait= ends; zero means that the other node does not wait
 
-// await returns the beginning of the answer. As with a local wait, a task lends its CPUs, and the wait ends
-// early if this node stops.
-func (p *passing) await(ctx context.Context) (*http.Response, error) {
-	if p.Wait == 0 {
-		return p.send(ctx)
-	}
-	if p.Task != nil && p.route.Or202 {
-		waiting, cancel := context.WithTimeout(ctx, p.Wait)
-		defer cancel()
-		defer p.Server.LendCPUs(waiting, p.Task)()
-	}
-	if !p.route.reads() {
-		return p.send(ctx)
-	}
-	waiting, cancel := context.WithCancel(ctx)
-	p.cancels = append(p.cancels, cancel)
-	running := p.Server.OnStop(cancel)
-	answer, err := p.send(waiting)
-	if running() {
-		return answer, err
-	}
-	if err == nil {
-		answer.Body.Close()
-	}
-	p.Wait = time.Millisecond
-	return p.send(ctx)
+	midLine atomic.Bool // the client has got only a part of the answer's last line
 }
 
 // send tries one node after the other, for as long as that cannot change anything twice.
 func (p *passing) send(ctx context.Context) (*http.Response, error) {
-	start := time.Now()
-	giveUp, extended := start.Add(p.Server.WriteTimeout), false
+	giveUp, extended := time.Now().Add(p.Server.WriteTimeout), false
 	for {
 		for node := range p.Server.Upstream.Nodes() {
-			answer, err := p.sendTo(ctx, node, p.Wait-time.Since(start))
+			answer, err := p.sendTo(ctx, node)
 			switch {
 			case err == nil && answer.StatusCode != http.StatusMisdirectedRequest:
 				return answer, nil
@@ -136,9 +147,9 @@ func (p *passing) send(ctx context.Context) (*http.Response, error) {
 			case errors.Is(err, fsm.ErrNoLeader):
 			case errors.Is(err, errUploadCut):
 				return nil, bodyIncomplete
-			case !p.route.reads():
+			case !p.reads:
 				return nil, errNoAnswer
-			case !extended: // the node was lost during the request
+			case !extended || time.Now().Before(p.until): // the node was lost during the request
 				giveUp, extended = time.Now().Add(p.Server.WriteTimeout), true
 			}
 			if ctx.Err() != nil || time.Now().After(giveUp) {
@@ -155,29 +166,33 @@ func (p *passing) send(ctx context.Context) (*http.Response, error) {
 	}
 }
 
-// sendTo sends the request to one node. wait is what is left of ?wait=.
-func (p *passing) sendTo(ctx context.Context, node string, wait time.Duration) (*http.Response, error) {
+// sendTo sends the request to one node.
+func (p *passing) sendTo(ctx context.Context, node string) (*http.Response, error) {
 	entrance, err := p.entrance()
 	if err != nil {
 		return nil, err
 	}
-	url := *p.Request.URL
-	url.Scheme, url.Host = "http", node
-	if p.Wait > 0 {
-		query := maps.Clone(p.Query)
-		query.Set("wait", max(wait.Round(time.Millisecond), time.Millisecond).String())
-		url.RawQuery = query.Encode()
-	}
-	r, err := http.NewRequestWithContext(ctx, p.Request.Method, url.String(), bytes.NewReader(p.body))
+	r, err := http.NewRequestWithContext(ctx, p.method, "http://"+node, bytes.NewReader(p.body))
 	if err != nil {
 		return nil, err
+	}
+	r.URL.Path, r.URL.RawPath, r.URL.RawQuery = p.url.Path, p.url.RawPath, p.url.RawQuery // parsing would cut at a #
+	if p.Wait > 0 {
+		query := p.url.Query()
+		if query.Del("wait"); !p.until.IsZero() {
+			query.Set("wait", max(time.Until(p.until).Round(time.Millisecond), time.Millisecond).String())
+		}
+		r.URL.RawQuery = query.Encode()
 	}
 	if p.upload != nil {
 		r.Body, r.GetBody, r.ContentLength = io.NopCloser(p.upload), nil, p.Request.ContentLength
 	}
 	r.Host, r.Header = p.Request.Host, p.Request.Header.Clone()
-	for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Upgrade", "Expect"} {
+	for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Upgrade"} {
 		delete(r.Header, name) // these are about the client's connection
+	}
+	if p.upload == nil {
+		delete(r.Header, "Expect") // the client has already sent its body
 	}
 	r.Header.Set(entranceHeader, entrance)
 	return p.Server.Upstream.RoundTrip(r)
@@ -192,38 +207,42 @@ func (p *passing) relay(answer *http.Response) error {
 		p.Header()[name] = values
 	}
 	p.WriteHeader(answer.StatusCode)
-	out := &Stream{c: p.Call, Buffered: answer.ContentLength >= 0}
-	if out.Buffered {
-		_, err := io.Copy(out, io.LimitReader(answer.Body, answer.ContentLength)) // which also limits the buffer
-		return err
+	if p.isEndless() && answer.StatusCode == http.StatusOK {
+		return p.relayStream(answer)
 	}
-	if err := out.Flush(); err != nil {
-		return err
+	body := io.Reader(answer.Body)
+	if answer.ContentLength >= 0 {
+		body = io.LimitReader(body, answer.ContentLength) // which also limits the buffer of io.Copy
 	}
-	_, err := io.Copy(out, answer.Body)
+	// The client of a refused upload must get the answer even if it sends nothing more.
+	_, err := io.Copy(&Stream{c: p.Call, Buffered: p.upload == nil}, body)
 	return err
 }
 
 // passedUpload is the body of a request that the transport reads on a goroutine of its own. That may go on
 // after an early answer, but must end before the handler does.
 type passedUpload struct {
-	mu   sync.Mutex // held during Read
-	from io.Reader
-	err  error // guarded by mu
+	mu    sync.Mutex // held during Read
+	from  io.Reader
+	err   error // guarded by mu
+	began bool  // Read was called; guarded by mu
 }
 
 func (u *passedUpload) Read(b []byte) (n int, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.err == nil {
+		u.began = true
 		n, u.err = u.from.Read(b)
 	}
 	return n, u.err
 }
 
-// detach waits for a running Read, which has a deadline, and refuses later ones.
-func (u *passedUpload) detach() {
+// detach waits for a running Read, which has a deadline, and refuses later ones. It reports whether there
+// was any.
+func (u *passedUpload) detach() (began bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.err = errUploadCut
+	return u.began
 }

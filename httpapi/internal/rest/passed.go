@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"net/http"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -24,6 +25,8 @@ type Entrance struct {
 	MaxArgs    int64            `json:"max_args"`
 	LocalAdmin bool             `json:"local_admin,omitempty"` // the caller has that node's LocalToken
 	Task       []byte           `json:"task,omitempty"`        // the caller is this fsm.Task, which runs there
+	TaskEnded  bool             `json:"task_ended,omitempty"`  // the token is that of a task that ran there
+	Warnings   []string         `json:"warnings,omitempty"`    // of the submission that this request waits for
 
 	task *fsm.Task
 }
@@ -35,7 +38,11 @@ func (c *Call) entrance() (string, error) {
 	a := c.Server
 	e := Entrance{
 		Node: a.Node, Addr: c.Request.RemoteAddr, Anonymous: a.Anonymous, MaxBody: a.MaxBody, MaxArgs: a.MaxArgs,
-		LocalAdmin: c.Caller == access.LocalAdmin,
+		LocalAdmin: c.Caller == access.LocalAdmin, Warnings: c.Warnings,
+	}
+	if c.TokenProblem != nil {
+		t, ofTask := a.TaskOf(Bearer(c.Request))
+		e.TaskEnded = ofTask && t == nil
 	}
 	if t := c.Task; t != nil {
 		caller := &fsm.Task{
@@ -70,8 +77,16 @@ func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
 	r = r.WithContext(context.WithValue(r.Context(), entranceKey{}, e))
 	r.RemoteAddr = e.Addr
 	r.Header.Set("Via", "pytasks") // see IsLocal
-	a.router.ServeHTTP(w, r)
+	a.router.ServeHTTP(patientWriter{w}, r)
 }
+
+// patientWriter ignores write deadlines. In HTTP/2, they also end an answer that only has nothing to send, such as
+// the log of a quiet task. The light node has its own deadlines for slow clients.
+type patientWriter struct{ http.ResponseWriter }
+
+func (patientWriter) SetWriteDeadline(time.Time) error { return nil }
+
+func (w patientWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // anonymous returns the caller without a token, by the rules of the node that the client has called.
 func (c *Call) anonymous() *auth.Principal {
@@ -84,7 +99,7 @@ func (c *Call) anonymous() *auth.Principal {
 // taskOf returns the Options.TaskOf for this request. The node that runs a task ends the task's requests.
 func (c *Call) taskOf() func(token string) (*fsm.Task, bool) {
 	if e := c.Entrance; e != nil {
-		return func(string) (*fsm.Task, bool) { return e.task, e.task != nil }
+		return func(string) (*fsm.Task, bool) { return e.task, e.task != nil || e.TaskEnded }
 	}
 	return c.Server.TaskOf
 }

@@ -165,7 +165,9 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 		start := a.Now()
 		c := a.calls.Get().(*Call)
 		c.Writer, c.Request, c.params = w, r, ps
-		c.Entrance, _ = r.Context().Value(entranceKey{}).(*Entrance)
+		if c.Entrance, _ = r.Context().Value(entranceKey{}).(*Entrance); c.Entrance != nil {
+			c.Warnings = c.Entrance.Warnings
+		}
 		finished := false
 		defer func() {
 			if !finished { // the handler panicked, so the call does not go back to the pool
@@ -176,7 +178,9 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 		c.handle(rt)
 		finished = true
 		c.ReleaseBody()
-		m.done(c.status, a.Now().Sub(start))
+		if c.Entrance == nil { // otherwise, sums over all nodes would have the request twice
+			m.done(c.status, a.Now().Sub(start))
+		}
 		buf := c.Buf[:0]
 		if cap(buf) > maxReusedBuffer {
 			buf = nil

@@ -45,7 +45,7 @@ func (w *Stream) SetLastLine(line func(*problem.Problem) []byte) {
 // Write sends a part of the answer.
 func (w *Stream) Write(part []byte) (int, error) {
 	if w.c.lostLog() {
-		return 0, errNoUpstream
+		return 0, errLostLog
 	}
 	if !w.c.Began() {
 		w.c.Header()["X-Accel-Buffering"] = []string{"no"} // otherwise nginx collects parts before it passes them on

@@ -73,7 +73,7 @@ func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte)
 	}
 	n := new(fsm.NewTask)
 	p := a.Submitter(c).NewTask(c.Request.Context(), request, n)
-	if needsLog(c, p, n) {
+	if needsLog(c, k, p, n) {
 		return c.PassOn(content[0])
 	}
 	if p != nil {
@@ -87,6 +87,9 @@ func (a *API) submitOne(c *rest.Call, request *admit.Request, content ...[]byte)
 	key := fsm.NewKey(c.Server.Now())
 	n.Key = key[:]
 	out, err := a.enqueue(c, []*fsm.NewTask{n}, k)
+	if lacksLog(err) || err == nil && mayBeRetried(c, out, n, k) {
+		return c.PassOn(content[0])
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -112,13 +115,16 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 
 	var out *fsm.Outcome
 	tasks, p := by.NewBatch(c.Request.Context(), list, count, c.Server.Now)
-	if needsLog(c, p, tasks...) {
+	if needsLog(c, k, p, tasks...) {
 		return c.PassOn(body)
 	}
 	if p == nil {
 		out, err = a.enqueue(c, tasks, k)
 	} else {
 		out, err = a.Repeated(c, k, p)
+	}
+	if lacksLog(err) {
+		return c.PassOn(body)
 	}
 	if err != nil {
 		return nil, err
@@ -130,9 +136,28 @@ func (a *API) submitBatch(c *rest.Call) (any, error) {
 
 // needsLog reports whether this is a light node that cannot answer a submission with the problem p, which may
 // be nil. It does not know files, the limits of other tasks, or whether a refused request repeats an earlier one.
-func needsLog(c *rest.Call, p *problem.Problem, tasks ...*fsm.NewTask) bool {
-	hasLimit := func(n *fsm.NewTask) bool { return n.Limit != nil }
-	return c.Server.IsLight() && (p != nil || slices.ContainsFunc(tasks, hasLimit))
+func needsLog(c *rest.Call, k idempotencyKey, p *problem.Problem, tasks ...*fsm.NewTask) bool {
+	switch {
+	case !c.Server.IsLight():
+		return false
+	case p != nil:
+		return k.Key != "" || errors.Is(p.Err, fsm.ErrNoLeader)
+	}
+	return slices.ContainsFunc(tasks, func(n *fsm.NewTask) bool { return n.Limit != nil })
+}
+
+// lacksLog reports whether enqueue has failed because only the log shows whether a request is a repeated one.
+// That matters when the disks are too full for its arguments.
+func lacksLog(err error) bool {
+	p, ok := err.(*problem.Problem)
+	return ok && p.Err == fsm.ErrNoLog // errors.Is matches every error with the same code
+}
+
+// mayBeRetried reports whether a light node has to show a finished task of an earlier request. Only the log
+// says whether that was retried since.
+func mayBeRetried(c *rest.Call, out *fsm.Outcome, n *fsm.NewTask, k idempotencyKey) bool {
+	return c.Wait > 0 && out.Status.Final() && c.Server.IsLight() &&
+		(n.CustomId != "" || k.Key != "" && out.Ids[0] != fsm.Key(n.Key).String())
 }
 
 // enqueue queues tasks, all or none.

@@ -18,6 +18,13 @@ const (
 	dialTimeout = 1500 * time.Millisecond
 	// idleTunnel is how long a tunnel without requests stays open.
 	idleTunnel = 10 * time.Second
+	// maxStreams is how many requests share a tunnel. For more, a node opens another one.
+	maxStreams = 1000
+	// streamWindow is how many bytes of a body can be on their way. The window of a tunnel has room for all its
+	// requests, or a few clients that stop reading would block the others.
+	streamWindow = 256 << 10
+	// continueTimeout is how long an upload with "Expect: 100-continue" waits for the other node to accept it.
+	continueTimeout = 10 * time.Second
 )
 
 // tunnelProtocol returns the settings for both ends of a tunnel. It speaks HTTP/2, so that thousands of
@@ -27,15 +34,16 @@ func tunnelProtocol() (*http.Protocols, *http.HTTP2Config) {
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
 	return protocols, &http.HTTP2Config{
-		MaxConcurrentStreams: 1000, MaxReceiveBufferPerStream: 256 << 10, MaxReceiveBufferPerConnection: 4<<20 - 1,
+		MaxConcurrentStreams:      maxStreams,
+		MaxReceiveBufferPerStream: streamWindow, MaxReceiveBufferPerConnection: maxStreams * streamWindow,
 		SendPingTimeout: time.Second, PingTimeout: 4 * time.Second, WriteByteTimeout: 5 * time.Second,
 	}
 }
 
-// NewServer returns the server for requests that light nodes pass on, with the timeouts of the node's own
+// NewServer returns the server for requests that light nodes pass on, with the read timeout of the node's own
 // server. Serve cluster.Cluster.Tunnels with it.
 func NewServer(own *http.Server, handler http.Handler) *http.Server {
-	s := &http.Server{Handler: handler, ErrorLog: own.ErrorLog, ReadTimeout: own.ReadTimeout, WriteTimeout: own.WriteTimeout}
+	s := &http.Server{Handler: handler, ErrorLog: own.ErrorLog, ReadTimeout: own.ReadTimeout}
 	s.Protocols, s.HTTP2 = tunnelProtocol()
 	return s
 }
@@ -50,7 +58,9 @@ type Upstream struct {
 // NewUpstream returns the upstream of a node.
 func NewUpstream(c *cluster.Cluster, state *fsm.State) *Upstream {
 	u := &Upstream{cluster: c, state: state}
-	u.Transport = &http.Transport{DialContext: u.dial, DisableCompression: true, IdleConnTimeout: idleTunnel}
+	u.Transport = &http.Transport{
+		DialContext: u.dial, DisableCompression: true, IdleConnTimeout: idleTunnel, ExpectContinueTimeout: continueTimeout,
+	}
 	u.Protocols, u.HTTP2 = tunnelProtocol()
 	return u
 }
