@@ -21,6 +21,9 @@ func (p *Process) GetMembers() (map[string]client.Member, error) {
 	for _, m := range view.Nodes {
 		members[m.Name] = m
 	}
+	if p.voter != nil {
+		delete(members, hiddenVoter)
+	}
 	return members, nil
 }
 
@@ -39,12 +42,19 @@ func StartCluster(t *testing.T, size int, flags ...string) Cluster {
 func StartClusterWith(t *testing.T, flags ...[]string) Cluster {
 	t.Helper()
 	var ps Cluster
+	var voter *Process
+	if LightMode() {
+		voter = startHiddenVoter(t, flags[0])
+	}
 	for i, own := range flags {
 		ps = append(ps, NewProcess(t, fmt.Sprintf("n%d", i+1), own...))
+		ps[i].voter = voter
 	}
 	for _, p := range ps {
 		p.Flags = append(ps.JoinFlags(), p.Flags...)
-		p.Flags = append(p.Flags, "--bootstrap-expect", fmt.Sprint(len(ps)))
+		if voter == nil {
+			p.Flags = append(p.Flags, "--bootstrap-expect", fmt.Sprint(len(ps)))
+		}
 		p.Start()
 	}
 	ps.WaitReady()
@@ -62,6 +72,9 @@ func (ps Cluster) ReportTo(t *testing.T) {
 
 // JoinFlags returns the flags with which another node joins this cluster.
 func (ps Cluster) JoinFlags() []string {
+	if len(ps) > 0 && ps[0].voter != nil {
+		return []string{"--join", ps[0].voter.GossipAddr, "--temporary"}
+	}
 	var addrs []string
 	for _, p := range ps {
 		addrs = append(addrs, p.GossipAddr)
@@ -87,7 +100,8 @@ func (ps Cluster) Without(others ...*Process) Cluster {
 	return slices.DeleteFunc(slices.Clone(ps), func(p *Process) bool { return slices.Contains(others, p) })
 }
 
-// Leader waits until all running nodes report the same leader, and returns it.
+// Leader waits until all running nodes report the same leader, and returns it. In light mode, the first
+// running node stands in for it, so a test that kills the leader kills a light node.
 func (ps Cluster) Leader() *Process {
 	t := ps[0].T
 	t.Helper()
@@ -105,7 +119,7 @@ func (ps Cluster) Leader() *Process {
 			name = view.Leader
 		}
 		for _, p := range ps.Running() {
-			if p.Name == name {
+			if p.Name == name || p.voter != nil {
 				leader = p
 				return nil
 			}
@@ -142,7 +156,7 @@ func (ps Cluster) WaitStatus(want string, others ...*Process) {
 	}
 }
 
-// WaitVoters waits until every running node sees want voters.
+// WaitVoters waits until every running node sees want voters. In light mode, it counts light nodes.
 func (ps Cluster) WaitVoters(want int) {
 	t := ps[0].T
 	t.Helper()
@@ -154,7 +168,7 @@ func (ps Cluster) WaitVoters(want int) {
 			}
 			voters := 0
 			for _, m := range members {
-				if m.Role == "voter" {
+				if m.Role == "voter" && !LightMode() || m.Role == "light" && LightMode() {
 					voters++
 				}
 			}

@@ -5,6 +5,8 @@
 //	ps.Leader().Kill()
 //	ps[1].WaitSucceeded(id, 10*time.Second)
 //
+// With LIGHT_NODES=1, the same tests run against nodes without the log; see LightMode.
+//
 // A package that uses it needs this function:
 //
 //	func TestMain(m *testing.M) { harness.Main(m) }

@@ -23,6 +23,9 @@ func NeedPython(t *testing.T) {
 // WaitPackReady waits until the cluster lists a pack as ready on this many nodes.
 func (ps Cluster) WaitPackReady(name string, nodes int) {
 	ps[0].T.Helper()
+	if LightMode() {
+		nodes++ // the hidden voter
+	}
 	Eventually(ps[0].T, 2*time.Minute, "pack "+name+" is ready on all nodes", func() error {
 		var p struct {
 			Nodes []struct{ Name, Status, Error string }

@@ -87,6 +87,7 @@ type Process struct {
 	Cmd   *exec.Cmd     // the latest start; nil before the first
 	Ended chan struct{} // closed when Cmd has ended
 	err   error         // the result of Cmd; read it after Ended is closed
+	voter *Process      // holds the log for this node; nil except in LightMode
 }
 
 // NewProcess returns a node with free ports. Start starts it.

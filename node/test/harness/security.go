@@ -83,7 +83,7 @@ func WriteSecretFile(t *testing.T, secrets ...secret.Secret) string {
 // ready.
 func (ps Cluster) AdminPassword() string {
 	ps[0].T.Helper()
-	for _, p := range ps {
+	for _, p := range ps.withHidden() {
 		if text, err := os.ReadFile(filepath.Join(p.Dir, "data", config.PasswordFile)); err == nil {
 			return strings.TrimSpace(string(text))
 		}

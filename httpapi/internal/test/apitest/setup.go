@@ -62,7 +62,7 @@ func New(change ...func(*httpapi.Options)) *Setup {
 		f(&o)
 	}
 	o.Planner = admit.NewPlanner(admit.PlannerOptions{Catalog: o.Catalog, User: s.Accounts.User, Anonymous: o.Anonymous})
-	s.Raw = httpapi.New(o)
+	s.Raw = newAPI(o)
 	next := Checked(s.Raw)
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Host == "example.com" { // the default of httptest, which no node accepts as its own name
