@@ -128,6 +128,11 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		fatal: make(chan error, 1), closed: make(chan struct{}),
 	}
 	n.accepting, n.stopAccepting = context.WithCancel(context.WithoutCancel(ctx))
+	if cfg.TimeLimit > 0 { // waiting for the join addresses must not use it up
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, n.drainAt())
+		defer cancel()
+	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.Close())

@@ -27,7 +27,7 @@ const (
 // Run runs the node until ctx ends. Then it stops in this order: it waits up to Config.DrainTimeout
 // for running tasks and requeues the rest, closes client connections after their next answer,
 // transfers leadership, leaves the cluster, and closes the stores. It returns nil if ctx ended, and
-// otherwise the error that stopped the node.
+// otherwise the error that stopped the node. Config.IdleExit and TimeLimit act like the end of ctx.
 func (n *Node) Run(ctx context.Context) error {
 	loopCtx, stopLoops := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopLoops()
@@ -36,10 +36,17 @@ func (n *Node) Run(ctx context.Context) error {
 	gossip, port := n.cluster.Addrs()
 	n.log.Info("node started", "http", n.URL(), "gossip", gossip, "cluster", port, "id", n.dir.ID, "boot", n.dir.Boot)
 
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	loops.Go(func() {
+		n.awaitExit(loopCtx)
+		stop()
+	})
+
 	var cause error
 	select {
 	case <-ctx.Done():
-		n.log.Info("stopping", "drain", n.cfg.DrainTimeout)
+		n.log.Info("stopping", "drain", n.drainTimeout())
 		left := make(chan struct{})
 		loops.Go(func() {
 			defer close(left)
@@ -47,6 +54,8 @@ func (n *Node) Run(ctx context.Context) error {
 		})
 		select {
 		case <-left:
+		case <-timerAt(n.closeAt()):
+			n.log.Warn("could not leave the cluster within the time limit")
 		case cause = <-n.fatal:
 		}
 	case cause = <-n.fatal:
@@ -157,6 +166,9 @@ func (n *Node) awaitClosed(cause error, closed chan error) error {
 			return errors.Join(cause, err)
 		case err := <-n.fatal:
 			cause = errors.Join(cause, err)
+		case <-timerAt(n.exitAt()):
+			n.log.Warn("could not close everything within the time limit")
+			return cause
 		case <-late:
 			return fmt.Errorf("%w; not everything could be closed in time", cause)
 		}
@@ -166,7 +178,7 @@ func (n *Node) awaitClosed(cause error, closed chan error) error {
 // leaveCluster hands over tasks and leadership, and leaves the cluster.
 func (n *Node) leaveCluster(stopHeartbeats func()) {
 	n.stopAccepting()
-	ctx, cancel := context.WithTimeout(context.Background(), n.cfg.DrainTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), n.drainTimeout())
 	n.membership.leave(ctx)
 	cancel()
 	stopHeartbeats()

@@ -23,6 +23,7 @@ func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file stri
 	if err := cfg.LoadCredentials(c.getenv); err != nil {
 		return err
 	}
+	cfg.SetTemporaryDefaults(flags)
 	cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
 	return cfg.Validate()
 }
@@ -47,7 +48,8 @@ file take effect after a restart.`,
 		Example: `  pytasks start
   pytasks start --name b --join 127.0.0.1:7946 --http 127.0.0.1:8081 \
       --gossip 127.0.0.1:7956 --cluster 127.0.0.1:7957 \
-      --data-dir /var/lib/pytasks-b`,
+      --data-dir /var/lib/pytasks-b
+  pytasks start --temporary --join 127.0.0.1:7946 --idle-exit 5m`,
 		Args: exactly(),
 	}
 	config.Bind(cmd.Flags(), &cfg)
@@ -139,6 +141,7 @@ func rereadConfig(
 		return nil, err
 	}
 	next.Credentials = running.Credentials
+	next.SetTemporaryDefaults(nextFlags)
 	next.Packs = referencePacks(next.Packs, getenv(referencePacksEnv))
 	if err := next.Validate(); err != nil {
 		return nil, err

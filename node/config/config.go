@@ -41,7 +41,8 @@ type Config struct {
 	// and a node without Join starts a cluster alone.
 	BootstrapExpect int
 	// Temporary is for a borrowed machine: the node never votes or holds the log, and the cluster
-	// forgets it when it is gone. It needs Join. Default: false.
+	// forgets it when it is gone. It needs Join. An empty Name then means a new one, and an empty
+	// DataDir a temporary folder; see SetTemporaryDefaults. Default: false.
 	Temporary bool
 	// IdleExit makes a temporary node stop when it has had no task for this long. Default: 0, which
 	// means never.

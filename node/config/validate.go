@@ -25,10 +25,10 @@ const minBackupEvery = 2 * time.Second
 
 // Validate returns the first problem of the configuration. The error says what to use instead.
 func (c *Config) Validate() error {
-	if err := checkNodeName(c.Name); err != nil {
+	if err := checkNodeName(c.Name); err != nil && (c.Name != "" || !c.Temporary) {
 		return err
 	}
-	if c.DataDir == "" {
+	if c.DataDir == "" && !c.Temporary {
 		return errors.New("--data-dir is empty, and there is no home directory for the default; " +
 			"use a folder, such as --data-dir /var/lib/pytasks")
 	}

@@ -42,6 +42,8 @@ type Dir struct {
 	identity
 	lock  *os.File
 	fault fsm.Fault
+
+	temporary bool // Close removes the directory
 }
 
 // Open creates the directory if it does not exist, locks it and begins a new boot. fault is nil
@@ -216,8 +218,13 @@ func makeFolder(path string) (string, error) {
 	return path, nil
 }
 
-// Close unlocks the directory.
-func (d *Dir) Close() error { return d.lock.Close() }
+// Close unlocks the directory. It removes a temporary one.
+func (d *Dir) Close() (err error) {
+	if d.temporary {
+		d.temporary, err = false, d.remove()
+	}
+	return errors.Join(err, d.lock.Close())
+}
 
 // SyncDir syncs a directory, so that created, renamed and removed files stay that way after a
 // crash.
@@ -239,7 +246,19 @@ const maxPool = 1000
 // another machine with another host name, continues as one of the old nodes, because the directory
 // contains its identity. A directory is free if no process has locked it; a lock ends with its
 // process.
+//
+// A temporary node without a name or a directory gets new ones.
 func Claim(cfg *config.Config, fault fsm.Fault) (*Dir, error) {
+	if cfg.Temporary && cfg.Name == "" {
+		cfg.Name = temporaryName()
+	}
+	if cfg.Temporary && cfg.DataDir == "" && cfg.DataPool == "" {
+		dir, err := openTemporary(fault)
+		if err == nil {
+			cfg.DataDir = dir.Path
+		}
+		return dir, err
+	}
 	if cfg.DataPool == "" {
 		return nil, nil
 	}

@@ -79,6 +79,7 @@ type Loader struct {
 
 	mu       sync.RWMutex
 	releases map[string]*release // by key; guarded by mu
+	prepared time.Time           // when the first try to prepare a release last ended; guarded by mu
 }
 
 // NewLoader returns a Loader.
@@ -230,12 +231,28 @@ func (l *Loader) prepareListed(ctx context.Context, r *release) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r.scheduled = false
+	if r.failures == 0 {
+		l.prepared = time.Now()
+	}
 	if err != nil && ctx.Err() == nil {
 		wait := min(firstRetry<<min(r.failures, 10), maxRetry)
 		r.failures++
 		r.nextTry = time.Now().Add(wait)
 		l.log.Warn("could not prepare pack, will retry", "pack", r.key, "in", wait, "err", err)
 	}
+}
+
+// IdleFor returns for how long no release has been prepared. Retries do not count, because those of a
+// broken release never end.
+func (l *Loader) IdleFor() time.Duration {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for _, r := range l.releases {
+		if r.scheduled && r.failures == 0 {
+			return 0
+		}
+	}
+	return time.Since(l.prepared)
 }
 
 // closeAll waits until no release is being prepared, then closes them all.

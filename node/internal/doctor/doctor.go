@@ -11,6 +11,7 @@ import (
 	"log/slog"
 
 	"pytasks/node/config"
+	"pytasks/node/datadir"
 )
 
 // Status is how a check ended.
@@ -48,6 +49,9 @@ type doctor struct {
 
 // Run runs all checks. It returns an error only if ctx ends, or if it cannot remove its files.
 func Run(ctx context.Context, cfg Config) (err error) {
+	if cfg.Node.Temporary && cfg.Node.DataDir == "" {
+		cfg.Node.DataDir = datadir.TemporaryRoot()
+	}
 	d := &doctor{Config: cfg, log: slog.New(slog.DiscardHandler)}
 	d.Report = func(f Finding) {
 		if ctx.Err() == nil { // an interrupted check says nothing about the machine
