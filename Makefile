@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -122,6 +122,17 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
 	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh
+
+scale: scale-real scale-sim ## measure and plot how cost and latency grow with the number of nodes
+
+# For SCALE_FLAGS, such as a second binary to compare with, see deploy/scale.py --help.
+NODES ?= 3 10 25 50 100
+scale-real: build ## the first part of make scale: NODES="3 10 25 50 100" processes
+	$(BENCH_PYTHON) deploy/scale.py --nodes $(NODES) --out $(BUILD) $(SCALE_FLAGS)
+
+SIM_NODES ?= 3 50 200 400
+scale-sim: ## the second part of make scale: SIM_NODES="3 50 200 400" simulated nodes
+	go test ./node/test/sim -run 'TestScale$$' -sim.scale '$(SIM_NODES)' -count 1 -timeout 30m -v
 
 generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there
 	@if command -v protoc >/dev/null; then $(MAKE) generate-proto; \

@@ -77,6 +77,7 @@ func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	p := n.path(t.host.machine, n.machine(target.Addr()))
 	d := &datagram{path: p, port: target.Port(), from: t.addr, body: append([]byte(nil), b...)}
 	n.stats.Packets++
+	p.count(len(b))
 	d.send()
 	if p.draw(p.settings().Duplicate) {
 		n.stats.PacketsDuplicated++

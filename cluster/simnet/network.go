@@ -30,6 +30,7 @@ type machine struct {
 	unplugged bool  // guarded by Network.mu
 	host      *Host // guarded by Network.mu: the running process; nil means none
 	lastPort  uint16
+	traffic   Traffic // guarded by Network.mu
 }
 
 // New returns a network without hosts, delay or loss. The seed determines the delays and losses.

@@ -103,6 +103,7 @@ func (h *half) write(b []byte) int {
 func (h *half) transmit(k kind, n int) {
 	p := h.path
 	p.net.stats.Segments++
+	p.count(n)
 	if len(h.inFlight) == 0 && !p.closed && p.settings().perfect() {
 		h.deliver(k, n)
 		return
