@@ -1,6 +1,7 @@
 package packs
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"log/slog"
@@ -25,6 +26,7 @@ type Catalog struct {
 	types    atomic.Pointer[map[string]taskType]     // by name
 	releases atomic.Pointer[map[string]releaseSpecs] // by "pack@release"
 	packs    atomic.Pointer[map[string]*fsm.Pack]    // by name
+	parsed   atomic.Pointer[parsedPacks]             // of the nodes
 	version  atomic.Uint64
 
 	installed atomic.Uint64 // log index of the latest installation
@@ -46,6 +48,7 @@ type taskType struct {
 func NewCatalog(compiled *taskpacks.Registry, log *slog.Logger) *Catalog {
 	c := &Catalog{compiled: compiled, log: log}
 	c.releases.Store(&map[string]releaseSpecs{})
+	c.parsed.Store(&parsedPacks{})
 	c.Update(nil, nil)
 	return c
 }
@@ -75,8 +78,11 @@ func (c *Catalog) Update(nodes []*fsm.Node, packs []*fsm.Pack) {
 			}
 		}
 	}
+	nodes = slices.CompactFunc(slices.Clone(nodes), func(a, b *fsm.Node) bool { return bytes.Equal(a.Packs, b.Packs) })
+	parsed := c.parsed.Load().next(nodes, c.log)
+	c.parsed.Store(&parsed)
 	for _, n := range nodes {
-		for _, p := range packsOf(n, c.log) {
+		for _, p := range parsed.of(n, c.log) {
 			addCompiled(p.Specs)
 		}
 	}

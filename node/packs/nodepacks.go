@@ -96,19 +96,47 @@ func packsOf(n *fsm.Node, log *slog.Logger) []nodePack {
 	return packs
 }
 
+// parsedPacks has results of packsOf by their JSON, which is the same for most nodes. They are shared, and
+// must not be changed.
+type parsedPacks map[string][]nodePack
+
+// of returns the packs of a node. It parses them if they are not in p.
+func (p parsedPacks) of(n *fsm.Node, log *slog.Logger) []nodePack {
+	if packs, ok := p[string(n.Packs)]; ok || len(n.Packs) == 0 {
+		return packs
+	}
+	return packsOf(n, log)
+}
+
+// next returns the packs of the given nodes. It parses only those that are not in p.
+func (p parsedPacks) next(nodes []*fsm.Node, log *slog.Logger) parsedPacks {
+	next := parsedPacks{}
+	for _, n := range nodes {
+		if _, ok := next[string(n.Packs)]; !ok {
+			next[string(n.Packs)] = p.of(n, log)
+		}
+	}
+	return next
+}
+
 // runnable returns the packs that a node can run now: those compiled in, and the installed releases
 // that are ready.
-func runnable(n *fsm.Node, log *slog.Logger) []nodePack {
-	return slices.DeleteFunc(packsOf(n, log), func(p nodePack) bool {
+func runnable(packs []nodePack) []nodePack {
+	return slices.DeleteFunc(slices.Clone(packs), func(p nodePack) bool {
 		return p.Release != "" && p.Status != httpapi.PackReady
 	})
 }
 
 // Keys returns the fsm.PackKey of everything that a node can run now: "name" for a compiled pack,
 // "name@release" for an installed one.
-func Keys(n *fsm.Node, log *slog.Logger) []string {
+func Keys(n *fsm.Node, log *slog.Logger) []string { return keysOf(packsOf(n, log)) }
+
+// Keys is like the function Keys, but uses what Update has already parsed.
+func (c *Catalog) Keys(n *fsm.Node) []string { return keysOf(c.parsed.Load().of(n, c.log)) }
+
+func keysOf(packs []nodePack) []string {
 	var keys []string
-	for _, p := range runnable(n, log) {
+	for _, p := range runnable(packs) {
 		if p.Release == "" {
 			keys = append(keys, p.Name)
 		} else {
@@ -119,9 +147,16 @@ func Keys(n *fsm.Node, log *slog.Logger) []string {
 }
 
 // DisplayNames returns the packs that a node can run now, as "name version" or "name release".
-func DisplayNames(n *fsm.Node, log *slog.Logger) []string {
+func DisplayNames(n *fsm.Node, log *slog.Logger) []string { return displayNames(packsOf(n, log)) }
+
+// DisplayNames is like the function DisplayNames, but uses what Update has already parsed.
+func (c *Catalog) DisplayNames(n *fsm.Node) []string {
+	return displayNames(c.parsed.Load().of(n, c.log))
+}
+
+func displayNames(packs []nodePack) []string {
 	names := []string{}
-	for _, p := range runnable(n, log) {
+	for _, p := range runnable(packs) {
 		names = append(names, p.Name+" "+cmp.Or(p.Release, p.Version))
 	}
 	return names

@@ -33,10 +33,11 @@ func views(state State, log *slog.Logger) []httpapi.PackView {
 }
 
 func packsOfNodes(state State, log *slog.Logger) map[*fsm.Node][]nodePack {
-	nodes := map[*fsm.Node][]nodePack{}
-	for _, n := range state.Nodes() {
+	nodes, records := map[*fsm.Node][]nodePack{}, state.Nodes()
+	parsed := parsedPacks{}.next(records, log)
+	for _, n := range records {
 		if !n.Gone {
-			nodes[n] = packsOf(n, log)
+			nodes[n] = parsed.of(n, log)
 		}
 	}
 	return nodes
