@@ -48,6 +48,14 @@ func (s *Secrets) isSettled() bool {
 		!slices.ContainsFunc(all[1:], func(one secret.Secret) bool { return !s.isGiven(one) })
 }
 
+// hasChoice reports whether the answers of other nodes can change what followFile does. A new node with one
+// secret need not connect to all of them.
+func (s *Secrets) hasChoice() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.saved.Replacing != "" || !slices.Equal(s.ring.Secrets(), []secret.Secret{s.wanted()})
+}
+
 // followFile switches to the first secret in the operator's file when all nodes accept it, and
 // drops secrets that are no longer needed. It does nothing during a rotation. If the node has to
 // wait for other nodes, the error names them.
@@ -55,7 +63,10 @@ func (s *Secrets) followFile(ctx context.Context) error {
 	if s.isSettled() || s.cfg.State.SecretRotation() != nil {
 		return nil
 	}
-	others := s.askOthers(ctx)
+	var others otherNodes
+	if s.hasChoice() {
+		others = s.askOthers(ctx)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cfg.State.SecretRotation() != nil || s.usesNewSecret() {
@@ -114,13 +125,14 @@ type otherNode struct {
 	err      error    // why it did not answer, or nil
 }
 
-// askOthers asks all other nodes which secrets they accept, even nodes that are down.
+// askOthers asks all other nodes which secrets they accept, even nodes that are down, unless those
+// are temporary.
 func (s *Secrets) askOthers(ctx context.Context) otherNodes {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var others otherNodes
 	for _, n := range s.cfg.State.Nodes() {
-		if !n.Gone && n.Id != s.cfg.NodeID {
+		if !n.Gone && !(n.Temporary && n.Down) && n.Id != s.cfg.NodeID {
 			others = append(others, otherNode{id: n.Id, name: n.Name})
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -242,7 +243,7 @@ func (k *Keys) Run(ctx context.Context) error {
 func (k *Keys) compare(ctx context.Context) (all bool) {
 	var names []string
 	asked, failed := 0, false
-	for _, m := range k.cfg.Cluster.Members() {
+	for _, m := range k.partners() {
 		if m.ID == k.cfg.NodeID || m.Status != cluster.Alive {
 			continue
 		}
@@ -270,6 +271,18 @@ func (k *Keys) compare(ctx context.Context) (all bool) {
 		k.log.Warn(now)
 	}
 	return !failed && asked > 0
+}
+
+// partners returns the nodes to compare keys with. The nodes that hold the log ask each other, and the rest
+// ask the leader. Otherwise, every node would keep a connection to every other.
+func (k *Keys) partners() []cluster.Member {
+	members := slices.DeleteFunc(k.cfg.Cluster.Members(), func(m cluster.Member) bool {
+		return m.Role != cluster.Voter && m.Role != cluster.Nonvoter
+	})
+	if slices.ContainsFunc(members, func(m cluster.Member) bool { return m.ID == k.cfg.NodeID }) {
+		return members
+	}
+	return slices.DeleteFunc(members, func(m cluster.Member) bool { return !m.Leader })
 }
 
 func (k *Keys) givenID() string {

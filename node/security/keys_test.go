@@ -20,7 +20,9 @@ func (testCluster) CatchUp(context.Context) error { return nil }
 
 func (c testCluster) Members() (all []cluster.Member) {
 	for id := range c {
-		all = append(all, cluster.Member{ID: id, Name: "node-" + id, Status: cluster.Alive})
+		all = append(all, cluster.Member{
+			ID: id, Name: "node-" + id, Status: cluster.Alive, Role: cluster.Voter, Leader: id == "b",
+		})
 	}
 	return all
 }
@@ -35,13 +37,21 @@ func (c testCluster) Call(_ context.Context, id, _ string, _ []byte) ([]byte, er
 	return []byte(c[id]), nil
 }
 
+func TestNodeWithoutLogAsksOnlyTheLeader(t *testing.T) {
+	nodes := testCluster{"b": "another key", "c": "another key", "d": "down"}
+	k := &Keys{cfg: KeysConfig{NodeID: "a", Cluster: nodes}, log: slog.New(slog.DiscardHandler)}
+	if all := k.compare(t.Context()); !all || !strings.Contains(k.Problem(), "this node and node-b have") {
+		t.Errorf("got %v and the problem %q, want true and only node-b named", all, k.Problem())
+	}
+}
+
 // TestCompareKeys: a node names the nodes that were given another key, until all have the same one.
 func TestCompareKeys(t *testing.T) {
 	key, err := auth.NewKey()
 	if err != nil {
 		t.Fatal(err)
 	}
-	nodes := testCluster{"b": "", "c": key.ID, "d": "old release", "e": "down"}
+	nodes := testCluster{"a": key.ID, "b": "", "c": key.ID, "d": "old release", "e": "down"}
 	var log bytes.Buffer
 	k := &Keys{cfg: KeysConfig{NodeID: "a", Cluster: nodes}, given: key, log: slog.New(slog.NewTextHandler(&log, nil))}
 	for range 2 {

@@ -16,8 +16,9 @@ import (
 const (
 	// localSecretFile is the name of the file with the local secret.
 	localSecretFile = "local-secret"
-	// localSecretCheck is how often a node reads this file.
-	localSecretCheck = time.Second
+	// localSecretCheck is how often a node reads this file. All nodes do so at the same moments of
+	// the machine's clock. So they all accept a new secret when they switch to it localSecretSwitch later.
+	localSecretCheck, localSecretSwitch = 5 * time.Second, time.Second
 )
 
 // LocalSecret protects the connections of a node that was started without a cluster secret. All
@@ -45,12 +46,14 @@ func (l *LocalSecret) Ring() *secret.Ring { return l.ring }
 
 // Run keeps the file in place until ctx ends, because programs that tidy up /tmp may remove it.
 func (l *LocalSecret) Run(ctx context.Context) error {
-	tick := time.NewTicker(localSecretCheck)
-	defer tick.Stop()
-	for {
+	for added := false; ; {
+		pause := time.Until(time.Now().Truncate(localSecretCheck).Add(localSecretCheck))
+		if added {
+			pause = localSecretSwitch
+		}
 		select {
-		case <-tick.C:
-			l.follow()
+		case <-time.After(pause):
+			added = l.follow()
 		case <-ctx.Done():
 			return nil
 		}
@@ -59,13 +62,14 @@ func (l *LocalSecret) Run(ctx context.Context) error {
 
 // follow writes the file if it is missing. If a new node was faster and wrote another secret, follow
 // accepts that one, and uses it from the next call on. By then, all running nodes accept it.
-func (l *LocalSecret) follow() {
+func (l *LocalSecret) follow() (added bool) {
 	shared := l.share(l.ring.Current())
 	if _, known := l.ring.Find(shared.ID()); known {
 		l.ring.Use(shared.ID())
-	} else {
-		l.ring.Add(shared)
+		return false
 	}
+	l.ring.Add(shared)
+	return true
 }
 
 // share returns the secret in the file. If there is no file, share writes own to it. If that fails,

@@ -77,6 +77,18 @@ func wantSecrets(t *testing.T, when string, s *Secrets, want ...secret.Secret) {
 	}
 }
 
+func TestLostTemporaryNodeIsNotAwaited(t *testing.T) {
+	state := &secretsState{nodes: []*fsm.Node{
+		{Id: "b", Name: "permanent", Down: true},
+		{Id: "c", Name: "slow", Temporary: true},
+		{Id: "d", Name: "lost", Temporary: true, Down: true},
+	}}
+	s := openSecrets(t, SecretsConfig{Dir: t.TempDir(), Given: []secret.Secret{secret.New()}, State: state})
+	if got := strings.Join(s.askOthers(t.Context()).silent(), " "); got != "permanent slow" {
+		t.Errorf("a rotation waits for %q, want permanent and slow", got)
+	}
+}
+
 // TestFollowRotation takes a node through several rotations, and restarts it after each phase. It
 // must then accept the same secrets as before, although its file still has the first one.
 func TestFollowRotation(t *testing.T) { synctest.Test(t, testFollowRotation) }
