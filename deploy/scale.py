@@ -26,7 +26,7 @@ from typing import Any, Callable, Dict, Iterator, List
 
 ROOT = Path(__file__).resolve().parent.parent
 TIMEOUT = 120  # seconds for one step
-SETTLE = 5  # seconds until gossip about new nodes has ended
+SETTLE = 8  # seconds until gossip about new nodes has ended
 ROLES = ("leader", "voter", "nonvoter", "light")
 CLIENTS = ("clients at all nodes", "clients at 3 voters")
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"runtime/debug"
+	"runtime/metrics"
 	"strconv"
 	"time"
 
@@ -89,18 +90,26 @@ func ThisMachine() Host {
 	return h
 }
 
-// watchEvery is how often watchMachine measures the load and trims memory.
-const watchEvery = 2 * time.Second
+const (
+	// watchEvery is how often watchMachine measures the load and trims memory. Waking up is most of what an
+	// idle node costs, so it waits for watchIdleEvery then.
+	watchEvery, watchIdleEvery = 2 * time.Second, 5 * time.Second
+	// A node is idle if it allocates less than idleBytes between two measurements.
+	idleBytes = 1 << 20
+	// An idle node returns its garbage to the system if it has allocated releaseBytes since the last time. Go
+	// would keep it for minutes.
+	releaseBytes = 8 << 20
+)
 
 // watchMachine implements Host.Watch. The load is the share of the CPU or of the memory in use,
 // whichever is larger. Without /proc, it is 0.
 func watchMachine(ctx context.Context, setLoad func(load byte), trim func()) {
-	tick := time.NewTicker(watchEvery)
-	defer tick.Stop()
+	heap := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
+	var allocated, released uint64 // bytes allocated until the last measurement, and until the last release
 	lastBusy, lastTotal := cpuTimes()
-	for {
+	for pause := watchEvery; ; {
 		select {
-		case <-tick.C:
+		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
@@ -113,6 +122,17 @@ func watchMachine(ctx context.Context, setLoad func(load byte), trim func()) {
 		// Round down to a multiple of 16, because every change is gossiped.
 		setLoad(byte(min(255, max(cpu, memoryUsed())*255)) &^ 0x0f)
 		trim()
+
+		metrics.Read(heap)
+		before := allocated
+		allocated, pause = heap[0].Value.Uint64(), watchEvery
+		if allocated-before < idleBytes {
+			pause = watchIdleEvery
+			if allocated-released > max(releaseBytes, heap[1].Value.Uint64()) { // a large heap takes longer
+				debug.FreeOSMemory()
+				released = allocated
+			}
+		}
 	}
 }
 

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"syscall"
-	"time"
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
@@ -97,13 +97,14 @@ func (n programNode) Run(ctx context.Context) error {
 	return n.Node.Run(ctx)
 }
 
-// tuneGC switches between gcPercent and frugalGCPercent until ctx ends.
+// tuneGC chooses between gcPercent and frugalGCPercent after each collection, until ctx ends. A timer would
+// also wake an idle node.
 func (n programNode) tuneGC(ctx context.Context) {
-	tick := time.NewTicker(250 * time.Millisecond)
-	defer tick.Stop()
 	for current := gcPercent; ; {
+		collected := make(chan struct{})
+		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
 		select {
-		case <-tick.C:
+		case <-collected:
 		case <-ctx.Done():
 			return
 		}

@@ -13,7 +13,9 @@ import (
 )
 
 const (
-	checkDiskEvery = time.Second
+	// The free space is measured again when it is used and older than diskFreshFor, or else after
+	// checkDiskEvery. Each heartbeat uses it, so an idle node does not have to wake up for it.
+	diskFreshFor, checkDiskEvery = 500 * time.Millisecond, 5 * time.Second
 	// enoughPercent is how much space must be free, in percent of the minimum, before a full disk
 	// counts as recovered. With a single threshold, the state would flip with every log entry.
 	enoughPercent = 110
@@ -31,8 +33,10 @@ type Disk struct {
 	free    func(dir string) (int64, error)
 	log     *slog.Logger
 
-	last atomic.Int64 // free bytes at the last check
-	low  atomic.Bool
+	last    atomic.Int64 // free bytes at the last check
+	low     atomic.Bool
+	checked atomic.Pointer[time.Time] // when the last check began
+	stale   chan struct{}             // capacity 1: wakes Run
 }
 
 // OpenDisk creates the directory and checks the free space on its disk, in bytes. It returns an
@@ -41,7 +45,7 @@ func OpenDisk(dir string, minimum int64, free func(dir string) (int64, error), l
 	if free == nil {
 		free = FreeSpace
 	}
-	d := &Disk{dir: dir, minimum: minimum, free: free, log: log.With("component", "disk")}
+	d := &Disk{dir: dir, minimum: minimum, free: free, log: log.With("component", "disk"), stale: make(chan struct{}, 1)}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
 	}
@@ -56,7 +60,10 @@ func OpenDisk(dir string, minimum int64, free func(dir string) (int64, error), l
 }
 
 // Free returns the free space at the last check, in bytes.
-func (d *Disk) Free() int64 { return d.last.Load() }
+func (d *Disk) Free() int64 {
+	d.refresh()
+	return d.last.Load()
+}
 
 // FreeSpace measures the free space on the disk of any directory, in bytes.
 func (d *Disk) FreeSpace(dir string) (int64, error) { return d.free(dir) }
@@ -65,31 +72,47 @@ func (d *Disk) FreeSpace(dir string) (int64, error) { return d.free(dir) }
 func (d *Disk) Minimum() int64 { return d.minimum }
 
 // Low reports whether the disk is nearly full.
-func (d *Disk) Low() bool { return d.low.Load() }
+func (d *Disk) Low() bool {
+	d.refresh()
+	return d.low.Load()
+}
 
-// Run checks the free space every second until ctx ends.
+// refresh asks Run for a check if the last one is old. It does not wait, because the disk may hang.
+func (d *Disk) refresh() {
+	if at := d.checked.Load(); at != nil && time.Since(*at) > diskFreshFor {
+		select {
+		case d.stale <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Run checks the free space until ctx ends.
 func (d *Disk) Run(ctx context.Context) error {
 	tick := time.NewTicker(checkDiskEvery)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			d.check()
+		case <-d.stale:
+			tick.Reset(checkDiskEvery)
 		case <-ctx.Done():
 			return nil
 		}
+		d.check()
 	}
 }
 
 // check measures the free space. If that fails, nothing changes.
 func (d *Disk) check() {
+	d.checked.Store(new(time.Now()))
 	free, err := d.free(d.dir)
 	if err != nil {
 		d.log.Warn("free disk space is unknown", "dir", d.dir, "err", err)
 		return
 	}
 	d.last.Store(free)
-	switch low := d.Low(); {
+	switch low := d.low.Load(); {
 	case !low && free < d.minimum:
 		d.low.Store(true)
 		d.log.Warn("disk space is low: the cluster accepts no new tasks while this node votes",
