@@ -72,12 +72,16 @@ func (c *Cluster) openRaft() (err error) {
 			return err
 		}
 	}
+	if err := s.LoadHistory(); err != nil {
+		return err
+	}
 	s.RaftStarts()
 	transport := raftTransport{NetworkTransport: c.transport, c: c, requests: make(chan raft.RPC)}
 	if c.raft, err = raft.NewRaft(conf, c.cfg.FSM, s.Log, s.Stable, s.Snapshots, transport); err != nil {
 		return fmt.Errorf("open raft in %s: %w", c.cfg.Dir, err)
 	}
 	c.wg.Go(transport.receive)
+	c.wg.Go(func() { c.saveCommitted(c.life) })
 	c.addServersToPeers()
 	return nil
 }
@@ -199,8 +203,9 @@ func (addr) Network() string { return "tcp" }
 // String returns host:port.
 func (a addr) String() string { return string(a) }
 
-// raftTransport is raft's transport with two differences:
+// raftTransport is raft's transport with three differences:
 //
+//   - A follower checks that the leader has its committed entries; see diverged.go.
 //   - A node that has lost log entries takes part in an election only if mayVoteFor allows it.
 //   - A pipeline ends with the first refusal. Raft stops reading answers after a refusal but may still be
 //     sending. With nothing reading the answers, that send blocks forever: the follower receives heartbeats
@@ -216,9 +221,17 @@ func (t raftTransport) Consumer() <-chan raft.RPC { return t.requests }
 
 // receive passes requests to raft until the node closes.
 func (t raftTransport) receive() {
+	var diverged error // once it is set, nothing may change the log
 	for {
 		select {
 		case request := <-t.NetworkTransport.Consumer():
+			if diverged == nil {
+				diverged = t.c.checkLeader(request.Command)
+			}
+			if diverged != nil {
+				request.Respond(nil, raftstore.ErrDiverged)
+				continue
+			}
 			if candidate, ok := candidateOf(request.Command); ok && t.c.lostEntries.Load() {
 				t.c.wg.Go(func() { t.checkCandidate(request, candidate) }) // it waits for other nodes
 				continue
@@ -278,6 +291,7 @@ func (t raftTransport) AppendEntriesPipeline(id raft.ServerID, target raft.Serve
 		return nil, err
 	}
 	p := &pipeline{AppendPipeline: inner, answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
+	p.history = t.c.store.History
 	go p.forward() // ends with Close, which raft calls for each pipeline
 	return p, nil
 }
@@ -288,6 +302,7 @@ type pipeline struct {
 	answers chan raft.AppendFuture
 	closed  chan struct{}
 	once    sync.Once
+	history func() raftstore.History // nil once it is sent
 }
 
 // Consumer returns the channel with the answers.

@@ -20,6 +20,8 @@ type checkedLog struct {
 	file LogFile
 	path string // its directory
 	cfg  Config
+
+	history historyState
 }
 
 // guard runs a call to the store and stops the process if the call takes too long.
@@ -70,22 +72,19 @@ func (l *checkedLog) StoreLogs(entries []*raft.Log) error {
 	if err != nil {
 		return l.failed("append to raft log", err)
 	}
+	l.history.appended(entries)
 	_ = l.cfg.Fault("raft.append.after")
 	l.cfg.OnAppend(len(entries), int64(size), time.Since(start))
 	return nil
 }
 
-// ErrDiverged means that the other nodes have lost committed entries that this node has.
-var ErrDiverged = errors.New("the other nodes have lost log entries that this node has applied")
-
 // DeleteRange deletes the entries from first to last. Raft deletes the oldest entries after a snapshot, and the
 // newest ones if the leader has others in their place. If the state machine has already applied those, its state
-// would differ from that of the other nodes. So this node stops instead.
+// would differ from that of the other nodes. So this node stops instead. CheckLeader notices it earlier, unless the
+// leader runs an earlier release.
 func (l *checkedLog) DeleteRange(first, last uint64) error {
 	if oldest, err := l.FirstIndex(); err == nil && first > oldest && first <= l.cfg.Applied() {
-		err := fmt.Errorf("%w, from entry %d on: to continue without them, give this node an empty data directory; "+
-			"to get them back, stop all nodes and make a new cluster from this one with \"pytasks cluster recover\"",
-			ErrDiverged, first)
+		err := divergedError(first, l.cfg.Applied())
 		l.cfg.Fatal(err)
 		return err
 	}

@@ -36,6 +36,7 @@ type snapshotStore struct {
 	dir      string
 	log      *slog.Logger
 	onDamage func()
+	record   func(index, term uint64, complete func() error) error // see checkedLog.recordSnapshot
 
 	damaged sync.Map // ids of snapshots whose data cannot be read
 	started bool     // raft is running; set just before it starts
@@ -88,19 +89,20 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 		s.removeUnfinished(fmt.Sprintf("%d-%d-", term, index))
 		return nil, err
 	}
-	return &snapshotSink{sink, s}, nil
+	return &snapshotSink{sink, s, index, term}, nil
 }
 
 // snapshotSink is a snapshot that is being written.
 type snapshotSink struct {
 	raft.SnapshotSink
-	store *snapshotStore
+	store       *snapshotStore
+	index, term uint64
 }
 
 // Close completes the snapshot.
 func (s *snapshotSink) Close() error {
-	if err := s.SnapshotSink.Close(); err != nil {
-		s.store.removeUnfinished(s.ID())
+	if err := s.store.record(s.index, s.term, s.SnapshotSink.Close); err != nil {
+		_ = s.Cancel()
 		return err
 	}
 	dir := filepath.Join(s.store.dir, s.ID())

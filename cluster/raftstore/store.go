@@ -116,6 +116,7 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
+	log.history.grown, snapshots.record = make(chan struct{}, 1), log.recordSnapshot
 	return &Store{
 		Log: &logCache{LogStore: log}, Stable: log, Snapshots: snapshots, log: log, snapshots: snapshots,
 	}, nil
