@@ -35,7 +35,7 @@ func TestDeployOptions(t *testing.T) {
 	variable := regexp.MustCompile(`PYTASKS_[A-Z][A-Z_]*[A-Z]`)
 	grace := regexp.MustCompile(`(?m)^ *(?:stop_grace_period: |terminationGracePeriodSeconds: |TimeoutStopSec=)([0-9]+)`)
 	for file, kills := range map[string]bool{"Dockerfile": false, "compose.yaml": true, "kubernetes.yaml": true,
-		"pytasks.service": true, "pytasks.yaml": false, "../" + deployPage: false} {
+		"pytasks.service": true, "pytasks.yaml": false, "slurm.sh": false, "../" + deployPage: false} {
 		text, err := os.ReadFile(filepath.Join("../../../deploy", file))
 		if err != nil {
 			t.Fatal(err)
