@@ -107,7 +107,8 @@ func TestSlurm(t *testing.T) {
 	t.Setenv("PYTASKS_DRAIN_TIMEOUT", "2s")
 	commands := commandsOf(t, deployPage, "Slurm")
 	run(commands[0])
-	ids := harness.Cluster{head}.SubmitAll(harness.Repeat(`{"type":"slow.main.work","cpu":8,"max_attempts":1}`, 2), 1)
+	const work = `{"type":"slow.main.work","args":{},"cpu":8,"retry":{"max_attempts":1}}`
+	ids := []string{head.Submit(work), head.Submit(work)}
 	for _, id := range ids {
 		harness.Eventually(t, 30*time.Second, "the task's code runs", func() error {
 			if log, _ := head.TryCLI("task", "logs", id); !strings.Contains(log, "began") {

@@ -35,7 +35,7 @@ func TestIdleExitAndTimeLimit(t *testing.T) {
 	t.Parallel()
 	head := harness.StartCluster(t, 1)[0]
 	short := head.Submit(harness.SleepTask(4*time.Second, `"where":{"job":"idle"}`))
-	long := head.Submit(harness.SleepTask(30*time.Minute, `"where":{"job":"limited"}`, `"max_attempts":1`))
+	long := head.Submit(harness.SleepTask(30*time.Minute, `"where":{"job":"limited"}`, `"retry":{"max_attempts":1}`))
 	idle := startBorrowed(t, "idle", head.GossipAddr, "--idle-exit", "3s", "--drain-timeout", "0s")
 	limited := startBorrowed(t, "limited", head.GossipAddr, "--time-limit", "12s", "--drain-timeout", "1h")
 	alone := startBorrowed(t, "alone", ports.Free(t, 1)[0], "--idle-exit", "1s")
