@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -20,7 +21,14 @@ import (
 // results that are ready.
 const stopGrace = 500 * time.Millisecond
 
-var errStreamEnded = problem.New("no_leader", "This node is shutting down, or has lost contact with the cluster. "+
+// maxRefusals is how often a wait for events is repeated after a 503. A node that shuts down gives that answer,
+// and this one needs a moment to learn that it should use another.
+const maxRefusals = 10
+
+// goElsewhere is how the last line of a stream of results begins if its node shuts down.
+const goElsewhere = `{"code":"no_leader"`
+
+var errStreamEnded = problem.New("no_leader", "This node is shutting down. "+
 	"Send the remaining ids again, to another node if possible.")
 
 // await returns the beginning of the answer to a read with ?wait=. As with a local wait, a task lends its CPUs,
@@ -36,7 +44,12 @@ func (p *passing) await(ctx context.Context) (*http.Response, error) {
 	p.cancels = append(p.cancels, cancel)
 	running := p.Server.OnStop(cancel)
 	answer, err := p.send(waiting)
-	for err == nil && answer.StatusCode == http.StatusAccepted && time.Until(p.until) > passPause {
+	for refusals := 0; err == nil && time.Until(p.until) > passPause; {
+		if answer.StatusCode == http.StatusServiceUnavailable && refusals < maxRefusals && p.route.Streams {
+			refusals++
+		} else if answer.StatusCode != http.StatusAccepted {
+			break
+		}
 		answer.Body.Close()
 		time.Sleep(passPause)
 		answer, err = p.send(waiting)
@@ -131,6 +144,13 @@ func (p *passing) relayStream(answer *http.Response) error {
 		if n, ended = answer.Body.Read(buf); n == 0 {
 			continue
 		}
+		// That line is not true of this node. A client that knows no other one would give up, while it resumes
+		// after a closed connection.
+		last := bytes.LastIndexByte(buf[:n-1], '\n') + 1
+		if p.route.Reads && (last > 0 || !p.midLine.Load()) && bytes.HasPrefix(buf[last:n], []byte(goElsewhere)) {
+			_, err := out.Write(buf[:last])
+			return cmp.Or(err, io.ErrUnexpectedEOF)
+		}
 		p.midLine.Store(buf[n-1] != '\n' && contentType != TypeText[0])
 		if _, err := out.Write(buf[:n]); err != nil {
 			return err
@@ -140,7 +160,7 @@ func (p *passing) relayStream(answer *http.Response) error {
 	switch {
 	case ended == io.EOF, p.route.Streams && !p.midLine.Load():
 		return nil
-	case p.route.Reads && !p.midLine.Load():
+	case p.route.Reads && !p.midLine.Load() && errors.Is(ended, context.Canceled):
 		_, ended = out.Write(ProblemLine(errStreamEnded))
 	}
 	return ended
