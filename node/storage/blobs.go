@@ -72,6 +72,8 @@ type Blobs struct {
 	pins    int                        // number of the last call of Pin; guarded by mu
 	wake    chan struct{}              // capacity 1: a blob is missing
 	reset   chan struct{}              // capacity 1: a snapshot replaced the state
+
+	replaced []*fsm.Blob // of the checkpoints that were replaced since the last check; guarded by mu
 }
 
 // NewBlobs returns the blobs of a store. Run maintains them.

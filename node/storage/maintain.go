@@ -32,9 +32,7 @@ func (b *Blobs) Observe(c fsm.Changes) {
 			b.addMissing(t.ArgsBlob, t.Files)
 		}
 		b.addMissing(t.ResultBlob, t.ResultFiles)
-		if t.Saved != nil && t.Saved.Number != ch.Old.GetSaved().GetNumber() {
-			b.addMissing(t.Saved.ValueBlob, t.Saved.Files)
-		}
+		b.observeCheckpoint(ch.Old.GetSaved(), t.Saved)
 		if len(t.Files) > 0 && t.Status.Final() {
 			b.used.add(t)
 		}
@@ -221,6 +219,7 @@ func (b *Blobs) RemoveUnused(ctx context.Context) {
 	}
 	b.count.Store(int64(len(stored)))
 	b.bytes.Store(bytes)
+	b.ageReplaced(stored)
 	unused := b.store.FindUnused(stored, b.inUse(referenced), unusedChecks)
 	if len(unused) == 0 {
 		return

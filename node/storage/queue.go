@@ -186,13 +186,7 @@ func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 // Checkpoint commits a checkpoint. Like Finish, it copies a large value and the files to a majority of the
 // voters first. If their disks are full, it returns fsm.ErrDiskFull, because the task can go on without it.
 func (q *Queue) Checkpoint(ctx context.Context, c *fsm.Checkpoint) error {
-	var blobs []*fsm.Blob
-	if c.Saved.ValueBlob != nil {
-		blobs = append(blobs, c.Saved.ValueBlob)
-	}
-	for _, file := range c.Saved.Files {
-		blobs = append(blobs, file.Blob)
-	}
+	blobs := blobsOf(c.Saved)
 	unpin := q.blobs.pinRefs(blobs)
 	defer unpin()
 	if err := q.replicateAll(ctx, blobs, fsm.ErrDiskFull); err != nil {
