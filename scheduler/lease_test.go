@@ -136,3 +136,21 @@ func TestTemporaryNodeIsLostQuietly(t *testing.T) {
 		t.Errorf("want the loss without a warning, got:\n%s", got)
 	}
 }
+
+func TestClocksOfTemporaryNodesDoNotCount(t *testing.T) {
+	serve(t, Config{}, []uint32{1}, func(t *testing.T, r *reign) {
+		r.raiseToLevel3()
+		up := nodeUp(2, 1)
+		up.GetNodeUp().Temporary = true
+		r.do(up)
+		term := r.Scheduler.term.Load()
+		if !term.workers.heardFromMost() {
+			t.Error("the leader waits for the clock of a temporary node")
+		}
+		now := time.Now().UnixMilli()
+		err := r.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}, ClockMs: now + 30_000})
+		if got := term.clock.now(); err != nil || got != now {
+			t.Errorf("the cluster's time is off by %d ms; heartbeat: %v", got-now, err)
+		}
+	})
+}

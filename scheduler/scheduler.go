@@ -216,7 +216,8 @@ func (s *Scheduler) Heartbeat(h *fsm.Heartbeat) error {
 	if err == nil {
 		t.progress.update(h.NodeBoot.GetNode(), h.Progress)
 	}
-	if err == nil && h.ClockMs != 0 {
+	// Fifty borrowed machines must not outvote the clocks of the cluster's own.
+	if err == nil && h.ClockMs != 0 && !s.cfg.State.Node(h.NodeBoot.GetNode()).GetTemporary() {
 		t.clock.addSample(h.NodeBoot.GetNode(), h.ClockMs)
 	}
 	if more {

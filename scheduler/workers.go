@@ -153,6 +153,9 @@ func (w *workers) heardFromMost() bool {
 	defer w.mu.Unlock()
 	up, heard := 0, 0
 	for _, n := range w.nodes {
+		if n.Temporary {
+			continue // its clock does not count
+		}
 		if !n.Down {
 			up++
 		}

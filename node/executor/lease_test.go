@@ -146,3 +146,16 @@ func TestIdle(t *testing.T) {
 		h.wantReports(0, 1)
 	})
 }
+
+// TestIdleWithoutCluster: a result that cannot be reported keeps the node busy only for its lease.
+func TestIdleWithoutCluster(t *testing.T) {
+	testExecutor(t, 1, func(t *testing.T, h *harness) {
+		h.assign(longTask(1))
+		h.unblock()
+		for _, want := range []time.Duration{0, time.Minute} {
+			if time.Sleep(3 * time.Minute); h.IdleFor() != want {
+				t.Errorf("IdleFor = %v, want %v", h.IdleFor(), want)
+			}
+		}
+	})
+}

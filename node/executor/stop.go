@@ -104,14 +104,19 @@ func (e *Executor) Idle() <-chan struct{} {
 }
 
 // IdleFor returns for how long this node has had no attempts, at most since it registered. It returns 0 if
-// it has some now.
+// it has some now. An attempt whose code does not run counts only until its lease ends, because the cluster
+// may be gone for good.
 func (e *Executor) IdleFor() time.Duration {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.attempts) > 0 || e.room.held > 0 {
+	if e.room.held > 0 {
 		return 0
 	}
-	return time.Since(e.idleSince)
+	idle := time.Since(e.idleSince)
+	for _, a := range e.attempts {
+		idle = min(idle, time.Since(e.lastLeaderContact)-a.lease.length)
+	}
+	return max(0, idle)
 }
 
 // Drain requeues the attempts that have not started, and tells the others that they have until ctx ends.
