@@ -13,15 +13,15 @@ type Options struct {
 	// Faults is how many faults had an effect, such as killed nodes or cut connections. A run
 	// without any proves nothing and fails.
 	Faults int
-	// LeaseFaults reports whether a fault separated a living node from the leader for longer than
-	// its lease, such as a partition or a stopped process. Then two attempts of a task may run at
-	// the same time, and are only counted. Otherwise they are violations.
+	// LeaseFaults reports whether a fault may have kept a node from stopping its attempts at the end of
+	// their leases, such as a stopped process. Then two attempts of a task may run at the same time, and
+	// are only counted. Otherwise they are violations.
 	LeaseFaults bool
 	// Gone are nodes that were removed from the cluster or stay broken. They do not need to have
 	// all tasks in the end.
 	Gone []string
 	// Grace is how long code may run after a client has seen its task final: the time of a lease
-	// plus the longest fault that breaks one. 0 means do not check this.
+	// plus the longest fault that breaks one. Longer leases are added. 0 means do not check this.
 	Grace time.Duration
 	// MaxAttempts is the highest number that an attempt may have. 0 means 50.
 	MaxAttempts int
@@ -40,7 +40,7 @@ func Check(h *History, journal []Entry, o Options) *Report {
 	r := v.count()
 	for _, check := range []func(*view, Options) []string{
 		checkLoad, checkAcked, checkEnds, checkFinal, checkOwnState, checkDenied, checkKeys, checkLists,
-		checkRuns, checkLimits, checkCommitted, checkStopped, checkOrder,
+		checkRuns, checkLimits, checkCommitted, checkStopped, checkLeases, checkCheckpoints, checkOrder,
 	} {
 		r.Violations = append(r.Violations, check(v, o)...)
 	}

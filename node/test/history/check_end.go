@@ -102,7 +102,7 @@ func (t *task) wrongAttempts(last *Record) string {
 	if most := max(1, t.request.MaxAttempts); failures > most {
 		return fmt.Sprintf("it failed %d times, but has at most %d attempts", failures, most)
 	}
-	if lost := last.count(reasonLost); lost >= maxLost {
+	if lost := last.count(reasonLost); lost >= maxLost && t.request.Func != stepsFunc { // a checkpoint resets the count
 		return fmt.Sprintf("it continued after %d lost nodes", lost)
 	}
 	return ""

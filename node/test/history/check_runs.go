@@ -93,7 +93,7 @@ func checkStopped(v *view, o Options) (bad []string) {
 			if !known {
 				end = v.end // it may still be running
 			}
-			allowed := until
+			allowed := until + int64(t.longLease())
 			if t.request != nil && t.request.Func == ignoreCancelFunc {
 				allowed += int64(t.request.Ms) * 1e6
 			}

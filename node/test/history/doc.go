@@ -31,6 +31,8 @@
 //	         checkLimits     tasks with the same limit key never run more at once than it allows
 //	I3       checkCommitted  the record of an attempt matches what the attempt did
 //	         checkStopped    code does not run for long after its task is final
+//	         checkLeases     an attempt with lost_after is not given up early while its process lives
+//	         checkCheckpoints  each attempt continues from the last acknowledged checkpoint
 //	         checkLoad       enough happened to prove something
 //
 // A final record is final in every read. But a default or stale read may show an unfinished record

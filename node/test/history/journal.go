@@ -16,7 +16,8 @@ type Entry struct {
 	Attempt int    `json:"attempt"`
 	Node    string `json:"node"`
 	N       int    `json:"n"`
-	End     string `json:"end,omitempty"` // how it ended; "" for a start
+	End     string `json:"end,omitempty"`  // how it ended; "" for a start
+	Step    int    `json:"step,omitempty"` // the checkpoint from which it started, or that it has saved
 }
 
 // How the code of an attempt ends.
@@ -24,6 +25,7 @@ const (
 	EndOK      = "ok"
 	EndFailed  = "failed"  // because the request asked for that
 	EndStopped = "stopped" // because its context ended
+	EndStep    = "step"    // only a step has ended, and the cluster has acknowledged its checkpoint
 )
 
 // Journal records which attempts ran. It is safe for concurrent use.

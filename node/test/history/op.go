@@ -69,8 +69,9 @@ type Task struct {
 	Ms          int    `json:"ms,omitempty"`
 	Fail        int    `json:"fail,omitempty"` // how many attempts fail at first; -1 means all
 	MaxAttempts int    `json:"max_attempts,omitempty"`
-	Once        bool   `json:"once,omitempty"`     // it must not run twice, even if its node is lost
-	Deadline    int    `json:"deadline,omitempty"` // in ms after it was submitted; 0 means none
+	Once        bool   `json:"once,omitempty"`       // it must not run twice, even if its node is lost
+	Deadline    int    `json:"deadline,omitempty"`   // in ms after it was submitted; 0 means none
+	LostAfter   int    `json:"lost_after,omitempty"` // in seconds; 0 means the default
 }
 
 // Record is a task as a node returned it.

@@ -28,6 +28,7 @@ func Pack(j Journal, process Process) taskpacks.Pack {
 		taskpacks.Define(workFunc, c.work, taskpacks.Doc("Takes ms milliseconds. The first attempts fail, as many as given in fail; -1 means all.")),
 		taskpacks.Define(ignoreCancelFunc, c.ignoreCancel,
 			taskpacks.Doc("Takes ms milliseconds and ignores cancellation.")),
+		taskpacks.Define(stepsFunc, c.steps, taskpacks.Doc("Takes ms milliseconds, and saves a checkpoint after each step.")),
 	}
 	if process != nil {
 		funcs = append(funcs, taskpacks.Define(ignoreSignalsFunc, c.ignoreSignals,
@@ -93,7 +94,7 @@ func (c chaos) run(ctx context.Context, n int, code func(attempt int) error) (in
 	if !ok {
 		return 0, errors.New("only a node can run this task")
 	}
-	e := Entry{At: time.Now().UnixNano(), Task: call.ID, Attempt: call.Attempt, Node: call.Node, N: n}
+	e := Entry{At: time.Now().UnixNano(), Task: call.ID, Attempt: call.Attempt, Node: call.Node, N: n, Step: savedStep(call)}
 	if err := c.journal.Write(e); err != nil {
 		return 0, taskpacks.Permanent(err)
 	}

@@ -47,9 +47,9 @@ func (k *worker) cancelRandom(ctx context.Context) {
 // none.
 func (k *worker) submitLong(ctx context.Context) string {
 	numbers := k.load.ids.newNumbers(1)
-	r := newRequest(k.rng, k.load.cfg.Name, numbers, "", "")
+	r := k.newRequest(numbers, "", "")
 	for !r.long {
-		r = newRequest(k.rng, k.load.cfg.Name, numbers, "", "")
+		r = k.newRequest(numbers, "", "")
 	}
 	op, _ := k.send(ctx, k.node(), r, 0)
 	return op.Tasks[0].ID

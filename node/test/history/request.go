@@ -22,15 +22,16 @@ func (r *request) repeatable() bool { return r.key != "" || len(r.tasks) == 1 &&
 
 // taskBody is a task in the format of the API.
 type taskBody struct {
-	Type     string         `json:"type"`
-	Args     map[string]int `json:"args"`
-	ID       string         `json:"id,omitempty"`
-	Tags     []string       `json:"tags"`
-	Priority *int           `json:"priority,omitempty"`
-	Delay    float64        `json:"delay,omitempty"` // seconds
-	Retry    *retryBody     `json:"retry,omitempty"`
-	Limit    map[string]any `json:"limit,omitempty"`
-	Deadline float64        `json:"deadline,omitempty"` // seconds
+	Type      string         `json:"type"`
+	Args      map[string]int `json:"args"`
+	ID        string         `json:"id,omitempty"`
+	Tags      []string       `json:"tags"`
+	Priority  *int           `json:"priority,omitempty"`
+	Delay     float64        `json:"delay,omitempty"` // seconds
+	Retry     *retryBody     `json:"retry,omitempty"`
+	Limit     map[string]any `json:"limit,omitempty"`
+	Deadline  float64        `json:"deadline,omitempty"`   // seconds
+	LostAfter int            `json:"lost_after,omitempty"` // seconds
 }
 
 type retryBody struct {
@@ -87,12 +88,16 @@ func randomTask(rng *rand.Rand, name string, n int) (Task, taskBody) {
 
 // newRequest returns a request with new tasks. If there are several, it is a batch. id is the id of a
 // single task, and key the Idempotency-Key.
-func newRequest(rng *rand.Rand, name string, numbers []int, id, key string) *request {
+func (k *worker) newRequest(numbers []int, id, key string) *request {
 	r := &request{key: key}
 	bodies := make([]taskBody, len(numbers))
 	for i, n := range numbers {
 		var t Task
-		t, bodies[i] = randomTask(rng, name, n)
+		if cfg := &k.load.cfg; cfg.LongShare > 0 && !isLimited(n) && k.rng.Float64() < cfg.LongShare {
+			t, bodies[i] = randomLongTask(k.rng, cfg.Name, n)
+		} else {
+			t, bodies[i] = randomTask(k.rng, cfg.Name, n)
+		}
 		if len(numbers) == 1 {
 			t.ID, bodies[i].ID = id, id
 		}

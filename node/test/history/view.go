@@ -32,6 +32,7 @@ type run struct {
 	Entry          // the start, with At relative to the recorder's start
 	ended   int64  // when it ended, if outcome is not ""
 	outcome string // how it ended; "" means the journal has no end
+	saved   int    // the last step whose checkpoint was acknowledged
 }
 
 func newView(h *History, journal []Entry) *view {
@@ -146,7 +147,9 @@ func (v *view) addRuns(journal []Entry) {
 			under[at] = r
 			t := v.task(e.Task)
 			t.runs = append(t.runs, r)
-		} else if r := under[at]; r != nil {
+		} else if r := under[at]; r != nil && e.End == EndStep {
+			r.saved = e.Step
+		} else if r != nil {
 			r.ended, r.outcome = e.At, e.End
 		}
 	}

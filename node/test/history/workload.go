@@ -27,6 +27,9 @@ type Config struct {
 	// Rate is the maximum number of requests per second of each client, and a tenth of that for
 	// clients that cancel. 0 means 20.
 	Rate float64
+	// LongShare is the share of tasks that take 20 to 80 s, from 0 to 1. Some have checkpoints or a
+	// lost_after, so the cluster must be at level 3.
+	LongShare float64
 	// Duration is how long Run takes. 0 means 10 s.
 	Duration time.Duration
 	// Timeout is the timeout of one request. 0 means 10 s.

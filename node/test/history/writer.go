@@ -29,7 +29,7 @@ func (k *worker) submitRandom(ctx context.Context) {
 		if key {
 			r[1] = own + "-key"
 		}
-		return newRequest(k.rng, name, numbers, r[0], r[1])
+		return k.newRequest(numbers, r[0], r[1])
 	}
 	switch p := k.rng.IntN(100); {
 	case p < 25:
@@ -49,7 +49,7 @@ func (k *worker) submitRandom(ctx context.Context) {
 	case p < 85: // use a key again for a different request, which must be rejected
 		r := single(false, true)
 		k.submitWithRetries(ctx, r, 0)
-		other := newRequest(k.rng, name, number(1), "", r.key)
+		other := k.newRequest(number(1), "", r.key)
 		k.submitWithRetries(ctx, other, 0)
 	default:
 		numbers := number(2 + k.rng.IntN(maxBatch-1))
@@ -57,7 +57,7 @@ func (k *worker) submitRandom(ctx context.Context) {
 		if k.rng.IntN(2) == 0 {
 			key = fmt.Sprintf("%s-%d-batch", name, numbers[0])
 		}
-		r := newRequest(k.rng, name, numbers, "", key)
+		r := k.newRequest(numbers, "", key)
 		k.submitWithRetries(ctx, r, 0)
 		if key != "" && k.rng.IntN(3) == 0 {
 			k.submitWithRetries(ctx, r, 0)

@@ -155,7 +155,7 @@ func (p *process) run() error {
 		Fault:       p.fault,
 		Logs:        m.w,
 		Credentials: fakeCredentials(),
-	}, m.config(), history.Pack(journal{p}, nil), sumPack, behindPack, stories.Pack(journal{p}))
+	}, m.config(), history.Pack(journal{p}, nil), sumPack, behindPack, largePack, stories.Pack(journal{p}))
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
@@ -172,8 +172,11 @@ func (p *process) run() error {
 
 // disconnect cuts the process off from network and disk. What it still runs has no effect.
 func (p *process) disconnect() {
-	p.disconnected.Store(true)
+	first := !p.disconnected.Swap(true)
 	p.host.Crash()
+	if first {
+		p.m.w.history.Note(history.Down, p.m.name)
+	}
 	p.disk.detach()
 }
 

@@ -115,8 +115,9 @@ func (w *world) injectFaults(load func(context.Context)) bool {
 
 // sendTasks lets clients submit, read and cancel tasks while there are faults.
 func (w *world) sendTasks() {
+	w.waitLevel()
 	load, hangUp := w.newWorkload(history.Config{
-		Writers: 3, Readers: 3, Rate: clientRate, Duration: faultTime, FinalTimeout: 2 * time.Minute,
+		Writers: 3, Readers: 3, Rate: clientRate, LongShare: 0.03, Duration: faultTime, FinalTimeout: 4 * time.Minute,
 	})
 	defer hangUp()
 	if !w.injectFaults(load.Run) {

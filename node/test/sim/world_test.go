@@ -263,7 +263,7 @@ func (w *world) report(t *testing.T) {
 	found := w.violations
 	if w.finished {
 		r := history.Check(w.history.History(), w.journal.Entries(), history.Options{
-			MinRate: minRate, Faults: w.faults, LeaseFaults: true, Grace: time.Minute,
+			MinRate: minRate, Faults: w.faults, Grace: time.Minute,
 		})
 		found = append(found, r.Violations...)
 		if *seedCount == 1 {
