@@ -3,11 +3,13 @@
 //
 // TestSim draws faults at random from a seed, while clients send requests, and then checks the answers
 // with package history. With every fifth seed, the clients are several users with workflows, cached calls,
-// limits and webhooks, and package stories checks what they see. The other tests each simulate one situation.
+// limits and webhooks, and package stories checks what they see. With every fourth, the cluster has a light
+// and a temporary node. The other tests each simulate one situation.
 //
 //	go test ./node/test/sim -short                                      2 seeds and all other tests
 //	go test ./node/test/sim                                             60 seeds and all other tests
 //	go test ./node/test/sim -run 'TestSim$' -sim.seed=17 -sim.seeds=1   one seed
 //	go test ./node/test/sim -run 'TestSim$' -sim.users                  60 seeds, all with users
+//	go test ./node/test/sim -run 'TestSim$' -sim.light                  60 seeds, all with light nodes
 //	make sim SEEDS=5000                                                 a long search
 package sim

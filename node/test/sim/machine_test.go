@@ -34,6 +34,7 @@ type machine struct {
 	name      string
 	ip        string
 	dir       string       // for files that are not simulated
+	temporary bool         // its node has --temporary
 	clockSkew atomic.Int64 // of its clock, in ns, in addition to world.clockSkew
 	boot      atomic.Int64 // how often the machine itself has started
 
@@ -68,6 +69,9 @@ func (m *machine) config() config.Config {
 	cfg.Name, cfg.DataDir = m.name, m.dir
 	cfg.HTTP, cfg.Gossip, cfg.Cluster = m.ip+":8080", m.ip+":7946", m.ip+":7947"
 	cfg.Join, cfg.BootstrapExpect = m.w.join, m.w.expect
+	if m.temporary {
+		cfg.Temporary, cfg.BootstrapExpect = true, 0
+	}
 	cfg.Secrets = m.w.secrets
 	cfg.CPUs, cfg.Memory, cfg.GPUs = 4, 8e9, 0
 	cfg.DrainTimeout, cfg.MaxVoters = 10*time.Second, m.w.maxVoters

@@ -22,6 +22,7 @@ var (
 	seedCount = flag.Int("sim.seeds", 0, "how many simulations TestSim runs; 0 means 60, 2 with -short, or 5 with the race detector")
 	firstSeed = flag.Uint64("sim.seed", 0, "the seed of the first simulation; 0 means 1, or 5 with -short")
 	allUsers  = flag.Bool("sim.users", false, "run the stories of several users with all seeds, not every fifth")
+	allLight  = flag.Bool("sim.light", false, "have light and temporary nodes with all seeds, not every fourth")
 )
 
 const (
@@ -66,7 +67,8 @@ func TestSim(t *testing.T) {
 }
 
 // varySettings makes clusters of different seeds differ. Some have non-voters. Some take snapshots
-// so often that a node which was away for minutes needs one. Some have several users.
+// so often that a node which was away for minutes needs one. Some have several users, and some
+// have light nodes.
 func (w *world) varySettings() {
 	w.hasUsers = *allUsers || w.seed%5 == 0
 	if w.seed%3 == 0 {
@@ -74,6 +76,21 @@ func (w *world) varySettings() {
 	}
 	if w.seed%2 == 0 {
 		w.tune = frequentSnapshots
+	}
+	if *allLight || w.seed%4 == 2 {
+		w.addLightNodes()
+	}
+}
+
+// addLightNodes gives the cluster three voters, a standby, a light node and a temporary one. Many faults last
+// long enough for the roles to change.
+func (w *world) addLightNodes() {
+	m := w.newMachine(len(w.machines))
+	m.temporary = true
+	w.machines, w.maxVoters = append(w.machines, m), 3
+	w.tune = func(c *cluster.Config) {
+		frequentSnapshots(c)
+		c.Holders = 4
 	}
 }
 
@@ -92,7 +109,7 @@ func (w *world) run() {
 		w.sendTasks()
 	}
 	w.stopAll()
-	if w.stories != nil {
+	if w.stories != nil && w.lastLeader != nil {
 		w.checkStateFile()
 	}
 }

@@ -79,11 +79,11 @@ func (w *world) serveWebhooks(clients *simnet.Host, handler http.Handler) (stop 
 
 // checkCounts checks that the state counts nothing after all users have deleted their work.
 func (w *world) checkCounts() {
-	n := w.machines[0].node()
-	if n == nil {
-		return // compareStates reports that
+	if w.lastLeader = w.leader(); w.lastLeader == nil {
+		w.violation("there is no leader at the end")
+		return
 	}
-	state := n.Parts().State
+	state := w.lastLeader.node().Parts().State
 	if c := state.Counts(); c.Live != 0 || c.LiveBytes != 0 || c.Finished != 0 || c.FinishedBytes != 0 {
 		w.violation("all tasks were deleted, but the state counts %+v", c)
 	}
@@ -95,7 +95,7 @@ func (w *world) checkCounts() {
 // checkStateFile looks for records that the API does not show, after all users have deleted their work and
 // the nodes have stopped. One file is enough, because the states are equal.
 func (w *world) checkStateFile() {
-	db, err := bbolt.Open(filepath.Join(w.machines[0].dir, "state", "state.db"), 0, &bbolt.Options{ReadOnly: true})
+	db, err := bbolt.Open(filepath.Join(w.lastLeader.dir, "state", "state.db"), 0, &bbolt.Options{ReadOnly: true})
 	if err != nil {
 		w.violation("open the state file: %v", err)
 		return

@@ -44,6 +44,8 @@ type world struct {
 	// what these users have seen; nil until they are done.
 	hasUsers bool
 	stories  *stories.Record
+	// lastLeader led when these users were done, so its state file is complete.
+	lastLeader *machine
 
 	mu         sync.Mutex
 	log        bytes.Buffer // of all nodes, with notes about faults; guarded by mu
