@@ -51,7 +51,7 @@ func TestMatrix(t *testing.T) {
 	}
 	needsRoot(t)
 	table := newTable()
-	for _, row := range slices.Concat(rows(), diskRows(), corruptRows(), failpointRows()) {
+	for _, row := range slices.Concat(rows(), leaseRows(), lightRows(), diskRows(), corruptRows(), failpointRows()) {
 		for _, size := range row.sizes {
 			for number := range flags.runs {
 				name := fmt.Sprintf("%s/%d/%d", row.name, size, number+1)

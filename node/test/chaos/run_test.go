@@ -229,7 +229,7 @@ func (r *run) checkNoRerun(entries []history.Entry) {
 // rate returns how many tasks per second were acknowledged.
 func (r *run) rate() float64 { return float64(r.report.Acked) / r.loadTime.Seconds() }
 
-// compareStates checks that all nodes have the same state at the same index of the log.
+// compareStates checks that all nodes with the log have the same state at the same index.
 func (r *run) compareStates() {
 	r.Helper()
 	type digest struct {
@@ -237,8 +237,11 @@ func (r *run) compareStates() {
 		SHA256  string `json:"sha256"`
 	}
 	digests := map[string]digest{}
+	var first digest
 	eventually(r, healTimeout, "all nodes have applied the same entries", func() error {
-		for _, n := range r.all.running() {
+		clear(digests)
+		withLog := r.all.running().withLog()
+		for _, n := range withLog {
 			var d digest
 			text, err := n.get("/debug/state")
 			if err == nil {
@@ -249,7 +252,7 @@ func (r *run) compareStates() {
 			}
 			digests[n.name] = d
 		}
-		first := digests[r.all.running()[0].name]
+		first = digests[withLog[0].name]
 		for name, d := range digests {
 			if d.Applied != first.Applied {
 				return fmt.Errorf("%s has applied index %d, another node %d", name, d.Applied, first.Applied)
@@ -257,7 +260,6 @@ func (r *run) compareStates() {
 		}
 		return nil
 	})
-	first := digests[r.all.running()[0].name]
 	for name, d := range digests {
 		if d.SHA256 != first.SHA256 || len(d.SHA256) != 64 {
 			r.Errorf("at index %d the state of %s is %q, another node has %q", d.Applied, name, d.SHA256, first.SHA256)
