@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/node/executor"
 	"pytasks/node/packs"
@@ -187,7 +188,7 @@ func (m *membership) register(ctx context.Context) error {
 			}
 			return nil
 		case errors.Is(err, fsm.ErrNameTaken) && time.Since(since) > nameTimeout:
-			if !m.namesakeFailed() {
+			if m.namesakeIsAlive() {
 				return fmt.Errorf("another running node of this cluster has the name %q: choose another --name", m.name)
 			}
 			m.log.Warn("waiting for the name: the node that has it does not answer, but may still run tasks",
@@ -207,11 +208,11 @@ func (m *membership) register(ctx context.Context) error {
 	}
 }
 
-// namesakeFailed reports whether another node with this name is registered, and gossip finds it failed. It
-// keeps the name until the leases of its tasks have ended.
-func (m *membership) namesakeFailed() bool {
-	return slices.ContainsFunc(m.state.Nodes(), func(n *fsm.Node) bool {
-		return n.Name == m.name && n.Id != m.link.self && m.link.FailedFor(n.Id) > 0
+// namesakeIsAlive reports whether gossip finds another live node with this name. A silent one keeps the name
+// only until the leases of its tasks have ended.
+func (m *membership) namesakeIsAlive() bool {
+	return slices.ContainsFunc(m.link.Members(), func(n cluster.Member) bool {
+		return n.Name == m.name && n.ID != m.link.self && n.Status == cluster.Alive
 	})
 }
 
