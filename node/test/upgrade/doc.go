@@ -8,6 +8,7 @@
 //
 //	TestDataDirs, TestSnapshots      what a release has stored still opens, and its work finishes
 //	TestUpgrade, TestMixedReleases   rolling upgrades, going back, and equal states in a mixed cluster
+//	TestNineNodes                    an upgrade after which some nodes no longer hold the log
 //	TestOpenAPI                      routes, parameters, requests and responses
 //	TestFlags, TestSettings          commands, flags, defaults, variables and the configuration file
 //	TestGoAPI, TestGoPrograms        exported Go names, and the Go programs in the release's documents
