@@ -67,6 +67,7 @@ func (c *Cluster) openGossip() error {
 	conf.BindAddr, conf.BindPort = bind, port
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise, port
 	conf.TCPTimeout = gossipTimeout
+	conf.GossipInterval = 200 * time.Millisecond // also on loopback: most of an idle node's work is this timer
 	conf.RetransmitMult = 4
 	// Messages have about 100 bytes, and compressing them costs as much as all the rest of gossip.
 	conf.EnableCompression = false

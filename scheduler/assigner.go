@@ -223,7 +223,7 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 	var w *Worker
 	if slices.ContainsFunc(want.files, isLarge) {
 		w = a.locality.pickNear(a.suitable(queue, p, want), queue, p, want.avoid, want.files)
-	} else {
+	} else if w = pickForBunch(a.suitable(queue, p, want), queue, p, want.avoid); w == nil {
 		w = pick(a.suitable(queue, p, want), queue, p, want.avoid)
 	}
 	if w == nil {

@@ -17,8 +17,9 @@ const (
 	// unusedChecks is how many checks in a row must find a blob unused before it is removed. A new
 	// blob is unused until the log refers to it, which happens soon or never.
 	unusedChecks = 10
-	// checkVoterEvery is how often a node checks whether it has become a voter.
-	checkVoterEvery = time.Second
+	// checkVoterEvery is how often a node checks whether it has become a voter. It has fetched nearly
+	// all blobs before it gets a vote.
+	checkVoterEvery = 5 * time.Second
 	retryFetch      = 5 * time.Second
 	// maxTransfers is how many blobs FetchAll fetches at the same time.
 	maxTransfers = 8
