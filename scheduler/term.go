@@ -13,13 +13,6 @@ import (
 )
 
 const (
-	// entriesInFlight is how many log entries the leader proposes at once. While they are on their
-	// way, more commands gather for the next entry. Each entry costs every node a write to disk. So
-	// if fewInFlight are on their way, the leader proposes another one only if it is large, with a
-	// weight of at least largeEntry.
-	entriesInFlight = 4
-	fewInFlight     = 2
-	largeEntry      = 256
 	// refusedPause is the pause after the log refused an entry, for example while the leadership is
 	// being transferred. The next entry would be refused too.
 	refusedPause = 20 * time.Millisecond
@@ -205,25 +198,23 @@ func (t *term) clockReady() bool {
 	return time.Since(t.clock.start) >= clockReportWait || t.workers.heardFromMost()
 }
 
-// mayPropose reports whether the leader may propose one more entry now. If not, run is notified
-// when an entry is done.
-func (t *term) mayPropose() bool {
-	n := t.entriesOut.Load()
-	return n < fewInFlight || n < entriesInFlight && t.waitingWeight.Load() >= largeEntry
-}
-
 // proposeNext builds an entry and proposes it, if there is anything to do.
 func (t *term) proposeNext(ctx context.Context) {
-	e := t.build(t.gather())
+	requests := t.gather()
+	e := t.build(requests)
 	if len(e.cmds) == 0 {
 		e.answer(nil, nil)
 		return
 	}
 	t.entriesOut.Add(1)
 	t.wg.Go(func() {
-		if !t.propose(ctx, e) {
+		start, pause := time.Now(), refusedPause
+		if t.propose(ctx, e) {
+			pause = t.gatherPause(len(requests), time.Since(start))
+		}
+		if pause > 0 {
 			select {
-			case <-time.After(refusedPause):
+			case <-time.After(pause):
 			case <-ctx.Done():
 			}
 		}

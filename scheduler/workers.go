@@ -259,3 +259,10 @@ func (w *workers) byID(id string) *fsm.Node {
 	}
 	return w.nodes[i]
 }
+
+// count returns the number of nodes.
+func (w *workers) count() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.nodes)
+}
