@@ -141,10 +141,7 @@ func (c *Cluster) refuseFormer(m meta, addr string) error {
 	return err
 }
 
-// NotifyMsg ignores messages: gossip carries only membership.
-func (delegate) NotifyMsg([]byte) {}
-
-// GetBroadcasts returns nothing: there are no messages.
+// GetBroadcasts returns nothing: no message is for all nodes.
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState returns nothing: there is no state besides the metadata.

@@ -167,7 +167,7 @@ func (c *Cluster) announce(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-logDue:
-			if announced == c.committed() {
+			if c.sendLogLength() || announced == c.committed() {
 				continue
 			}
 		case <-c.gossip.metaChanged:

@@ -41,7 +41,7 @@ type linkSlot struct {
 	err     error         // from the last dial
 	pause   time.Duration // backoff; no new dial before retry
 	retry   time.Time
-	used    bool // since closeIdle last looked
+	used    bool // since awaitIdle last looked
 }
 
 // linkTable holds one link for each node that this one has called.
@@ -155,7 +155,13 @@ func (c *Cluster) dial(id, addr string, slot *linkSlot) {
 		return
 	}
 	ended := make(chan struct{})
-	c.wg.Go(func() { c.closeIdle(id, slot, client, ended) })
+	var idle atomic.Bool
+	c.wg.Go(func() {
+		if c.awaitIdle(id, slot, client, ended) {
+			idle.Store(true)
+			client.Close(errIdle)
+		}
+	})
 	err = client.Run()
 	close(ended)
 	t.mu.Lock()
@@ -163,18 +169,19 @@ func (c *Cluster) dial(id, addr string, slot *linkSlot) {
 		slot.client = nil // frees its buffers
 	}
 	t.mu.Unlock()
-	if c.life.Err() == nil {
+	if c.life.Err() == nil && !idle.Load() {
 		c.log.Debug("link to node ended", "node", id, "addr", addr, "err", err)
 		c.linkDown(id)
 	}
 }
 
-// closeIdle closes a link to or from a light node once it is unused. It returns when ended is closed.
-func (c *Cluster) closeIdle(id string, slot *linkSlot, client *rpc.Client, ended <-chan struct{}) {
+// awaitIdle waits until a link to or from a light node is unused, and takes it out of its slot. It returns false
+// if ended is closed first.
+func (c *Cluster) awaitIdle(id string, slot *linkSlot, client *rpc.Client, ended <-chan struct{}) bool {
 	for {
 		select {
 		case <-ended:
-			return
+			return false
 		case <-time.After(idleLink):
 		}
 		light := c.IsLight() || c.peers.get(id).isLight()
@@ -185,7 +192,7 @@ func (c *Cluster) closeIdle(id string, slot *linkSlot, client *rpc.Client, ended
 		}
 		c.links.mu.Unlock()
 		if idle {
-			client.Close(errIdle)
+			return true
 		}
 	}
 }

@@ -82,6 +82,16 @@ func (l *peerList) recordLevel(h hello) {
 	}
 }
 
+// recordCommitted records up to which index a node's log is committed. It reports whether that is news.
+func (l *peerList) recordCommitted(id string, index uint64) (changed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.peers[id]; p != nil && index > p.committed {
+		p.committed, changed = index, true
+	}
+	return changed
+}
+
 // markGone records that gossip lost contact with one boot of a node, or that the node left.
 func (l *peerList) markGone(id string, boot uint64) {
 	l.mu.Lock()

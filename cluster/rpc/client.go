@@ -14,12 +14,11 @@ var errClosed = errors.New("the connection was closed")
 
 // Client is the calling side of a connection. All of its methods may be called at the same time.
 type Client struct {
-	peer      string
-	in        *frameReader
-	out       *frameWriter
-	keepalive time.Duration
-	closed    chan struct{} // closed by Close
-	answers   sync.Pool     // holds channels of capacity 1
+	peer    string
+	in      *frameReader
+	out     *frameWriter
+	closed  chan struct{} // closed by Close
+	answers sync.Pool     // holds channels of capacity 1
 
 	mu      sync.Mutex
 	next    uint32                 // guarded by mu: last request id
@@ -32,12 +31,12 @@ type answer struct {
 }
 
 // NewClient returns a client for conn, from which r reads. peer names the other side in errors. The
-// client sends a ping after each period of keepalive without traffic, and the connection counts as
+// client sends a ping after about a period of keepalive without traffic, and the connection counts as
 // broken if nothing arrives for five times that long. The caller must call Run.
 func NewClient(conn net.Conn, r *bufio.Reader, peer string, keepalive time.Duration) *Client {
 	silence := silentPeriods * keepalive
 	return &Client{
-		peer: peer, in: newFrameReader(conn, r, silence), out: newFrameWriter(conn, silence), keepalive: keepalive,
+		peer: peer, in: newFrameReader(conn, r, silence), out: newFrameWriter(conn, silence),
 		closed: make(chan struct{}), answers: sync.Pool{New: func() any { return make(chan answer, 1) }},
 		waiting: make(map[uint32]chan answer),
 	}
@@ -46,7 +45,7 @@ func NewClient(conn net.Conn, r *bufio.Reader, peer string, keepalive time.Durat
 // Run delivers answers until the connection ends, and returns why it ended.
 func (c *Client) Run() error {
 	var pings sync.WaitGroup
-	pings.Go(func() { c.out.keepAlive(c.keepalive, c.closed) })
+	pings.Go(func() { c.out.keepAlive(c.closed) })
 	defer pings.Wait()
 	err := c.read()
 	c.Close(err)

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -144,7 +143,7 @@ type frameWriter struct {
 	conn    net.Conn
 	below   *gatherer // nil without TLS
 	timeout time.Duration
-	wrote   atomic.Int64 // unix nanoseconds of the last write
+	quiet   *time.Timer // fires when a ping is due
 
 	mu      sync.Mutex
 	room    sync.Cond // signals that unsent has shrunk, or that the connection broke
@@ -156,6 +155,7 @@ type frameWriter struct {
 
 func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
 	w := &frameWriter{conn: conn, below: gathererOf(conn), timeout: timeout}
+	w.quiet = time.NewTimer(w.pingAfter())
 	w.room.L = &w.mu
 	return w
 }
@@ -229,7 +229,7 @@ func (w *frameWriter) drain(rounds int) {
 func (w *frameWriter) write(out []byte) error {
 	for len(out) > 0 {
 		now := time.Now()
-		w.wrote.Store(now.UnixNano())
+		w.quiet.Reset(w.pingAfter())
 		if err := w.conn.SetWriteDeadline(now.Add(w.timeout)); err != nil {
 			return err
 		}
@@ -262,26 +262,23 @@ func (w *frameWriter) fail(err error) {
 
 // keepAlive sends a ping whenever nothing else was written for a while. It returns when done is
 // closed.
-func (w *frameWriter) keepAlive(period time.Duration, done <-chan struct{}) {
-	timer := time.NewTimer(period)
-	defer timer.Stop()
+func (w *frameWriter) keepAlive(done <-chan struct{}) {
+	defer w.quiet.Stop()
 	for {
 		select {
 		case <-done:
 			return
-		case <-timer.C:
-		}
-		// A little more than the period, so that a heartbeat with the same period makes pings unnecessary.
-		quiet := period * 3 / 2
-		left := quiet - time.Duration(time.Now().UnixNano()-w.wrote.Load())
-		if left <= 0 || left > quiet { // in the second case, the clock was set back
-			if left = period; w.send(kindPing, 0, nil) != nil {
+		case <-w.quiet.C:
+			if w.send(kindPing, 0, nil) != nil {
 				return
 			}
 		}
-		timer.Reset(left)
 	}
 }
+
+// pingAfter returns how long a connection may be quiet. That is a little more than the keepalive period, so
+// that heartbeats with the same period make pings unnecessary, and the timer never wakes the process.
+func (w *frameWriter) pingAfter() time.Duration { return w.timeout / silentPeriods * 5 / 4 }
 
 // Error is an error with a stable code. Only the code and the message are sent between nodes. So
 // errors.Is compares the codes, and also works for errors of handlers on other nodes.

@@ -34,7 +34,7 @@ func Serve(ctx context.Context, conn net.Conn, r *bufio.Reader, keepalive time.D
 	s := &server{handle: handle, out: newFrameWriter(conn, silence), running: make(map[uint32]context.CancelFunc)}
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, loansKey{}, &s.loans))
 	var handlers sync.WaitGroup
-	handlers.Go(func() { s.out.keepAlive(keepalive, ctx.Done()) })
+	handlers.Go(func() { s.out.keepAlive(ctx.Done()) })
 	err = s.read(ctx, newFrameReader(conn, r, silence), &handlers)
 	cancel()
 	s.out.fail(err)
