@@ -61,6 +61,8 @@ type Config struct {
 	Holders int
 	// Temporary means that this node is always a light node, and that the others forget it when it is gone.
 	Temporary bool
+	// NeedsLog means that this node holds the log even if enough others do.
+	NeedsLog bool
 	// Remembers reports whether the state machine has a record of a node. A light node that is down is a
 	// member for that long. nil means no.
 	Remembers func(id string) bool

@@ -156,6 +156,7 @@ const (
 	flagLeaving   byte = 1 // the node is shutting down on purpose
 	flagLight     byte = 2 // it does not hold the log
 	flagTemporary byte = 4 // see Config.Temporary
+	flagNeedsLog  byte = 8 // see Config.NeedsLog
 )
 
 // meta is what gossip carries about a node besides its id and gossip address. Later builds may add

@@ -95,6 +95,7 @@ func (c *Cluster) saveCommitted(ctx context.Context) {
 		if err := c.store.SaveCommitted(committed); err != nil {
 			c.log.Debug("commit index not saved", "err", err) // if the disk has failed, the next append stops the node
 		}
+		c.whileLight(ctx)
 		if committed < c.raft.LastIndex() {
 			continue
 		}

@@ -146,6 +146,9 @@ func (c *Cluster) ownMeta() meta {
 	if c.IsLight() {
 		m.flags |= flagLight
 	}
+	if c.cfg.NeedsLog {
+		m.flags |= flagNeedsLog
+	}
 	if c.cfg.Temporary {
 		m.flags |= flagTemporary
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/raftstore"
 )
 
 // A light node is a member that does not hold the log. Raft does not know it, so it gets from a roster what
@@ -207,7 +209,9 @@ func (c *Cluster) informants() []string {
 }
 
 func (c *Cluster) callRoster(ctx context.Context, id, known string) (*roster, error) {
-	request, err := json.Marshal(rosterRequest{Boot: c.cfg.Boot, Gossip: c.gossip.addr, Known: known})
+	request, err := json.Marshal(rosterRequest{
+		Boot: c.cfg.Boot, Gossip: c.gossip.addr, Known: known, HasLog: c.raft.LastIndex() > 0,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -241,6 +245,9 @@ func (c *Cluster) takeRoster(r, last *roster) error {
 		newer := term > r.Term || c.raft.LastIndex() > r.LastIndex
 		if old == nil && raftLeader != "" && newer && c.inOwnLog() {
 			return ErrNotLeader // this node was added while the answer was on its way
+		}
+		if err := c.checkHistory(r.Term, raftstore.DecodeHistory(r.History)); err != nil {
+			return err
 		}
 	case old == nil:
 		return nil

@@ -35,6 +35,8 @@ func (p peer) isLight() bool { return p.flags&flagLight != 0 }
 
 func (p peer) isTemporary() bool { return p.flags&flagTemporary != 0 }
 
+func (p peer) needsLog() bool { return p.flags&flagNeedsLog != 0 }
+
 // isAdmitted reports whether this node has accepted the current boot as a light node.
 func (p peer) isAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.boot }
 

@@ -200,7 +200,7 @@ func planRelief(s clusterView) change {
 	for _, server := range s.servers {
 		if id := string(server.ID); s.peers[id].status() == Alive {
 			live++
-			if server.Suffrage != raft.Voter {
+			if server.Suffrage != raft.Voter && !s.peers[id].needsLog() {
 				last = id
 			}
 		}
@@ -227,7 +227,7 @@ func (s clusterView) shouldHoldLog(n peer) bool {
 			holders++
 		}
 	}
-	return s.holders == 0 || holders < s.holders
+	return s.holders == 0 || holders < s.holders || n.needsLog()
 }
 
 // sorted returns the peers by id, so that plan is deterministic.

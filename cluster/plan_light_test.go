@@ -17,6 +17,8 @@ func TestPlanLightNodes(t *testing.T) {
 		{name: "a light node waits out a restart", words: three + "d:N:down x:-:up", flags: flagLight},
 		{name: "and then stands in", words: three + "d:N:gone x:-:up", flags: flagLight, want: addNonvoter, id: "x"},
 		{name: "a temporary one never does", words: "a:V:up x:-:up", flags: flagLight | flagTemporary},
+		{name: "one that makes backups gets the log", words: three + "d:N:up x:-:up", flags: flagNeedsLog, want: addNonvoter, id: "x"},
+		{name: "and keeps it", words: three + "d:N:up x:N:up", flags: flagNeedsLog, want: relieve, id: "d"},
 		{name: "the lost one is back", words: three + "d:N:up x:N:up", want: relieve, id: "x"},
 		{name: "not while it is down", words: three + "d:N:gone x:N:up"},
 		{name: "not while a voter is missing", words: "a:V:up b:V:up c:N:up d:N:up x:N:up"},

@@ -25,6 +25,7 @@ type roster struct {
 	Servers   []raft.Server `json:"servers"`
 	LastIndex uint64        `json:"last_index"` // of the leader's log
 	Applied   uint64        `json:"applied"`    // by the leader's state machine
+	History   []byte        `json:"history"`    // of the leader's log, if the caller has one; see diverged.go
 }
 
 // version returns a text that changes with the leader and with the nodes that hold the log.
@@ -38,8 +39,9 @@ func hasServer(servers []raft.Server, id string) bool {
 
 type rosterRequest struct {
 	Boot   uint64 `json:"boot"`
-	Gossip string `json:"gossip"` // address of the caller
-	Known  string `json:"known"`  // version of the roster that the caller has; "" means none
+	Gossip string `json:"gossip"`  // address of the caller
+	Known  string `json:"known"`   // version of the roster that the caller has; "" means none
+	HasLog bool   `json:"has_log"` // the caller holds the log, or once did
 }
 
 // handleRoster answers with the roster as soon as it differs from the caller's. A caller that is not on it
@@ -67,6 +69,9 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 				if err := c.admitLight(from, request); err != nil {
 					return nil, err
 				}
+			}
+			if request.HasLog {
+				r.History = c.store.History().Encode()
 			}
 			return json.Marshal(r)
 		}

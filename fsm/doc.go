@@ -136,6 +136,12 @@
 // Purge takes from the users who have most, and the leader admits those who have little: see shares.go.
 // Like all counts, these are derived from the records when the store is opened.
 //
+// # Nodes without the log
+//
+// Such a node reads an excerpt of the leader's state: see excerpt.go. A Subscription on the leader collects
+// the changes, and an Update carries them. Apply must never read the excerpt, so it uses the applier's fields
+// and its Level, not the exported methods of State.
+//
 // # Adding a command
 //
 //  1. Add its message to fsm.proto, and to Command with the next number. Run `make generate`.

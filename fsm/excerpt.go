@@ -21,7 +21,8 @@ type excerpt struct {
 // ErrNoLog means that a read needs tasks or files, and this node has only an excerpt of the state.
 var ErrNoLog = ErrNoLeader.WithMessage("This node does not hold the log. Try again.")
 
-var errOldUpdate = errors.New("the update is older than this node's state")
+// ErrOldUpdate means that readers have already seen a later state than the one in an update.
+var ErrOldUpdate = errors.New("the update is older than this node's state")
 
 // visible returns the records that readers see. mu is held.
 func (s *State) visible() *contents {
@@ -53,7 +54,7 @@ func (s *State) ApplyUpdate(u *Update, deliver func()) error {
 	defer s.publishing.Unlock()
 	old := s.excerpt.Load()
 	if u.Index < s.Applied() || !u.Complete && old == nil {
-		return errOldUpdate
+		return ErrOldUpdate
 	}
 	if err := checkLevel(u.level); err != nil {
 		return err

@@ -121,6 +121,9 @@ func TestLogCatchesUpBehindExcerpt(t *testing.T) {
 	if task, err := light.Task(k(1).String()); !errors.Is(err, ErrNotFound) {
 		t.Errorf("outdated task: got %v, %v, want ErrNotFound", task, err)
 	}
+	if _, err := light.Export(new(bytes.Buffer)); !errors.Is(err, ErrNoLog) {
+		t.Errorf("backup of an excerpt: got %v, want ErrNoLog", err)
+	}
 	seen = nil
 	apply(light, 1, len(log)-1)
 	ended, end := context.WithCancel(t.Context())

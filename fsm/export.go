@@ -18,6 +18,9 @@ type Export struct {
 // Export writes a snapshot of the state to w and returns a description of the same state. bbolt
 // cannot reuse the store's pages until Export returns, so w must not block.
 func (s *State) Export(w io.Writer) (*Export, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNoLog
+	}
 	snap, err := s.snapshot()
 	if err != nil {
 		return nil, err

@@ -28,6 +28,7 @@ type clusterAPI struct {
 	link    *link
 	state   *fsm.State
 	queue   *fsm.Queue
+	catalog *packs.Catalog
 	log     *slog.Logger
 	name    string
 }
@@ -95,7 +96,7 @@ func (a *clusterAPI) Status() httpapi.ClusterStatus {
 			n.Resources, n.Used = httpapi.ResourcesOf(r.Capacity()), httpapi.ResourcesOf(a.state.NodeLoad(r.Number).Used())
 			n.Draining, n.Drained = isStopping(&m, r) || r.Drain != nil, r.Drain != nil && n.Running == 0
 			n.UntilResumed, n.Labels = r.Drain != nil, r.AllLabels()
-			n.Packs = packs.DisplayNames(r, a.log)
+			n.Packs = a.catalog.DisplayNames(r)
 			if r.Isolation != nil {
 				n.Isolation = &httpapi.Isolation{Layers: r.Isolation.Layers, Gaps: r.Isolation.Gaps}
 			}

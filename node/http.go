@@ -131,7 +131,7 @@ func (n *Node) openAPI() error {
 		CatchUpEnv: n.link.catchUpEnv,
 		Cluster: &clusterAPI{
 			reporter: n.reporter, cluster: n.cluster, link: n.link, state: n.state, queue: n.queue,
-			log: n.log, name: cfg.Name,
+			catalog: n.catalog, log: n.log, name: cfg.Name,
 		},
 		Files: n.files, Events: n.events, Webhooks: n.webhooks,
 		Schedules: scheduleAPI{n.state, n.queue}, Planner: n.planner,

@@ -12,7 +12,9 @@ import (
 
 // startLightLoops starts both sides of package light, because the role of a node can change at any time.
 func (n *Node) startLightLoops(start func(name string, run func(context.Context) error)) {
-	follower := &light.Follower{Cluster: n.cluster, State: n.state, Executor: n.exec, Logger: n.log.With("component", "light")}
+	follower := &light.Follower{
+		Cluster: n.cluster, State: n.state, Executor: n.exec, Fatal: n.Fail, Logger: n.log.With("component", "light"),
+	}
 	start("excerpt", follower.Run)
 	start("updates", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.link.source.Lead) })
 	start("tunnels", func(context.Context) error {

@@ -116,7 +116,7 @@ func (n *Node) openScheduler() error {
 	n.sched = scheduler.New(scheduler.Config{
 		Self: n.dir.ID, WarmProcesses: func(q fsm.QueueKey) int { return n.exec.WarmProcesses(q) },
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,
-		Packs:        func(r *fsm.Node) []string { return packs.Keys(r, n.log) },
+		Packs:        n.catalog.Keys,
 		Schedules:    n.planner,
 		KeepFinished: cfg.KeepFinished, MaxFinished: cfg.MaxFinished, MaxFinishedBytes: cfg.MaxFinishedBytes,
 		MaxFileBytes: cfg.MaxFileBytes,
@@ -294,8 +294,9 @@ func (n *Node) openCluster(ctx context.Context) error {
 		Dir: dir, ID: n.dir.ID, Boot: n.dir.Boot, Name: cfg.Name, MachineLoad: host.Load,
 		GossipAddr: cfg.Gossip, Addr: cfg.Cluster, Advertise: cfg.Advertise,
 		Join: cfg.Join, BootstrapExpect: cfg.BootstrapExpect, MaxVoters: cfg.MaxVoters,
-		Temporary: cfg.Temporary, Remembers: func(id string) bool { return n.state.NodeByID(id) != nil },
-		Secrets: n.secrets.Ring(), OnMismatch: n.secrets.Mismatch,
+		Temporary: cfg.Temporary, NeedsLog: cfg.BackupEvery > 0,
+		Remembers: func(id string) bool { return n.state.NodeByID(id) != nil },
+		Secrets:   n.secrets.Ring(), OnMismatch: n.secrets.Mismatch,
 		FSM: n.state.FSM(), Applied: n.state.LogApplied, StateSize: n.state.Size, FetchBlobs: n.fetchBlobs,
 		Levels: cluster.Levels{
 			Max: fsm.MaxLevel, Light: fsm.Level3, Since: n.dir.UpgradedAt(), Delay: cfg.UpgradeDelay,

@@ -3,6 +3,7 @@ package light
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -19,6 +20,7 @@ type Cluster interface {
 	IsLight() bool
 	Leader() (id string, known bool)
 	LeaderChanged() <-chan struct{} // also when IsLight changes
+	ReadIndex(context.Context) (uint64, error)
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
 }
 
@@ -35,6 +37,7 @@ type Follower struct {
 	State    *fsm.State
 	Executor Executor
 	Logger   *slog.Logger
+	Fatal    func(error) // stops the node
 }
 
 // Run follows the leader while this node is light, and switches the state to the node's own log when it no
@@ -87,6 +90,11 @@ func (f *Follower) hurry(ctx context.Context, leader string) {
 func (f *Follower) follow(ctx context.Context, leader string) {
 	for {
 		err := f.session(ctx, leader)
+		if errors.Is(err, fsm.ErrOldUpdate) && f.isAhead(ctx) {
+			f.Fatal(errors.New("the cluster has lost changes that this node has seen, because disks went back to " +
+				"older copies: start this node again, with an empty data directory if this error repeats"))
+			return
+		}
 		select {
 		case <-time.After(retryPause):
 			f.Logger.Debug("updates from the leader were interrupted", "err", err)
@@ -94,6 +102,14 @@ func (f *Follower) follow(ctx context.Context, leader string) {
 			return
 		}
 	}
+}
+
+// isAhead reports whether this node has seen more than the cluster has committed. It could then not tell new
+// assignments from old ones.
+func (f *Follower) isAhead(ctx context.Context) bool {
+	seen := f.State.Applied()
+	index, err := f.Cluster.ReadIndex(ctx)
+	return err == nil && index < seen
 }
 
 // session applies updates until there is an error.

@@ -1,0 +1,86 @@
+package sim
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// byRole returns the running machines that hold the log, without the leader, and those that are light.
+func (w *world) byRole() (holders, light []*machine) {
+	for _, m := range w.without(w.leader()) {
+		switch n := m.node(); {
+		case n == nil:
+		case n.Parts().State.IsExcerpt():
+			light = append(light, m)
+		default:
+			holders = append(holders, m)
+		}
+	}
+	return holders, light
+}
+
+// TestRolesChangeUnderTasks promotes a light node, and makes it light again, twice. Its long task must not
+// notice, and the log that it replays must not start its finished tasks again.
+func TestRolesChangeUnderTasks(t *testing.T) {
+	simulate(t, 8, func(t *testing.T, w *world) {
+		time.Sleep(5 * time.Second)
+		holders, light := w.byRole()
+		if len(light) != 1 {
+			t.Errorf("got %d light nodes of 8, want 1", len(light))
+			return
+		}
+		m := light[0]
+		long := w.startOn(m, work("work", 130*time.Second))
+		for _, lost := range holders[:2] {
+			w.startOn(m, work("work", time.Second))
+			lost.kill()
+			time.Sleep(50 * time.Second)
+			if _, light := w.byRole(); len(light) != 0 || len(w.leader().node().Parts().Cluster.Voters()) != 5 {
+				t.Errorf("after the loss of %s: got %d light nodes, want none, and five voters", lost.name, len(light))
+			}
+			m.runTask(t, http.StatusOK)
+			lost.start()
+			w.waitHealthy(healTimeout)
+			time.Sleep(5 * time.Second)
+			if _, now := w.byRole(); !slices.Equal(now, light) {
+				t.Errorf("after the return of %s: got %d light nodes, want only %s", lost.name, len(now), m.name)
+			}
+			m.request(t, http.MethodGet, "/task/"+m.runTask(t, http.StatusOK), "", http.StatusOK)
+		}
+		time.Sleep(30 * time.Second)
+		w.wantTask(long, "SUCCESS", 1)
+		starts := map[string]int{}
+		for _, e := range w.journal.Entries() {
+			if e.End == "" {
+				if starts[e.Task]++; starts[e.Task] > 1 {
+					t.Errorf("task %s started again on %s", e.Task, e.Node)
+				}
+			}
+		}
+		w.compareStates()
+	})
+}
+
+// TestLightNodesTakeOver loses all seven nodes that held the log, one after the other.
+func TestLightNodesTakeOver(t *testing.T) {
+	simulate(t, 10, func(t *testing.T, w *world) {
+		time.Sleep(5 * time.Second)
+		holders, light := w.byRole()
+		id := w.startOn(light[0], `"type":"large.main.make","args":{}`)
+		for _, m := range append(holders, w.leader()) {
+			m.kill()
+			time.Sleep(50 * time.Second)
+		}
+		light[0].kill() // the one that made the result
+		time.Sleep(10 * time.Second)
+		for _, m := range light[1:] {
+			m.runTask(t, http.StatusOK)
+			if got := m.request(t, http.MethodGet, "/task/"+id, "", http.StatusOK); !strings.Contains(string(got), largeText) {
+				t.Errorf("%s: got %.100q, want the large result", m.name, got)
+			}
+		}
+	})
+}
