@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -57,12 +58,13 @@ func (w *world) wantTask(id, status string, attempt int) {
 // startOn submits a task until it runs on a machine, and cancels the others.
 func (w *world) startOn(m *machine, fields string) (id string) {
 	w.t.Helper()
+	token := sync.OnceValue(func() string { return m.adminToken(w.t) }) // a second one would revoke the first
 	for range 4 * len(w.machines) {
 		id = stringField(m.request(w.t, http.MethodPost, "/task", "{"+fields+"}", http.StatusOK), "id")
 		if time.Sleep(100 * time.Millisecond); w.record(id).Node == m.name {
 			return id
 		}
-		defer m.send(w.t.Context(), http.MethodPost, "/task/"+id+"/cancel", "", m.adminToken(w.t))
+		defer m.send(w.t.Context(), http.MethodPost, "/task/"+id+"/cancel", "", token())
 	}
 	w.t.Errorf("no task starts on %s", m.name)
 	return id
