@@ -183,7 +183,7 @@ func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *htt
 			return nil // somebody installed another release
 		}
 		if time.Since(checked) > 2*c.interval() {
-			silent, checked = silentNodes(ctx, api, p.Nodes), time.Now()
+			silent, checked = silentNodes(ctx, api), time.Now()
 		}
 		done, waiting := splitPreparing(p.Nodes, silent)
 		if isLarge(p.Nodes) && len(waiting) > 0 {
@@ -212,19 +212,14 @@ func (c *cli) awaitNodes(ctx context.Context, api *client.Client, installed *htt
 
 // silentNodes returns the names of the nodes that the others cannot reach. The cluster may wait for them for as
 // long as the lost_after of their tasks. It returns none if the caller may not read the state of the cluster.
-func silentNodes(ctx context.Context, api *client.Client, nodes []httpapi.PackNode) map[string]bool {
+func silentNodes(ctx context.Context, api *client.Client) map[string]bool {
 	view, err := api.Cluster(ctx)
 	if err != nil {
 		return nil
 	}
 	silent := map[string]bool{}
-	for _, n := range nodes {
-		silent[n.Name] = true
-	}
 	for _, m := range view.Nodes {
-		if m.Status == "alive" {
-			delete(silent, m.Name)
-		}
+		silent[m.Name] = m.Status != "alive"
 	}
 	return silent
 }
