@@ -15,7 +15,7 @@ import (
 )
 
 // hundredNodes returns the answers of a large cluster, by their paths.
-func hundredNodes() map[string]any {
+func hundredNodes(version string) map[string]any {
 	cluster := wire.Cluster{
 		Leader: new("main-2"), Tasks: map[string]int{"PENDING": 4200, "STARTED": 780, "RETRY": 0, "SCHEDULED": 0},
 		Health: wire.Health{
@@ -23,11 +23,12 @@ func hundredNodes() map[string]any {
 			Problems: []wire.HealthProblem{{Severity: "error", Message: "Node rack-9 is down.", Node: "rack-9"}},
 		},
 	}
+	cluster.Node = "main-0"
 	pack := wire.Pack{Name: "sim", Kind: "python", Version: "1.0", Tasks: []wire.PackTask{{Type: "sim.main.run"}}}
 	for i := range 100 {
 		n := wire.NodeStatus{
 			Name: fmt.Sprint("job-", i), ID: fmt.Sprint(i), Status: "alive", Role: "light", Leader: i == 2, Running: i % 17,
-			Version: "1.0", Labels: map[string]string{"zone": fmt.Sprint("z", i%10)},
+			Version: version, Labels: map[string]string{"zone": fmt.Sprint("z", i%10)},
 			Resources: wire.Resources{CPU: 16, Memory: 64e9, GPU: i % 2}, Used: wire.Resources{CPU: float64(i % 17), Memory: 8e9},
 		}
 		state := wire.PackNode{Status: "ready"}
@@ -51,7 +52,7 @@ func hundredNodes() map[string]any {
 	return map[string]any{
 		"/cluster": cluster, "/packs/sim": pack, "/packs": map[string]any{"packs": []any{pack}},
 		"/task/long": map[string]any{
-			"id": "long", "type": "test.main.add", "status": "STARTED", "args": struct{}{}, "result": struct{}{}, "tags": []string{},
+			"id": "long", "type": "test.main.sleep", "status": "STARTED", "args": struct{}{}, "result": struct{}{}, "tags": []string{},
 			"attempt": 1, "node": "job-16", "created_at": now, "assigned_at": now, "lost_after": 300,
 			"pending_reason": "node job-16 does not answer",
 			"checkpoint":     wire.Checkpoint{Number: 41, Attempt: 1, SavedAt: now, Size: 3_400_000},
@@ -63,12 +64,16 @@ func hundredNodes() map[string]any {
 func TestManyNodes(t *testing.T) {
 	u := newUser(t)
 	ps := startCluster(t, nil, nil)
-	ps[0].Submit(`{"type":"test.main.add","args":{"x":1,"y":2},"id":"long"}`)
+	ps[0].Submit(`{"type":"test.main.sleep","args":{"seconds":600},"id":"long"}`)
 	target, err := url.Parse(ps[0].URL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	answers, node := hundredNodes(), httputil.NewSingleHostReverseProxy(target)
+	var own wire.Cluster
+	if err := json.Unmarshal([]byte(ps[0].CLI("node", "ls", "--json")), &own); err != nil {
+		t.Fatal(err)
+	}
+	answers, node := hundredNodes(own.Nodes[0].Version), httputil.NewSingleHostReverseProxy(target)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if answer := answers[r.URL.Path]; answer != nil {
 			w.Header().Set("Content-Type", "application/json")
