@@ -53,6 +53,9 @@ func (n *Node) openPack(ctx context.Context, dir, name string, packages []string
 	for i, f := range opened.Pack.Funcs {
 		funcs[i] = taskpacks.NewFunc(f.Spec, func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
 			result, err := f.Call(ctx, args)
+			if n.cfg.Temporary && terminatedWithNode(ctx, err, n.accepting.Done()) {
+				return nil, taskpacks.ErrMove
+			}
 			addHint(n.sandbox, err)
 			return result, err
 		})

@@ -2,7 +2,11 @@ package node
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"time"
+
+	"pytasks/taskpacks"
 )
 
 // A node with --time-limit stops in these steps. With a short limit, each gets a share of it instead.
@@ -84,4 +88,34 @@ func (n *Node) logExit(why, option string, value time.Duration) {
 		n.log.Error("this node has never joined its cluster; check --join, the secret and the firewall", "join", n.cfg.Join)
 	}
 	n.log.Info(why, option, value)
+}
+
+// signalSpread is how much later than the process of a task the node may get the same SIGTERM.
+const signalSpread = 500 * time.Millisecond
+
+// terminatedWithNode reports whether a call failed because its process got SIGTERM together with the node,
+// and may run again. Batch systems end a job that way, which is no fault of the task. nodeStops is closed when
+// the node begins to stop.
+func terminatedWithNode(ctx context.Context, err error, nodeStops <-chan struct{}) bool {
+	failure, ok := errors.AsType[*taskpacks.Error](err)
+	if !ok || ctx.Err() != nil {
+		return false
+	}
+	killed := failure.Reason == taskpacks.ReasonCrash && strings.Contains(failure.Message, "signal 15 ")
+	childKilled := failure.Type == "ExitStatus" && strings.Contains(failure.Message, "exited with status 143")
+	call, _ := taskpacks.CallFrom(ctx)
+	if !call.Repeatable || !killed && !childKilled {
+		return false
+	}
+	select {
+	case <-nodeStops:
+	case <-time.After(signalSpread):
+		return false
+	}
+	select {
+	case <-call.Stopping: // the executor accepts taskpacks.ErrMove from now on
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

@@ -126,6 +126,8 @@ func TestSlurm(t *testing.T) {
 	}
 	run("ls scratch/*/*/node.json")
 
+	run("scancel --me --state=pending; scancel --batch --signal=TERM 1_1")
+	run("until grep -q 'node stopped' slurm-1_1.out; do sleep 0.1; done")
 	run(commands[1])
 	// This job needs the whole machine, so the others have ended. sbatch returns its exit status.
 	run("sbatch --wait -c 16 --mem-per-cpu 64M -o idle.out deploy/slurm.sh --join 192.0.2.1:7946 " +
