@@ -50,6 +50,7 @@ func openSnapshots(cfg Config) (*snapshotStore, error) {
 	}
 	s := &snapshotStore{
 		FileSnapshotStore: files, dir: filepath.Join(cfg.Dir, "snapshots"), log: cfg.Logger, onDamage: cfg.OnDamage,
+		record: func(_, _ uint64, complete func() error) error { return complete() },
 	}
 	s.removeUnfinished("")
 	return s, nil
