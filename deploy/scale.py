@@ -265,7 +265,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("--nodes must be from 3 to 500")
     if min(options.runs, options.rounds, options.tasks, options.idle) < 1 or options.state < 0:
         parser.error("--runs, --rounds, --tasks and --idle must be at least 1, and --state at least 0")
-    for program in filter(None, (options.program, options.other)):
+    options.programs = [options.program, options.other] if options.other else [options.program]
+    for program in options.programs:
         if not os.access(program, os.X_OK):
             parser.error(f"{program} is not a program")
     return options
@@ -283,7 +284,7 @@ def main() -> int:
     results: Results = collections.defaultdict(dict)
     failures = []
     for size in options.nodes * options.rounds:
-        for program in filter(None, (options.program, size <= options.other_max and options.other)):
+        for program in options.programs if size <= options.other_max else [options.program]:
             print(f"{time.strftime('%X')} {size} nodes of {program}", file=sys.stderr)
             samples = results[program].setdefault(size, {})
             with tempfile.TemporaryDirectory(prefix="pytasks-scale-") as folder:
