@@ -15,6 +15,8 @@ type checkpoint struct {
 // Save replaces the task's checkpoint, and returns when a majority of the cluster has it on disk. The next
 // attempt gets it from Saved. encoding/json writes state, which may contain Files from SaveFile. Outside a node,
 // Save only checks that state can be written. After saving nil, the next attempt starts from zero.
+//
+// A File ends with the last checkpoint that has it. To return it after that, call SaveFile again.
 func Save(ctx context.Context, state any) error {
 	save, err := PrepareSave(ctx, state)
 	if err != nil {
