@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -192,7 +193,7 @@ func (r *run) verify() {
 	check(r, err)
 	o := history.Options{Faults: r.faults, LeaseFaults: r.row.lease, Gone: r.removedNodes}
 	for _, n := range r.all {
-		if strings.Contains(n.log(), "holds_log=false") {
+		if slices.Contains(n.flags, "--temporary") || strings.Contains(n.log(), "holds_log=false") {
 			o.Light = append(o.Light, n.name)
 		}
 	}
