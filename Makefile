@@ -40,13 +40,15 @@ test: test-deps check lint-scripts ## check the code and run the tests, in under
 
 test-all: test test-rest ## run everything: make test, then make test-rest
 
-# These run again on nodes without the log. The two that are left out expect to see every node of the cluster.
+# These run again on nodes without the log. Two subtests expect to see every node of the cluster, and
+# cut_off expects a last line where a light node closes the connection, so that its clients resume.
 LIGHT_TESTS := Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
 test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
 	@.ci/install all
 	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"
 	@LIGHT_NODES=1 RESULTS=build/test-light-api.json \
-		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' .ci/test -short
+		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
+		.ci/test -short -skip TestWaitTasksEnds/cut_off
 	@LIGHT_NODES=1 RESULTS=build/test-light.json PACKAGES='./node/test/tasks ./node/test/packs ./node/test/security' \
 		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' -skip 'TestFeatures/changes_are_visible|TestSecurity/another_secret'
 	@python3 -B .ci/pythons.py quick
