@@ -50,7 +50,7 @@ func (a *API) rerunWorkflow(c *rest.Call) (any, error) {
 		return nil, problem.Newf(wire.CodeInvalid,
 			"This workflow was already run again %d times. Start a new one.", w.Reruns)
 	}
-	r := rerun{Call: c, flows: a, by: a.Rules.For(&c.Sender), w: w, body: body}
+	r := rerun{Call: c, flows: a, by: a.RulesOf(c).For(&c.Sender), w: w, body: body}
 	if p := r.choose(); p != nil {
 		return nil, p
 	}

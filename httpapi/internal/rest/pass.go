@@ -25,6 +25,8 @@ import (
 type Upstream interface {
 	// IsLight reports whether this node does not hold the log now.
 	IsLight() bool
+	// Applied returns the index of the last entry that this node has applied from a log of its own.
+	Applied() uint64
 	// Nodes returns the ids of the nodes to try, the best first.
 	Nodes() iter.Seq[string]
 	// RoundTrip sends a request to the node whose id is the host of the URL. If the error is fsm.ErrNoLeader,
@@ -139,6 +141,7 @@ func (p *passing) send(ctx context.Context) (*http.Response, error) {
 			answer, err := p.sendTo(ctx, node)
 			switch {
 			case err == nil && answer.StatusCode != http.StatusMisdirectedRequest:
+				p.Server.noteShown(answer.Header)
 				return answer, nil
 			case err == nil:
 				if answer.Body.Close(); p.upload != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"net/http"
+	"strconv"
 	"time"
 
 	"pytasks/fsm"
@@ -27,6 +28,8 @@ type Entrance struct {
 	Task       []byte           `json:"task,omitempty"`        // the caller is this fsm.Task, which runs there
 	TaskEnded  bool             `json:"task_ended,omitempty"`  // the token is that of a task that ran there
 	Warnings   []string         `json:"warnings,omitempty"`    // of the submission that this request waits for
+	// Shown is set for stale reads: the log index that earlier ones have shown. A node that is behind it refuses.
+	Shown *uint64 `json:"shown,omitempty"`
 
 	task *fsm.Task
 }
@@ -39,6 +42,9 @@ func (c *Call) entrance() (string, error) {
 	e := Entrance{
 		Node: a.Node, Addr: c.Request.RemoteAddr, Anonymous: a.Anonymous, MaxBody: a.MaxBody, MaxArgs: a.MaxArgs,
 		LocalAdmin: c.Caller == access.LocalAdmin, Warnings: c.Warnings,
+	}
+	if c.Consistency == Stale {
+		e.Shown = new(max(a.shown.Load(), a.Upstream.Applied()))
 	}
 	if c.TokenProblem != nil {
 		t, ofTask := a.TaskOf(Bearer(c.Request))
@@ -70,14 +76,47 @@ func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
 		e.task = new(fsm.Task)
 		err = e.task.UnmarshalVT(e.Task)
 	}
-	if err != nil || a.IsLight() {
+	if err != nil || a.IsLight() || e.Shown != nil && a.Upstream.Applied() < *e.Shown {
 		w.WriteHeader(http.StatusMisdirectedRequest)
 		return
 	}
 	r = r.WithContext(context.WithValue(r.Context(), entranceKey{}, e))
 	r.RemoteAddr = e.Addr
 	r.Header.Set("Via", "pytasks") // see IsLocal
+	if e.Shown != nil {
+		w = indexWriter{w, a.Upstream}
+	}
 	a.router.ServeHTTP(patientWriter{w}, r)
+}
+
+// appliedHeader has the log index of the node that has answered a stale read. With it, stale reads at a light
+// node never go back in time, although different nodes answer them.
+const appliedHeader = "Pytasks-Applied"
+
+// indexWriter sets appliedHeader after the handler has read the state.
+type indexWriter struct {
+	http.ResponseWriter
+	node Upstream
+}
+
+func (w indexWriter) WriteHeader(status int) {
+	w.Header().Set(appliedHeader, strconv.FormatUint(w.node.Applied(), 10))
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w indexWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// noteShown takes appliedHeader out of an answer.
+func (a *Server) noteShown(h http.Header) {
+	text := h.Get(appliedHeader)
+	if text == "" {
+		return
+	}
+	h.Del(appliedHeader)
+	index, _ := strconv.ParseUint(text, 10, 64) // 0 changes nothing
+	for old := a.shown.Load(); index > old && !a.shown.CompareAndSwap(old, index); {
+		old = a.shown.Load()
+	}
 }
 
 // patientWriter ignores write deadlines. In HTTP/2, they also end an answer that only has nothing to send, such as

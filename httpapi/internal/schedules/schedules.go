@@ -173,7 +173,7 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 		return nil, problem.Newf(wire.CodeTooLarge,
 			"The task or workflow of a schedule has %d bytes, but the limit is %d.", size, fsm.MaxScheduleTask)
 	}
-	if p := a.Rules.For(&c.Sender).StartPlan(c.Request.Context(), plan, new(fsm.ScheduleFire), c.Server.Now()); p != nil {
+	if p := a.RulesOf(c).For(&c.Sender).StartPlan(c.Request.Context(), plan, new(fsm.ScheduleFire), c.Server.Now()); p != nil {
 		return nil, p
 	}
 	put := &fsm.SchedulePut{Name: change.Name, Plan: plan, Owner: c.Caller.Sub}

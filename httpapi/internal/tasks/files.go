@@ -53,7 +53,7 @@ func (a *API) upload(c *rest.Call) (any, error) {
 		}
 	}
 	if c.Server.IsLight() {
-		return c.PassOn(nil)
+		return a.passUpload(c)
 	}
 	if c.TokenProblem != nil { // otherwise the file would belong to nobody, and the task could not use it
 		return nil, c.TokenProblem
@@ -76,6 +76,39 @@ func (a *API) upload(c *rest.Call) (any, error) {
 		return nil, problem.OfChange(err, sendAgain)
 	}
 	return newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}), nil
+}
+
+// passUpload passes a file on. If its size is not known yet, it applies this node's limit on the way.
+func (a *API) passUpload(c *rest.Call) (any, error) {
+	files, ok := a.Files.(FileSizeChecker)
+	if !ok || c.Request.ContentLength >= 0 {
+		return c.PassOn(nil)
+	}
+	request, body := c.Request, &checkedBody{ReadCloser: c.Request.Body, limit: files}
+	c.Request = request.WithContext(request.Context()) // a copy, because net/http still needs its own body
+	c.Request.Body = body
+	v, err := c.PassOn(nil)
+	if c.Request = request; err != nil && body.refused != nil {
+		return nil, problem.OfWrite(body.refused)
+	}
+	return v, err
+}
+
+// checkedBody fails as soon as a file is too large.
+type checkedBody struct {
+	io.ReadCloser
+	limit   FileSizeChecker
+	size    int64
+	refused error
+}
+
+func (b *checkedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.size += int64(n)
+	if b.refused = b.limit.CheckSize(b.size); b.refused != nil {
+		return 0, b.refused
+	}
+	return n, err
 }
 
 func newFileView(f *fsm.File) wire.File {

@@ -25,14 +25,19 @@ const (
 	maxIdempotencyKey = 255
 )
 
-// Submitter returns what checks the tasks of a request.
-func (a *API) Submitter(c *rest.Call) *admit.Submitter {
+// RulesOf returns the rules for a request. If a light node has passed it on, the limits of both nodes apply.
+func (a *API) RulesOf(c *rest.Call) *admit.Rules {
 	rules := a.Rules
 	if c.Entrance != nil && c.Entrance.MaxArgs < rules.MaxArgs {
 		stricter := *rules
 		stricter.MaxArgs, rules = c.Entrance.MaxArgs, &stricter
 	}
-	by := rules.For(&c.Sender)
+	return rules
+}
+
+// Submitter returns what checks the tasks of a request.
+func (a *API) Submitter(c *rest.Call) *admit.Submitter {
+	by := a.RulesOf(c).For(&c.Sender)
 	by.Trace = admit.ReadTrace(c.Request.Header)
 	return by
 }

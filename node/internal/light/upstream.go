@@ -79,6 +79,9 @@ func (u *Upstream) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 // IsLight reports whether this node cannot answer from its own log.
 func (u *Upstream) IsLight() bool { return u.cluster.IsLight() || u.state.IsExcerpt() }
 
+// Applied returns the index of the last entry that this node has applied from its own log.
+func (u *Upstream) Applied() uint64 { return u.state.LogApplied() }
+
 // Nodes returns the ids of the nodes to try. The leader is first, because it has every write, unless it is
 // shutting down: then it would end each wait at once.
 func (u *Upstream) Nodes() iter.Seq[string] {

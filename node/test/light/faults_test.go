@@ -26,6 +26,7 @@ func TestFaults(t *testing.T) {
 	s.run(t, "light node stopped", s.stopLight)
 	s.run(t, "new secret", s.rotateSecret)
 	s.run(t, "label, drain and remove", s.manage)
+	s.run(t, "stale reads", s.staleReads)
 	s.run(t, "no majority", s.loseMajority)
 }
 
@@ -187,6 +188,25 @@ func (s *site) manage(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// staleReads leaves only a voter that has missed a task. The light node must not take back what it has shown.
+func (s *site) staleReads(t *testing.T) {
+	behind := s.voters.Without(s.voters.Leader())[0]
+	behind.Kill()
+	path := "/task/" + s.a.RunTask("test.main.add", `{"x":1,"y":2}`).ID + "?consistency=stale"
+	s.a.Request(200, "GET", path, "")
+	for _, p := range s.voters {
+		p.Kill()
+	}
+	behind.Start()
+	harness.Eventually(t, time.Minute, "the voter answers the light node", func() error {
+		return s.a.GetJSON("/task", new(any), "Authorization", "")
+	})
+	s.a.Request(503, "GET", path, "", "Authorization", "")
+	harness.StartAll(s.voters.Without(behind)...)
+	append(s.voters.Running(), s.a).WaitReady()
+	s.a.Request(200, "GET", path, "")
 }
 
 func (s *site) loseMajority(t *testing.T) {

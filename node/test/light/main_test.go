@@ -65,7 +65,8 @@ func startSite(t *testing.T) *site {
 	s := &site{gates: t.TempDir()}
 	s.voters = harness.StartCluster(t, 3, "--anonymous", "submit", "--max-file", "16MiB")
 	s.a = s.voters.StartTemporary("a", "--label", "at=a", "--cpus", "1", "--trusted-proxies", "127.0.0.1")
-	s.b = s.voters.StartTemporary("b", "--label", "at=b", "--cpus", "4", "--anonymous", "none", "--task-read", s.gates)
+	s.b = s.voters.StartTemporary("b", "--label", "at=b", "--cpus", "4", "--anonymous", "none", "--task-read", s.gates,
+		"--max-file", "14MiB")
 	s.all().WaitReady()
 	token := s.a.Login("admin", s.voters.AdminPassword())
 	for _, p := range s.all() {

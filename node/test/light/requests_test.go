@@ -67,6 +67,7 @@ func (s *site) sameAnswers(t *testing.T) {
 		{422, "POST", "/task", `{"type":"test.main.add","args":{"x":1}}`},
 		{400, "POST", "/workflows?wait=1s", `{"steps":[{"name":"s"}]}`},
 		{200, "GET", "/task/failing", ""},
+		{200, "GET", "/task/failing?consistency=stale", ""},
 		{200, "HEAD", "/task/failing", ""},
 		{200, "GET", "/task/failing/logs?follow=1", ""},
 		{404, "GET", "/task/missing/logs?follow=1", ""},
@@ -160,7 +161,7 @@ func (s *site) files(t *testing.T) {
 	s.all().CheckEcho(s.a.SubmitEcho(args, `,"where":{"at":"b"}`), args)
 }
 
-// refusedUploads sends files that only the voters find too large.
+// refusedUploads sends files that only one of the two nodes finds too large.
 func (s *site) refusedUploads(t *testing.T) {
 	const size = 24 << 20
 	length, text := fmt.Sprintf("Content-Length: %d\r\n", size), strings.Repeat("x", size)
@@ -176,6 +177,11 @@ func (s *site) refusedUploads(t *testing.T) {
 		check(t, name, readStatus(t, conn), 413)
 	}
 	s.a.Request(413, "POST", "/files", text) // reads the answer to its end
+
+	const between = 15 << 20 // too large only for b
+	conn := sendRaw(s.b, "POST /files HTTP/1.1\r\nTransfer-Encoding: chunked\r\n")
+	fmt.Fprintf(conn, "%x\r\n%s\r\n0\r\n\r\n", between, text[:between])
+	check(t, "the light node's own limit", readStatus(t, conn), 413)
 }
 
 func (s *site) workflow(t *testing.T) {

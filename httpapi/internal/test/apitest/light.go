@@ -21,6 +21,7 @@ func newAPI(o httpapi.Options) http.Handler {
 	if os.Getenv("LIGHT_NODES") != "" {
 		voter := o
 		voter.Registry, voter.LocalToken, voter.Anonymous = prometheus.NewRegistry(), "", ""
+		voter.Upstream = upstream{}
 		o.Upstream, o.Node = upstream{httpapi.ForLightNodes(httpapi.New(voter))}, "n1"
 		o.OnStop = func(f func()) func() bool { return context.AfterFunc(context.Background(), f) }
 	}
@@ -30,7 +31,9 @@ func newAPI(o httpapi.Options) http.Handler {
 // upstream calls a handler without a network, so that it also works in virtual time.
 type upstream struct{ voter http.Handler }
 
-func (upstream) IsLight() bool { return true }
+func (u upstream) IsLight() bool { return u.voter != nil }
+
+func (upstream) Applied() uint64 { return 0 }
 
 func (upstream) Nodes() iter.Seq[string] { return slices.Values([]string{"voter"}) }
 
