@@ -40,7 +40,7 @@ test: test-deps check lint-scripts ## check the code and run the tests, in under
 
 test-all: test test-rest ## run everything: make test, then make test-rest
 
-# These run again on nodes without the log. Two subtests expect to see every node of the cluster, and
+# These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and
 # cut_off expects a last line where a light node closes the connection, so that its clients resume.
 LIGHT_TESTS := Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
 test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
@@ -50,7 +50,8 @@ test-rest: lint vuln ## after make test: the tests that it skipped or shortened,
 		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
 		.ci/test -short -skip TestWaitTasksEnds/cut_off
 	@LIGHT_NODES=1 RESULTS=build/test-light.json PACKAGES='./node/test/tasks ./node/test/packs ./node/test/security' \
-		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' -skip 'TestFeatures/changes_are_visible|TestSecurity/another_secret'
+		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' \
+		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py quick
 	@python3 -B .ci/pythons.py libraries
 	@.ci/fuzz 2s

@@ -95,7 +95,9 @@ func refuseTemporary(ps harness.Cluster, name string) {
 		t.Errorf("%s: got the exit status 0, want an error", name)
 	}
 	harness.CheckContains(t, p.Log(), "--temporary works only once the upgrade of the cluster is complete")
-	if role := ps.Leader().Member(name).Role; role == "voter" || role == "nonvoter" || role == "light" {
+	// Until gossip finds it gone, it may be listed as light, which it has called itself.
+	registered := strings.Contains(p.Log(), "node registered")
+	if role := ps.Leader().Member(name).Role; role == "voter" || role == "nonvoter" || registered {
 		t.Errorf("%s was added with the role %s", name, role)
 	}
 }
@@ -117,7 +119,8 @@ func waitLight(ps harness.Cluster) (light harness.Cluster) {
 				light = append(light, p)
 			}
 		}
-		if view.Level != fsm.MaxLevel || roles["voter"] != 5 || roles["nonvoter"] != 2 || len(light) != 2 || !view.Health.OK {
+		if view.Level != fsm.MaxLevel || roles["voter"] != 5 || roles["nonvoter"] != 2 || roles["light"] != 2 ||
+			len(light) != 2 || !view.Health.OK {
 			return fmt.Errorf("got level %d, the roles %v, and %+v", view.Level, roles, view.Health)
 		}
 		return nil
