@@ -259,7 +259,7 @@ def parse_options() -> argparse.Namespace:
     add("--program", default=str(ROOT / "pytasks"), help="the binary to measure")
     add("--other", help="a second binary, which is measured after the first at each size")
     add("--other-max", type=int, default=50, help="the largest size for the second binary")
-    add("--out", type=Path, default=ROOT / "build", help="folder for scale.md, scale.json and scale.png")
+    add("--out", type=Path, default=ROOT / "build", help="folder for scale.txt, scale.json and scale.png")
     options = parser.parse_args()
     if not 3 <= min(options.nodes) <= max(options.nodes) <= 500:
         parser.error("--nodes must be from 3 to 500")
@@ -298,7 +298,7 @@ def main() -> int:
                         print(failures[-1], file=sys.stderr)
             (options.out / "scale.json").write_text(json.dumps(results, indent=1))
     text = "\n".join([table(program, sizes) for program, sizes in results.items()] + failures)
-    (options.out / "scale.md").write_text(text, encoding="utf-8")
+    (options.out / "scale.txt").write_text(text, encoding="utf-8")
     plot(pyplot, results, options.out / "scale.png")
     print(f"\n{text}\nThe plot is {options.out / 'scale.png'}")
     return 1 if failures else 0
