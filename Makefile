@@ -42,7 +42,7 @@ test-all: test test-rest ## run everything: make test, then make test-rest
 
 # These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and
 # cut_off expects a last line where a light node closes the connection, so that its clients resume.
-LIGHT_TESTS := Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
+LIGHT_TESTS := ClientInTasks|Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
 test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
 	@.ci/install all
 	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"

@@ -78,7 +78,9 @@ class Nodes:
 
     def in_turn(self):
         """Returns the addresses in the order in which to try them."""
-        known = self.addresses + [address for address in self.learned if address not in self.addresses]
+        # Only the node that runs a task accepts its token.
+        learned = () if (self.token or "").startswith("task-") else self.learned
+        known = self.addresses + [address for address in learned if address not in self.addresses]
         first = self.preferred
         return [first] + [address for address in known if address != first] if first in known else known
 
