@@ -16,6 +16,8 @@
 //	pools      Pool and joblib, also with the tests of CPython and joblib
 //	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
+//	light      nodes without the log, and temporary nodes that are killed
+//	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside
 //	isolation  attacks from inside a task on the node that runs it
