@@ -110,11 +110,21 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	return &Outcome{Node: n.Number}, nil
 }
 
+// ReasonSilent is the reason of a NodeDown that removes a node whose attempts may still run. They keep their
+// leases. The node counts as temporary, so it is forgotten when those have ended. It needs Level3.
+const ReasonSilent = "silent"
+
 // nodeDown requeues the tasks of a boot. putNode forgets the node if it is temporary.
 func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 	n, out := a.nodeOfBoot(c.NodeBoot)
 	if n == nil {
 		return out, nil
+	}
+	if c.Reason == ReasonSilent && a.Level() >= Level3 {
+		n = n.clone()
+		n.Temporary = true
+		a.putNode(n)
+		return &Outcome{}, nil
 	}
 	if err := a.requeueNode(n.Number, n.Boot, c.Reason); err != nil {
 		return nil, err

@@ -95,6 +95,7 @@ func (a *clusterAPI) Status() httpapi.ClusterStatus {
 			n.Status, n.Running = string(statusOf(&m, r)), a.state.Running(r.Number)
 			n.Resources, n.Used = httpapi.ResourcesOf(r.Capacity()), httpapi.ResourcesOf(a.state.NodeLoad(r.Number).Used())
 			n.Draining, n.Drained = isStopping(&m, r) || r.Drain != nil, r.Drain != nil && n.Running == 0
+			n.Temporary = r.Temporary
 			n.UntilResumed, n.Labels = r.Drain != nil, r.AllLabels()
 			n.Packs = a.catalog.DisplayNames(r)
 			if r.Isolation != nil {
@@ -130,7 +131,8 @@ func (a *clusterAPI) WhyNoNode(where string, needs fsm.Amounts) string {
 	return scheduler.WhyNoNode(a.state.Nodes(), where, needs)
 }
 
-// Remove removes a node that will not come back. With force it also removes a running node.
+// Remove removes a node that will not come back. With force it also removes a running node, and moves the
+// long tasks of a silent one without waiting for their leases.
 func (a *clusterAPI) Remove(ctx context.Context, nameOrID string, force bool) error {
 	var id string
 	for _, m := range a.cluster.Members() {
@@ -161,8 +163,12 @@ func (a *clusterAPI) Remove(ctx context.Context, nameOrID string, force bool) er
 		return err
 	}
 	for _, n := range records {
+		reason := fsm.ReasonWorkerLost
+		if !force && a.hasLongLeases(n) {
+			reason = fsm.ReasonSilent
+		}
 		err := a.queue.NodeDown(ctx, &fsm.NodeDown{
-			NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: fsm.ReasonWorkerLost, Forget: true,
+			NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason, Forget: true,
 		})
 		if err != nil && !errors.Is(err, fsm.ErrNotFound) {
 			return err
@@ -184,14 +190,12 @@ func (a *clusterAPI) refuseRunning(ctx context.Context, id string) error {
 		}
 	}
 	if name == "" {
-		return a.refuseLeased(id)
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if _, err := a.cluster.Probe(ctx, id); errors.Is(err, cluster.ErrRefused) {
+	if _, err := a.cluster.Probe(ctx, id); err != nil {
 		return nil // it is not running, whatever gossip says
-	} else if err != nil {
-		return a.refuseLeased(id)
 	}
 	var left string
 	switch len(voters) {
@@ -210,21 +214,12 @@ func (a *clusterAPI) refuseRunning(ctx context.Context, id string) error {
 		name, left)}
 }
 
-// refuseLeased returns an error if a node that does not answer has attempts that may run on for long. Its removal
-// would start them a second time.
-func (a *clusterAPI) refuseLeased(id string) error {
-	n := a.state.NodeByID(id)
-	for _, assigned := range a.state.Assigned(n.GetNumber()) {
-		t, err := a.state.TaskByKey(assigned.Key)
-		if err != nil {
-			return err
-		}
-		if t != nil && t.Lease() > fsm.MinLease {
-			return &codedError{"node_alive", fmt.Sprintf("node %s does not answer, but may still run tasks. "+
-				"Wait until they have moved, or add --force if the machine is off", n.Name)}
-		}
-	}
-	return nil
+// hasLongLeases reports whether a node has attempts that may run on for long without contact.
+func (a *clusterAPI) hasLongLeases(n *fsm.Node) bool {
+	return slices.ContainsFunc(a.state.Assigned(n.Number), func(assigned fsm.Assignment) bool {
+		t, _ := a.state.TaskByKey(assigned.Key) // an error stops the node
+		return t != nil && t.Lease() > fsm.MinLease
+	})
 }
 
 // Drain stops a node from running tasks until Resume.

@@ -84,3 +84,23 @@ func TestLightNodesTakeOver(t *testing.T) {
 		}
 	})
 }
+
+// TestRemovalKeepsLeases removes a node that is only cut off. Its task must not start elsewhere while it may run.
+func TestRemovalKeepsLeases(t *testing.T) {
+	simulateLeases(t, func(t *testing.T, w *world, m *machine) {
+		task, id := w.startOn(m, work("work", time.Hour)+fiveMinutes), m.node().Parts().ID
+		token := w.leader().adminToken(t)
+		m.setCable(false)
+		time.Sleep(20 * time.Second)
+		if a := w.leader().send(t.Context(), http.MethodDelete, "/nodes/"+m.name, "", token); a.Code != http.StatusOK {
+			t.Errorf("remove: got %d %s, want 200", a.Code, a.Body)
+		}
+		time.Sleep(4 * time.Minute)
+		w.wantTask(task, "STARTED", 1)
+		time.Sleep(time.Minute)
+		w.wantTask(task, "STARTED", 2)
+		if record := w.leader().node().Parts().State.NodeByID(id); record != nil {
+			t.Errorf("the cluster still knows %s", record.Name)
+		}
+	})
+}
