@@ -18,6 +18,8 @@ import (
 // The history travels in the field Leader of raft's requests. Raft reads that field only if the header has no
 // address, so earlier releases ignore it.
 
+//lint:file-ignore SA1019 the field Leader is deprecated, which is why it is free
+
 // saveCommittedEvery is how long it takes at most until the disk knows that an entry is committed.
 const saveCommittedEvery = time.Second
 
