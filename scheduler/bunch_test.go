@@ -2,12 +2,20 @@ package scheduler
 
 import (
 	"testing"
+	"time"
 
 	"pytasks/fsm"
 )
 
 func TestTinyTasksGoToFewNodes(t *testing.T) {
-	tiny, short := pace{ahead: maxAhead, brief: true}, pace{ahead: 10, brief: true}
+	paceAfter := func(durations ...time.Duration) pace {
+		all := newTaskDurations()
+		for _, d := range durations {
+			all.record("p.f", d)
+		}
+		return all.pace("p.f")
+	}
+	tiny, short := paceAfter(99*time.Microsecond), paceAfter(5*time.Millisecond)
 	for name, c := range map[string]struct {
 		nodes, tasks int
 		pace         pace
@@ -17,6 +25,7 @@ func TestTinyTasksGoToFewNodes(t *testing.T) {
 		"three bunches":        {50, 100, tiny, 3},
 		"more than all take":   {50, 5000, tiny, 50},
 		"tasks of 5 ms spread": {50, 40, short, 40},
+		"one slow call":        {50, 40, paceAfter(time.Microsecond, 20*time.Millisecond), 3},
 		"a small cluster":      {7, 40, tiny, 7},
 	} {
 		picks, used := uint64(0), map[uint32]bool{}

@@ -24,8 +24,9 @@ const (
 
 // pace is how long tasks of a type take.
 type pace struct {
-	ahead int  // how many of them may wait at a node for each that runs there; 0 unless they are short
-	brief bool // they take less than maxBrief
+	ahead int   // how many of them may wait at a node for each that runs there; 0 unless they are short
+	brief bool  // they take less than maxBrief
+	bunch int64 // how many of them go to one CPU before the next node gets any; 0 unless they are tiny
 }
 
 // taskDurations has the moving average of how long tasks of each type took in this term. Types
@@ -33,23 +34,31 @@ type pace struct {
 type taskDurations struct {
 	mu   sync.Mutex
 	mean map[string]float64 // seconds, by type; guarded by mu
+	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
+	// change it much. Guarded by mu.
+	usual map[string]float64
 }
 
-func newTaskDurations() *taskDurations { return &taskDurations{mean: map[string]float64{}} }
+func newTaskDurations() *taskDurations {
+	return &taskDurations{mean: map[string]float64{}, usual: map[string]float64{}}
+}
 
 // record adds the duration of an attempt.
 func (t *taskDurations) record(taskType string, d time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	mean, known := t.mean[taskType]
+	cut := min(d, bunchWork).Seconds()
 	if !known {
 		if len(t.mean) >= maxTaskTypes {
 			clear(t.mean) // the types in use are back after one task each
+			clear(t.usual)
 		}
-		t.mean[taskType] = d.Seconds()
+		t.mean[taskType], t.usual[taskType] = d.Seconds(), cut
 		return
 	}
 	t.mean[taskType] = mean + newDurationWeight*(d.Seconds()-mean)
+	t.usual[taskType] += newDurationWeight * (cut - t.usual[taskType])
 }
 
 // pace returns how long tasks of a type take. Unknown types count as long.
@@ -63,7 +72,8 @@ func (t *taskDurations) pace(taskType string) pace {
 	case mean > maxShortTask.Seconds():
 		return pace{brief: true}
 	}
-	return pace{ahead: int(min(maxAhead, maxWaitingWork.Seconds()/max(mean, 1e-6))), brief: true}
+	ahead := int(min(maxAhead, maxWaitingWork.Seconds()/max(mean, 1e-6)))
+	return pace{ahead: ahead, brief: true, bunch: bunchOf(t.usual[taskType])}
 }
 
 // usedByLong returns what those of a node's tasks need that may run for longer than limit.
