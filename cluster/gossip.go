@@ -23,6 +23,8 @@ const (
 	stalePeerAge  = time.Hour              // when a dead node that is not a member of raft is forgotten
 	// staleTemporaryAge is the same for temporary nodes, of which thousands may come and go in an hour.
 	staleTemporaryAge = time.Minute
+	// A light node passes news on to lightGossipNodes others, once every lightGossipEvery.
+	lightGossipEvery, lightGossipNodes = 750 * time.Millisecond, 8
 	// savePeersEvery is how often a node saves what it knows about the logs of the others. It saves new
 	// addresses at once.
 	savePeersEvery = 10 * time.Second
@@ -67,7 +69,11 @@ func (c *Cluster) openGossip() error {
 	conf.BindAddr, conf.BindPort = bind, port
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise, port
 	conf.TCPTimeout = gossipTimeout
-	conf.GossipInterval = 200 * time.Millisecond // also on loopback: most of an idle node's work is this timer
+	if joins := c.clusterID() == uuid.Nil && len(c.cfg.Join) > 0 && c.cfg.BootstrapExpect == 0; joins || c.IsLight() {
+		// This timer would be most of an idle light node's work, and memberlist cannot change it later. So a node
+		// that may be light tells more nodes, less often.
+		conf.GossipInterval, conf.GossipNodes = lightGossipEvery, lightGossipNodes
+	}
 	conf.RetransmitMult = 4
 	// Messages have about 100 bytes, and compressing them costs as much as all the rest of gossip.
 	conf.EnableCompression = false
