@@ -28,7 +28,8 @@ type Entrance struct {
 	Task       []byte           `json:"task,omitempty"`        // the caller is this fsm.Task, which runs there
 	TaskEnded  bool             `json:"task_ended,omitempty"`  // the token is that of a task that ran there
 	Warnings   []string         `json:"warnings,omitempty"`    // of the submission that this request waits for
-	// Shown is set for stale reads: the log index that earlier ones have shown. A node that is behind it refuses.
+	// Shown is set for stale and linearizable reads: the log index that earlier ones have shown. A node that is
+	// behind it refuses.
 	Shown *uint64 `json:"shown,omitempty"`
 
 	task *fsm.Task
@@ -43,7 +44,7 @@ func (c *Call) entrance() (string, error) {
 		Node: a.Node, Addr: c.Request.RemoteAddr, Anonymous: a.Anonymous, MaxBody: a.MaxBody, MaxArgs: a.MaxArgs,
 		LocalAdmin: c.Caller == access.LocalAdmin, Warnings: c.Warnings,
 	}
-	if c.Consistency == Stale {
+	if c.Consistency != Default {
 		e.Shown = new(max(a.shown.Load(), a.Upstream.Applied()))
 	}
 	if c.TokenProblem != nil {
@@ -89,7 +90,7 @@ func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
 	a.router.ServeHTTP(patientWriter{w}, r)
 }
 
-// appliedHeader has the log index of the node that has answered a stale read. With it, stale reads at a light
+// appliedHeader has the log index of the node that has answered such a read. With it, stale reads at a light
 // node never go back in time, although different nodes answer them.
 const appliedHeader = "Pytasks-Applied"
 

@@ -81,7 +81,7 @@ type Server struct {
 
 	largeBodies *semaphore.Weighted // bytes of large bodies in memory
 	bodyFiles   atomic.Int64        // bytes of large bodies that are still arriving in files
-	shown       atomic.Uint64       // the highest log index of the stale reads that this node has passed on
+	shown       atomic.Uint64       // see Entrance.Shown
 }
 
 // New returns a server without routes. It panics if the registry already has its metrics.

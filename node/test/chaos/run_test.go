@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -192,11 +191,6 @@ func (r *run) verify() {
 	entries, err := history.ReadJournal(journals...)
 	check(r, err)
 	o := history.Options{Faults: r.faults, LeaseFaults: r.row.lease, Gone: r.removedNodes}
-	for _, n := range r.all {
-		if slices.Contains(n.flags, "--temporary") || strings.Contains(n.log(), "holds_log=false") {
-			o.Light = append(o.Light, n.name)
-		}
-	}
 	r.report = history.Check(r.recorder.History(), entries, o)
 	r.Logf("%s, %d nodes:\n%s%s", r.row.name, len(r.all), r.report, r.times)
 	if r.row.noRerun {

@@ -17,9 +17,6 @@ type Options struct {
 	// their leases, such as a stopped process. Then two attempts of a task may run at the same time, and
 	// are only counted. Otherwise they are violations.
 	LeaseFaults bool
-	// Light are the nodes that may have been without the log. Each of their reads may come from another
-	// node's state.
-	Light []string
 	// Gone are nodes that were removed from the cluster or stay broken. They do not need to have
 	// all tasks in the end.
 	Gone []string

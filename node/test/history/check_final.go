@@ -38,7 +38,7 @@ func checkFinal(v *view, _ Options) (bad []string) {
 // state. Later responses of the same process must not be older than that. After a restart a node
 // may know less for a while. A default read or a wait may get a newer record from the leader, so
 // later reads may be older than those.
-func checkOwnState(v *view, o Options) (bad []string) {
+func checkOwnState(v *view, _ Options) (bad []string) {
 	for _, id := range v.ids {
 		t := v.tasks[id]
 		furthest := map[string]*Op{} // by node; reads are in the order of their return
@@ -48,7 +48,7 @@ func checkOwnState(v *view, o Options) (bad []string) {
 		for _, op := range byCall {
 			for ; next < len(t.reads) && t.reads[next].Return < op.Call; next++ {
 				before := t.reads[next]
-				own := before.Kind == Read && before.Consistency != Default && !slices.Contains(o.Light, before.Node)
+				own := before.Kind == Read && before.Consistency != Default
 				old := furthest[before.Node]
 				if own && (old == nil || v.restarted(old, before) || before.Record.rank() >= old.Record.rank()) {
 					furthest[before.Node] = before

@@ -88,9 +88,6 @@ func (w *world) addLightNodes() {
 	m := w.newMachine(len(w.machines))
 	m.temporary = true
 	w.machines, w.maxVoters = append(w.machines, m), 3
-	for _, m := range w.machines {
-		w.light = append(w.light, m.name)
-	}
 	w.tune = func(c *cluster.Config) {
 		frequentSnapshots(c)
 		c.Holders = 4

@@ -30,7 +30,6 @@ type world struct {
 	join      []string
 	expect    int
 	maxVoters int
-	light     []string              // names of the nodes that may be light at some time
 	tune      func(*cluster.Config) // nil in most tests
 	secrets   []secret.Secret       // of all nodes; nil in most tests
 	// killAt reports whether to kill a machine that has reached a failpoint of package security. It
@@ -266,7 +265,7 @@ func (w *world) report(t *testing.T) {
 	found := w.violations
 	if w.finished {
 		r := history.Check(w.history.History(), w.journal.Entries(), history.Options{
-			MinRate: minRate, Faults: w.faults, Light: w.light, Grace: time.Minute,
+			MinRate: minRate, Faults: w.faults, Grace: time.Minute,
 		})
 		found = append(found, r.Violations...)
 		if *seedCount == 1 {
