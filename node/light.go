@@ -5,9 +5,11 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/node/internal/light"
+	"pytasks/node/storage"
 )
 
 // startLightLoops starts both sides of package light, because the role of a node can change at any time.
@@ -42,4 +44,31 @@ func (s packState) PackTasks(key string) int {
 	defer cancel()
 	count, _ := light.NewReader(ctx, s.link.cluster, 0).PackTasks(key)
 	return count
+}
+
+// taskFiles implements executor.Files.
+type taskFiles struct {
+	*storage.Files
+	link *link
+}
+
+// FindFile returns the size of a file that a task has got from elsewhere. A light node asks the leader, and waits
+// for one if necessary. It finds only the user's own files, which are all that a task may return.
+func (f taskFiles) FindFile(ctx context.Context, digest [32]byte, user string, mayUse func(string) bool) (int64, error) {
+	for {
+		size, err := f.Files.FindFile(ctx, digest, user, mayUse)
+		if errors.Is(err, fsm.ErrNoLog) {
+			if err = f.link.CatchUp(ctx); err == nil {
+				size, err = light.NewReader(ctx, f.link.cluster, f.link.state.Applied()).OwnFile(digest, user)
+			}
+		}
+		if err == nil || errors.Is(err, fsm.ErrNotFound) || !f.link.state.IsExcerpt() {
+			return size, err
+		}
+		select {
+		case <-time.After(retryLeader):
+		case <-ctx.Done():
+			return 0, err
+		}
+	}
 }

@@ -11,12 +11,14 @@ import (
 // maxAhead is how many parts of a step a Reader fetches at once.
 const maxAhead = 1024
 
-// query names what methodRead returns. One of Workflow, Task and Pack is set.
+// query names what methodRead returns. One of Workflow, Task, Pack and File is set.
 type query struct {
-	Index    uint64 `json:"index,omitempty"`    // the answer includes the log up to here
-	Workflow string `json:"workflow,omitempty"` // an id
-	Pack     string `json:"pack,omitempty"`     // an fsm.PackKey, whose unfinished tasks are counted
-	Task     []byte `json:"task,omitempty"`     // a key
+	Index    uint64    `json:"index,omitempty"`    // the answer includes the log up to here
+	Workflow string    `json:"workflow,omitempty"` // an id
+	Pack     string    `json:"pack,omitempty"`     // an fsm.PackKey, whose unfinished tasks are counted
+	Task     []byte    `json:"task,omitempty"`     // a key
+	File     *[32]byte `json:"file,omitempty"`     // a digest, whose size is returned if Owner has the file
+	Owner    string    `json:"owner,omitempty"`
 	// If Parts is not 0, the answer has up to that many parts of Task instead, beginning with From.
 	From  uint32 `json:"from,omitempty"`
 	Parts uint32 `json:"parts,omitempty"`
@@ -25,6 +27,7 @@ type query struct {
 type reply struct {
 	Records [][]byte `json:"records"` // an empty one does not exist
 	Count   int      `json:"count"`
+	Size    int64    `json:"size"`
 }
 
 func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error) {
@@ -52,6 +55,8 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 	switch {
 	case q.Pack != "":
 		r.Count = s.state.PackTasks(q.Pack)
+	case q.File != nil:
+		r.Size, err = s.state.FindFile(*q.File, q.Owner, func(owner string) bool { return owner == q.Owner })
 	case q.Workflow != "":
 		err = add(s.state.Workflow(q.Workflow))
 	case len(q.Task) != len(fsm.Key{}):
@@ -108,6 +113,12 @@ func NewReader(ctx context.Context, c Cluster, index uint64) *Reader {
 func (r *Reader) PackTasks(key string) (int, error) {
 	answer, err := r.ask(query{Pack: key})
 	return answer.Count, err
+}
+
+// OwnFile returns the size of a file that belongs to a user, or fsm.ErrNotFound.
+func (r *Reader) OwnFile(digest [32]byte, owner string) (int64, error) {
+	answer, err := r.ask(query{File: &digest, Owner: owner})
+	return answer.Size, err
 }
 
 // Workflow returns a workflow, or fsm.ErrNotFound.

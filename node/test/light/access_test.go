@@ -91,6 +91,8 @@ func (s *site) localToken(t *testing.T) {
 // taskTokens runs tasks that wait for others on the same node, which has one CPU.
 func (s *site) taskTokens(t *testing.T) {
 	s.b.CheckResult("demo.main.nested", `{"depth":2}`, "2")
+	passed := s.b.RunTask("demo.main.pass_file", "{}")
+	check(t, "the file of another task", string(s.b.Request(200, "GET", "/task/"+passed.ID+"/files/out.txt", "").Body), "from b")
 	const child = `"type":"test.main.add","args":{"x":1,"y":2},"where":{"at":"a"}`
 	for path, body := range map[string]string{
 		"/task?wait=30s":      `{` + child + `}`,

@@ -31,7 +31,7 @@ type site struct {
 
 const packSource = `
 import os, time
-from pytasks import task
+from pytasks import File, task
 
 @task(where={"at": "b"})
 def gated(path: str):
@@ -45,6 +45,16 @@ def gated(path: str):
 @task(where={"at": "a"}, secrets=["COLOUR"])
 def colour() -> str:
     return os.environ["COLOUR"]
+
+@task(where={"at": "b"})
+def make_file() -> File:
+    with open("out.txt", "w") as out:
+        out.write("from b")
+    return File("out.txt")
+
+@task(where={"at": "a"})
+def pass_file() -> File:
+    return make_file.remote()
 
 @task(where={"at": "a"})
 def nested(depth: int) -> int:
