@@ -106,12 +106,15 @@ func (e *Executor) checkLeases() {
 // stopExpired stops the attempts whose leases have ended. Those that wait stay, because canStart holds
 // them back. mu is held.
 func (e *Executor) stopExpired() {
-	if e.hasContact() {
+	if e.hasContact() && time.Since(e.lastVerified) <= LeaderTimeout {
 		return
 	}
 	stopped := 0
 	for _, a := range e.attempts {
-		if time.Since(e.lastVerified) > fsm.StopAfter(a.lease.length) && e.stopAttempt(a, fsm.ReasonCutOff) {
+		limit := fsm.StopAfter(a.lease.length)
+		// An answer without proof may come from a leader that was replaced, so it does not stretch a long lease.
+		usedUp := a.lease.length > fsm.MinLease && a.state == attemptRunning && time.Since(a.started) > limit
+		if (usedUp || !e.hasContact()) && time.Since(e.lastVerified) > limit && e.stopAttempt(a, fsm.ReasonCutOff) {
 			stopped++
 		}
 	}

@@ -100,6 +100,16 @@ func TestTimeThatCountsAgainstLease(t *testing.T) {
 	}
 }
 
+func TestLastMomentAnswerWithoutProof(t *testing.T) {
+	testExecutor(t, 1, func(t *testing.T, h *harness) {
+		h.renewFor(0)
+		h.assign(longTask(1))
+		time.Sleep(fsm.StopAfter(5*time.Minute) - time.Second)
+		h.Renew(Contact{Sent: time.Now()})
+		h.wantStopAfter(time.Second)
+	})
+}
+
 // TestBackAfterFreeze: an answer does not revive a lease that has ended, and an old notice starts nothing.
 func TestBackAfterFreeze(t *testing.T) {
 	testExecutor(t, 4, func(t *testing.T, h *harness) {
