@@ -64,7 +64,7 @@ func New(cfg Config) *Feed {
 // Observe wakes the readers after a log entry. It does not block.
 func (f *Feed) Observe(c fsm.Changes) {
 	f.watches.observe(c)
-	if c.Deleted { // the blocks may still contain events of the deleted task
+	if c.Deleted || c.Reset { // the blocks may have events of the deleted task, or lack those from a time without the log
 		f.mu.Lock()
 		f.blocks, f.bytes = map[uint64]*block{}, 0
 		f.mu.Unlock()
