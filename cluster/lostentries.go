@@ -53,6 +53,7 @@ func (c *Cluster) recoverLostEntries(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		c.whileLight(ctx)
 		index, err := c.ReadIndex(ctx) // later entries are new, so this node cannot have lost them
 		for err != nil || c.cfg.Applied() < index {
 			select {
@@ -73,7 +74,7 @@ func (c *Cluster) recoverLostEntries(ctx context.Context) {
 }
 
 // LostEntries reports whether this node's disk went back to an older copy, and the node has not caught up yet.
-func (c *Cluster) LostEntries() bool { return c.lostEntries.Load() }
+func (c *Cluster) LostEntries() bool { return c.lostEntries.Load() && !c.IsLight() }
 
 // errLostEntries is why this node does not ask for votes.
 var errLostEntries = errors.New("this node's disk went back to an older copy, and others may have newer log entries")

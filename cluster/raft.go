@@ -76,7 +76,7 @@ func (c *Cluster) openRaft() (err error) {
 		return err
 	}
 	s.RaftStarts()
-	transport := raftTransport{NetworkTransport: c.transport, c: c, requests: make(chan raft.RPC)}
+	transport := raftTransport{NetworkTransport: c.transport, c: c, requests: make(chan raft.RPC), history: s.History}
 	if c.raft, err = raft.NewRaft(conf, c.cfg.FSM, s.Log, s.Stable, s.Snapshots, transport); err != nil {
 		return fmt.Errorf("open raft in %s: %w", c.cfg.Dir, err)
 	}
@@ -214,6 +214,7 @@ type raftTransport struct {
 	*raft.NetworkTransport
 	c        *Cluster
 	requests chan raft.RPC
+	history  func() raftstore.History // see diverged.go; nil means that pipelines send none
 }
 
 // Consumer returns the channel with the requests of other nodes.
@@ -291,7 +292,7 @@ func (t raftTransport) AppendEntriesPipeline(id raft.ServerID, target raft.Serve
 		return nil, err
 	}
 	p := &pipeline{AppendPipeline: inner, answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
-	p.history = t.c.store.History
+	p.history = t.history
 	go p.forward() // ends with Close, which raft calls for each pipeline
 	return p, nil
 }

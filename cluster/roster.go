@@ -70,6 +70,12 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 					return nil, err
 				}
 			}
+			if request.HasLog && !r.lists(from) {
+				// The caller puts its raft to rest, so a leader that was replaced must not tell it to.
+				if _, err := c.ReadIndex(ctx); err != nil {
+					return nil, err
+				}
+			}
 			if request.HasLog {
 				r.History = c.store.History().Encode()
 			}
