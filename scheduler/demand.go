@@ -1,6 +1,8 @@
 package scheduler
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/fsm"
@@ -24,7 +26,9 @@ func (c *queueCollector) collectDemand(ch chan<- prometheus.Metric, nodes *assig
 			n = (n + size - 1) / size
 		}
 		d := &room
-		if len(nodes.ableTo(queue)) == 0 {
+		// If a node has room and the tasks still wait, they are too long for it, and for more of its kind.
+		tooLong := func(w *Worker) bool { return w.hasTimeLimit && w.hasRoom(queue, pace{}) }
+		if able := nodes.ableTo(queue); len(able) == 0 || slices.ContainsFunc(able, tooLong) {
 			d = &node
 		}
 		d.milliCPUs += float64(n) * float64(queue.Needs.CPU)

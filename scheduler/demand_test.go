@@ -34,3 +34,18 @@ func TestDemand(t *testing.T) {
 		}
 	}
 }
+
+func TestDemandBeyondTimeLimit(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	d, term := lead(t, Config{Registry: registry})
+	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}},
+		bigNode(1, amounts(4, 8, 0)))
+	if err := term.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, TimeLeftMs: 60_000}); err != nil {
+		t.Fatal(err)
+	}
+	term.commit(asked(submit(d.task("p.f", func(n *fsm.NewTask) { n.TimeoutMs = 3_600_000 }))))
+	got := series(t, registry)
+	if room, node := got["pytasks_resource_demand cpus room"], got["pytasks_resource_demand cpus node"]; room != 0 || node != 1 {
+		t.Errorf("got %v CPUs that wait for room and %v for a node, want 0 and 1", room, node)
+	}
+}
