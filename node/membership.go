@@ -67,6 +67,8 @@ type membership struct {
 	log    *slog.Logger
 	now    func() time.Time // this node's clock
 
+	temporary bool // see config.Config.Temporary
+
 	*registration
 	reported []byte // the last result of packs.NodePacks that the cluster knows; used by Run only
 	complete bool   // the registration has every field of this release; used by Run only
@@ -89,7 +91,9 @@ func (m *membership) Run(ctx context.Context) error {
 	cutOff := false // no leader has answered for executor.LeaderTimeout
 	for {
 		changed := m.link.cluster.LeaderChanged()
-		if !m.complete && m.state.Level() >= fsm.Level2 {
+		// This node was removed while it was silent, and has joined again; see fsm.ReasonSilent.
+		returned := !m.temporary && m.link.record(m.link.self).GetTemporary() && time.Since(lastContact) < heartbeatEvery*2
+		if returned && !m.left.Load() || !m.complete && m.state.Level() >= fsm.Level2 {
 			if err := m.register(ctx); err != nil || ctx.Err() != nil {
 				return err
 			}

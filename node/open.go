@@ -222,7 +222,8 @@ func (n *Node) openExecutor() error {
 		Node: n.cfg.Name, URL: n.taskURL(), Timeout: n.cfg.TaskTimeout,
 		Capacity: (&fsm.Node{Resources: n.resources()}).Capacity(), GPUs: machine.FirstGPUs(n.cfg.GPUs),
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
-		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: n.files, Reporter: n.tasks, Applied: n.state.Applied,
+		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: taskFiles{n.files, n.link},
+		Reporter: n.tasks, Applied: n.state.Applied,
 		Results: &stepResults{n.link, stepReader}, MaxArgs: n.cfg.MaxArgs,
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
@@ -239,7 +240,7 @@ func (n *Node) openMembership() error {
 	n.membership = &membership{
 		nodeUp: n.nodeUp, boot: n.dir.Boot, name: n.cfg.Name, url: n.URL, registration: n.registration,
 		packs: n.packs, queue: n.queue, link: n.link, leader: n.leader, exec: n.exec, disk: n.disk,
-		now: n.host.Now, log: n.log.With("component", "membership"),
+		temporary: n.cfg.Temporary, now: n.host.Now, log: n.log.With("component", "membership"),
 	}
 	n.drainer = &drainer{
 		link: n.link, exec: n.exec, timeout: n.cfg.DrainTimeout, changed: make(chan struct{}, 1),

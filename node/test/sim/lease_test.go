@@ -172,8 +172,8 @@ func TestLongLeaseEndsEarly(t *testing.T) {
 		"restarted":   func(w *world, m *machine) { m.setCable(true); m.start() },
 		"removed": func(w *world, m *machine) {
 			token, path := w.leader().adminToken(w.t), "/nodes/"+m.name
-			if got := w.leader().send(w.t.Context(), http.MethodDelete, path, "", token); got.Code != http.StatusConflict {
-				w.t.Errorf("without force: got %d %s, want 409", got.Code, got.Body)
+			if got := w.leader().send(w.t.Context(), http.MethodDelete, path, "", token); got.Code != http.StatusOK {
+				w.t.Errorf("without force: got %d %s, want 200", got.Code, got.Body)
 			}
 			w.leader().send(w.t.Context(), http.MethodDelete, path+"?force=true", "", token)
 		},

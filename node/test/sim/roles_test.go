@@ -85,22 +85,42 @@ func TestLightNodesTakeOver(t *testing.T) {
 	})
 }
 
+// removeWithLongTask starts a task on a machine, cuts that off, and removes its node. It returns the id of the task.
+func (w *world) removeWithLongTask(m *machine) string {
+	t := w.t
+	task := w.startOn(m, work("work", time.Hour)+fiveMinutes)
+	token := w.leader().adminToken(t)
+	m.setCable(false)
+	time.Sleep(20 * time.Second)
+	if a := w.leader().send(t.Context(), http.MethodDelete, "/nodes/"+m.name, "", token); a.Code != http.StatusOK {
+		t.Errorf("remove: got %d %s, want 200", a.Code, a.Body)
+	}
+	return task
+}
+
 // TestRemovalKeepsLeases removes a node that is only cut off. Its task must not start elsewhere while it may run.
 func TestRemovalKeepsLeases(t *testing.T) {
 	simulateLeases(t, func(t *testing.T, w *world, m *machine) {
-		task, id := w.startOn(m, work("work", time.Hour)+fiveMinutes), m.node().Parts().ID
-		token := w.leader().adminToken(t)
-		m.setCable(false)
-		time.Sleep(20 * time.Second)
-		if a := w.leader().send(t.Context(), http.MethodDelete, "/nodes/"+m.name, "", token); a.Code != http.StatusOK {
-			t.Errorf("remove: got %d %s, want 200", a.Code, a.Body)
-		}
+		task, id := w.removeWithLongTask(m), m.node().Parts().ID
 		time.Sleep(4 * time.Minute)
 		w.wantTask(task, "STARTED", 1)
 		time.Sleep(time.Minute)
 		w.wantTask(task, "STARTED", 2)
 		if record := w.leader().node().Parts().State.NodeByID(id); record != nil {
 			t.Errorf("the cluster still knows %s", record.Name)
+		}
+	})
+}
+
+// TestRemovedNodeReturns: a node that joins again within the lease keeps its task, and is an ordinary member.
+func TestRemovedNodeReturns(t *testing.T) {
+	simulateLeases(t, func(t *testing.T, w *world, m *machine) {
+		task := w.removeWithLongTask(m)
+		m.setCable(true)
+		time.Sleep(time.Minute)
+		w.wantTask(task, "STARTED", 1)
+		if record := w.leader().node().Parts().State.NodeByID(m.node().Parts().ID); record == nil || record.Temporary {
+			t.Errorf("got the record %v, want a permanent node", record)
 		}
 	})
 }
