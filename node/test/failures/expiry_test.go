@@ -13,6 +13,8 @@ func TestExpiryAfterLeaderLost(t *testing.T) {
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	const limit = 6 * time.Second // longer than an election
+	// A node stops its task by its own timer, but timestamps lag by as long as heartbeats are on their way.
+	const lag = 500 * time.Millisecond
 	nowhere := `"where":{"zone":"nowhere"}`
 	expires := ps[0].Submit(harness.SleepTask(0, nowhere, `"expires":"6s"`))
 	deadline := ps[0].Submit(harness.SleepTask(0, nowhere, `"deadline":"6s"`))
@@ -28,7 +30,7 @@ func TestExpiryAfterLeaderLost(t *testing.T) {
 		if task.Status != want[0] || task.Reason != want[1] {
 			t.Errorf("task %s is %s (%s), want %s (%s)", id, task.Status, task.Reason, want[0], want[1])
 		}
-		if took := harness.TimeBetween(t, task.CreatedAt, task.FinishedAt); took < limit || took > limit+5*time.Second {
+		if took := harness.TimeBetween(t, task.CreatedAt, task.FinishedAt); took < limit-lag || took > limit+5*time.Second {
 			t.Errorf("task %s ended after %s, want %s", id, took, limit)
 		}
 	}
