@@ -45,7 +45,7 @@ test-all: test test-rest ## run everything: make test, then make test-rest
 LIGHT_TESTS := ClientInTasks|Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
 test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
 	@.ci/install all
-	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 40m -run "$$rest"
+	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 60m -run "$$rest"
 	@LIGHT_NODES=1 RESULTS=build/test-light-api.json \
 		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
 		.ci/test -short -skip TestWaitTasksEnds/cut_off

@@ -103,7 +103,11 @@ func (c *calls) handlers() map[string]cluster.Handler {
 			if err := n.UnmarshalVTUnsafe(body); err != nil {
 				return nil, fmt.Errorf("decode notice: %w", err)
 			}
-			c.exec.AcceptNotice(n)
+			// A state that is being rebuilt may show too low a level, and the tasks could then not save checkpoints
+			// or files. The log brings them when it has caught up.
+			if c.link.state.Level() == fsm.MaxLevel || c.report.registered() {
+				c.exec.AcceptNotice(n)
+			}
 			return nil, nil
 		},
 		methodWaitApplied: func(ctx context.Context, _ string, body []byte) ([]byte, error) {

@@ -238,3 +238,23 @@ func TestRollingRestartOfLongTasks(t *testing.T) {
 		})
 	}
 }
+
+// TestCheckpointWhileRebuilding: a node that has lost its state gets tasks before raft sends it the log again.
+func TestCheckpointWhileRebuilding(t *testing.T) {
+	simulateLeases(t, func(t *testing.T, w *world, m *machine) {
+		m.kill()
+		m.boot.Add(1)                // as after a loss of power
+		time.Sleep(24 * time.Second) // raft now pauses for 10 s between two tries
+		m.start()
+		time.Sleep(time.Second)
+		var ids []string
+		for range 3 {
+			body := "{" + work("steps", 6*time.Second) + "}"
+			ids = append(ids, stringField(w.leader().request(t, http.MethodPost, "/task", body, http.StatusOK), "id"))
+		}
+		time.Sleep(30 * time.Second)
+		for _, id := range ids {
+			w.wantTask(id, "SUCCESS", 1)
+		}
+	})
+}
