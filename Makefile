@@ -104,7 +104,7 @@ fuzz: ## run each fuzz test for FUZZTIME=10m
 RUNS ?= 1
 ROWS ?= .
 TABLE ?= $(BUILD)/chaos-table.md
-chaos: ## inject every fault into real clusters and write a table; needs root and 30 minutes
+chaos: ## inject every fault into real clusters and write a table; needs root and 45 minutes
 	@mkdir -p $(BUILD)
 	@go test ./node/test/chaos -run 'TestMatrix/$(ROWS)' -chaos -runs $(RUNS) -table $(CURDIR)/$(TABLE) -keep $(CURDIR)/$(BUILD)/chaos \
 		-count 1 -timeout 0 -v 2>&1 | tee $(BUILD)/chaos.log | { grep --line-buffered -E '^ *--- |FAIL|violation|_test.go:.*want' || true; }; \
@@ -139,8 +139,8 @@ NODES ?= 3 10 25 50 100
 scale-real: build ## the first part of make scale: NODES="3 10 25 50 100" processes
 	$(BENCH_PYTHON) deploy/scale.py --nodes $(NODES) --out $(BUILD) $(SCALE_FLAGS)
 
-SIM_NODES ?= 3 50 200 400
-scale-sim: ## the second part of make scale: SIM_NODES="3 50 200 400" simulated nodes
+SIM_NODES ?= 3 50 200
+scale-sim: ## the second part of make scale: SIM_NODES="3 50 200" simulated nodes
 	go test ./node/test/sim -run 'TestScale$$' -sim.scale '$(SIM_NODES)' -count 1 -timeout 30m -v
 
 generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there

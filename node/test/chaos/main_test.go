@@ -33,7 +33,7 @@ var built struct {
 }
 
 func TestMain(m *testing.M) {
-	flag.BoolVar(&flags.chaos, "chaos", false, "run the whole matrix of faults, about 30 minutes")
+	flag.BoolVar(&flags.chaos, "chaos", false, "run the whole matrix of faults, about 45 minutes")
 	flag.IntVar(&flags.runs, "runs", 1, "how often to run each fault of the matrix")
 	flag.StringVar(&flags.table, "table", "", "write the table of results to this file")
 	flag.StringVar(&flags.keep, "keep", "", "copy the files of failed runs to this folder")
