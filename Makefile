@@ -34,7 +34,7 @@ dist: ## build the wheels, archives, .deb and .rpm packages of a release
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: test-deps check lint-scripts ## check the code and run the tests, in under six minutes
+test: test-deps check lint-scripts ## check the code and run the tests, in about seven minutes
 	@.ci/test -short -timeout 20m
 	@python3 -B .ci/pythons.py ends
 

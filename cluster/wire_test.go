@@ -70,7 +70,8 @@ func TestWireFormat(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []string{"cluster.adopt", "cluster.blobs", "cluster.bye", "cluster.end", "cluster.grant", "cluster.last",
-		"cluster.ping", "cluster.place", "cluster.read", "cluster.remove", "cluster.vote", "cluster.yield"}
+		"cluster.ping", "cluster.place", "cluster.read", "cluster.relieved", "cluster.remove", "cluster.roster",
+		"cluster.vote", "cluster.yield"}
 	if got := slices.Sorted(maps.Keys(c.methods)); !slices.Equal(got, want) {
 		t.Errorf("methods %q, want %q", got, want)
 	}

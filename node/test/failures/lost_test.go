@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -193,6 +194,14 @@ func TestNodeLostForGood(t *testing.T) {
 	id := ps[0].Submit(harness.SleepTask(time.Hour, `"retry":{"on":[]}`))
 	task := ps[0].WaitStarted(id)
 	victim := ps[slices.IndexFunc(ps, func(p *harness.Process) bool { return p.Name == task.Node })]
+	// An attempt that is only assigned may still move.
+	harness.Eventually(t, 30*time.Second, "the code runs", func() error {
+		a, err := victim.Send("GET", "/task/"+id+"/stack", "")
+		if err == nil && !strings.Contains(string(a.Body), "has been running") {
+			err = fmt.Errorf("got %v", a)
+		}
+		return err
+	})
 	victim.Kill()
 	task = ps.Without(victim)[0].WaitFinished(id, requeueLimit)
 	if task.Status != "FAILURE" || task.Reason != "worker_lost" || task.Attempt != 1 {
