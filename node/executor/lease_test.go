@@ -110,6 +110,15 @@ func TestLastMomentAnswerWithoutProof(t *testing.T) {
 	})
 }
 
+// TestLeaseBeforeFirstProof: on a slow network, a new node may get tasks before any contact is verified.
+func TestLeaseBeforeFirstProof(t *testing.T) {
+	testExecutor(t, 1, func(t *testing.T, h *harness) {
+		h.Renew(Contact{Sent: time.Now()})
+		h.assign(longTask(1))
+		h.wantStopAfter(fsm.StopAfter(5 * time.Minute))
+	})
+}
+
 // TestBackAfterFreeze: an answer does not revive a lease that has ended, and an old notice starts nothing.
 func TestBackAfterFreeze(t *testing.T) {
 	testExecutor(t, 4, func(t *testing.T, h *harness) {
