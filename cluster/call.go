@@ -57,7 +57,7 @@ func (c *Cluster) CallLeader(ctx context.Context, name string, body []byte) ([]b
 // Probe opens a new connection to the node and returns the boot number of the process that answers.
 // A new boot number proves that the node restarted. ErrRefused means that the node's process has
 // stopped; see hasStopped. ErrReplaced means that another node listens at its address; the boot
-// number is then that node's.
+// number is then that node's. It comes with ErrStopped if the old process has stopped.
 func (c *Cluster) Probe(ctx context.Context, id string) (boot uint64, err error) {
 	if id == c.cfg.ID {
 		return c.cfg.Boot, nil
@@ -76,7 +76,9 @@ func (c *Cluster) Probe(ctx context.Context, id string) (boot uint64, err error)
 		c.noteAnswer(id)
 		return h.boot, nil
 	case errors.Is(err, ErrReplaced):
-		c.hasStopped(id)
+		if c.hasStopped(id) {
+			return h.boot, fmt.Errorf("probe %s at %s: %w: %w", id, addr, ErrReplaced, ErrStopped)
+		}
 		return h.boot, fmt.Errorf("probe %s at %s: %w", id, addr, ErrReplaced)
 	case errors.Is(err, ErrRefused) && !c.hasStopped(id):
 		return 0, fmt.Errorf("probe %s: %s refuses connections, but the node may still run: %w", id, addr, ErrUnreachable)

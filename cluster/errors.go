@@ -26,6 +26,8 @@ var (
 	ErrUnreachable = rpc.ErrUnreachable
 	// ErrReplaced means that another node listens at the address of the requested one.
 	ErrReplaced = rpc.NewError("replaced", "another node answers at this address")
+	// ErrStopped means that no node finds a sign of life of a replaced one; see Probe.
+	ErrStopped = rpc.NewError("stopped", "the process of the old node has stopped")
 	// ErrNameTaken means that another live node has the configured name.
 	ErrNameTaken = rpc.NewError("name_taken", "already used by a live node")
 	// ErrForeignCluster means that two nodes belong to different clusters.

@@ -92,7 +92,7 @@ func (l *link) Propose(ctx context.Context, entry []byte) (any, uint64, error) {
 // Probe returns the number of the boot that a node is running; see scheduler.Cluster.
 func (l *link) Probe(ctx context.Context, id string) (uint64, error) {
 	boot, err := l.cluster.Probe(ctx, id)
-	if errors.Is(err, cluster.ErrRefused) {
+	if errors.Is(err, cluster.ErrRefused) || errors.Is(err, cluster.ErrStopped) {
 		return 0, scheduler.ErrNotRunning
 	}
 	return boot, err

@@ -170,6 +170,13 @@ func TestLongLeaseEndsEarly(t *testing.T) {
 	for name, then := range map[string]func(w *world, m *machine){
 		"port closed": func(w *world, m *machine) { m.setCable(true) },
 		"restarted":   func(w *world, m *machine) { m.setCable(true); m.start() },
+		"back with an empty disk": func(w *world, m *machine) {
+			if err := m.wipe(); err != nil {
+				w.t.Error(err)
+			}
+			m.setCable(true)
+			m.start()
+		},
 		"removed": func(w *world, m *machine) {
 			token, path := w.leader().adminToken(w.t), "/nodes/"+m.name
 			if got := w.leader().send(w.t.Context(), http.MethodDelete, path, "", token); got.Code != http.StatusOK {
