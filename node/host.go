@@ -20,6 +20,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/node/internal/socket"
 	"pytasks/node/security"
 	"pytasks/taskpacks/sandbox"
 )
@@ -73,7 +74,8 @@ type Host struct {
 func ThisMachine() Host {
 	h := Host{
 		Now:         time.Now,
-		Listen:      func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
+		Listen:      socket.Listen,
+		Network:     cluster.Network{Listen: socket.Listen, Dial: socket.Dial},
 		Watch:       watchMachine,
 		FreeMemory:  func() int64 { free, _ := readMemory(); return int64(free) },
 		Load:        disk.ReadLoad,

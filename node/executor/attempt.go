@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/socket"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -166,6 +167,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if a.task.Tagged && !code.Tags {
 		a.items.Escape()
 	}
+	socket.BeforeLongWork()
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,

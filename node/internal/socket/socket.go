@@ -1,0 +1,32 @@
+// Package socket opens TCP connections on which small messages cost less CPU.
+//
+// Package net tells Go's scheduler about each system call, in case it blocks. In a process that was idle, that
+// wakes the runtime's monitor thread, which then polls every 20 µs and hands the CPU of a running call to yet
+// another thread. Most nodes of a large cluster are idle between two messages. Their sockets never block, so this
+// package makes short calls without telling the scheduler.
+//
+// The monitor also preempts goroutines. See BeforeLongWork.
+package socket
+
+import (
+	"context"
+	"net"
+)
+
+// Listen binds a TCP port.
+func Listen(addr string) (net.Listener, error) {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	return listener{l}, nil
+}
+
+type listener struct{ net.Listener }
+
+func (l listener) Accept() (net.Conn, error) { return wrap(l.Listener.Accept()) }
+
+// Dial connects to a TCP port.
+func Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return wrap(new(net.Dialer).DialContext(ctx, "tcp", addr))
+}
