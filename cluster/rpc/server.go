@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +20,9 @@ type server struct {
 	out    *frameWriter
 	used   bool // a frame has arrived
 	loans  loans
+
+	next chan func()  // hands a request to a goroutine that has answered one before
+	idle atomic.Int32 // how many of those wait
 
 	mu      sync.Mutex
 	running map[uint32]context.CancelFunc // guarded by mu; by request id
@@ -43,6 +47,8 @@ func Serve(ctx context.Context, conn net.Conn, r *bufio.Reader, keepalive time.D
 }
 
 func (s *server) read(ctx context.Context, in *frameReader, handlers *sync.WaitGroup) error {
+	s.next = make(chan func())
+	defer close(s.next)
 	for {
 		kind, id, payload, err := in.next()
 		if err != nil {
@@ -59,7 +65,13 @@ func (s *server) read(ctx context.Context, in *frameReader, handlers *sync.WaitG
 			if !ok { // only a faulty caller reuses the id of a running request
 				return fmt.Errorf("request id %d is already in use", id)
 			}
-			handlers.Go(func() { s.answer(ctx, request, id, method, body) })
+			answer := func() { s.answer(ctx, request, id, method, body) }
+			select {
+			case s.next <- answer:
+			default:
+				handlers.Add(1)
+				go s.work(answer, handlers) // a closure would keep the first body in memory
+			}
 		case kindCancel:
 			s.mu.Lock()
 			cancel := s.running[id]
@@ -71,6 +83,23 @@ func (s *server) read(ctx context.Context, in *frameReader, handlers *sync.WaitG
 		default:
 			return fmt.Errorf("unexpected frame of kind %d", kind)
 		}
+	}
+}
+
+// maxIdle is how many goroutines wait for the requests of one connection.
+const maxIdle = 4
+
+// work answers one request, and then further ones. A new goroutine would first have to grow its stack, which
+// costs as much as a small request.
+func (s *server) work(answer func(), handlers *sync.WaitGroup) {
+	defer handlers.Done()
+	for answer != nil {
+		answer()
+		answer = nil
+		if s.idle.Add(1) <= maxIdle {
+			answer = <-s.next
+		}
+		s.idle.Add(-1)
 	}
 }
 
