@@ -198,7 +198,7 @@ func (w *warnings) authFailed(what, text string) {
 		message = "the node at a member's address has another secret, or none"
 	case "join":
 		message = "a node closed the connection when this one tried to join: check that --join uses its gossip port, " +
-			"not its cluster port, and that both nodes have the same --secret-file; without one, both must run as the " +
+			"not its HTTP or cluster port, and that both nodes have the same --secret-file; without one, both must run as the " +
 			"same user on the same machine"
 	}
 	w.log.Warn(message, "what", what, "err", text, "left_out", skipped)

@@ -59,7 +59,7 @@ func TestTrustOtherSecret(t *testing.T) {
 			outside := logged(&other)
 			stranger := open(t, other)
 			eventually(t, "both sides log it", func() bool {
-				return inside.count("another secret, or with none, tried to connect to this node") > 0 && outside.count("not its cluster port, and that both nodes have the same --secret-file") > 0
+				return inside.count("another secret, or with none, tried to connect to this node") > 0 && outside.count("not its HTTP or cluster port, and that both nodes have the same --secret-file") > 0
 			})
 			_, addr := a.Addrs()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

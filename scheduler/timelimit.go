@@ -146,6 +146,6 @@ func (n *candidate) lacksTime() string {
 	if n.timeoutMs <= n.worker.maxTimeoutMs() {
 		return ""
 	}
-	return "reaches its time limit in " + formatDuration(n.worker.timeLeft) +
+	return "stops tasks for its time limit in " + formatDuration(n.worker.timeLeft) +
 		", too soon for the task's timeout of " + (time.Duration(n.timeoutMs) * time.Millisecond).String()
 }

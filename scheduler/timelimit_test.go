@@ -36,7 +36,7 @@ func TestTimeLimit(t *testing.T) {
 		r.is(fsm.Status_PENDING, keysOf(long...)...)
 		r.is(fsm.Status_STARTED, keysOf(short, undeclared)...)
 		e := r.Explain(r.record(fsm.Key(long[0].Key)))
-		if want := "reaches its time limit in 1m0s"; !strings.Contains(e.Reason, want) || !strings.Contains(e.Nodes[0].Reason, want) {
+		if want := "stops tasks for its time limit in 1m0s"; !strings.Contains(e.Reason, want) || !strings.Contains(e.Nodes[0].Reason, want) {
 			t.Errorf("got %v, want %q", e, want)
 		}
 

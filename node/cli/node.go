@@ -168,9 +168,26 @@ func (c *cli) nodeResumeCommand() *cobra.Command {
 		if err := api.ResumeNode(ctx, args[0]); err != nil {
 			return err
 		}
-		return c.printEither(map[string]string{"name": args[0], "status": "resumed"}, "%s takes tasks again\n", args[0])
+		var m *client.Member
+		if view, err := api.Cluster(ctx); err == nil { // the drain has ended in any case
+			m = view.Member(args[0])
+		}
+		return c.printEither(map[string]string{"name": args[0], "status": "resumed"}, "%s %s\n", args[0], afterResume(m))
 	})
 	return c.completeFirst(cmd, completeNodes)
+}
+
+// afterResume says whether a resumed node takes tasks. m is nil if that is unknown.
+func afterResume(m *client.Member) string {
+	switch {
+	case m == nil:
+		return "is resumed"
+	case m.Status == "failed" || m.Status == "left":
+		return "is resumed, but takes no tasks until it is back"
+	case m.Draining && !m.UntilResumed:
+		return "is shutting down, so it takes no tasks until it is started again"
+	}
+	return "takes tasks again"
 }
 
 // drainSuffix returns what `node ls` adds to the status of a node that takes no tasks.

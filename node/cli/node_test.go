@@ -51,3 +51,21 @@ func TestHealth(t *testing.T) {
 		t.Errorf("without PYTASKS_HTTP: got %s, want %s", got, client.DefaultAddr)
 	}
 }
+
+func TestResumeSaysWhetherTasksRun(t *testing.T) {
+	for node, want := range map[string]string{
+		`"status":"alive"`:                 "n2 takes tasks again",
+		`"status":"alive","draining":true`: "n2 is shutting down",
+		`"status":"failed"`:                "takes no tasks until it is back",
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			w.Write([]byte(`{"nodes":[{"name":"n2",` + node + `}]}`))
+		}))
+		defer server.Close()
+		code, out, errs := runCLI(t, nil, "node", "resume", "n2", "--addr", server.URL)
+		if code != 0 || !strings.Contains(out, want) {
+			t.Errorf("%s: got exit code %d and %q, want 0 and %q", node, code, out+errs, want)
+		}
+	}
+}

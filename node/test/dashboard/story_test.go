@@ -113,5 +113,5 @@ func drainNode(u user) {
 	u.Press("Enter")
 	u.sees("is draining.")
 	u.ClickNamed("button", "Resume")
-	u.sees("takes tasks again.")
+	u.sees("is resumed.")
 }

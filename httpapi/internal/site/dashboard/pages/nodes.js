@@ -81,7 +81,7 @@ function nodeActions(n, act, { nodes, health }) {
       act(`${n.name} was removed.`, () => remove(path));
     }
   };
-  const resume = () => act(`${n.name} takes tasks again.`, () => remove(path + "/drain"));
+  const resume = () => act(`${n.name} is resumed.`, () => remove(path + "/drain"));
   const stepDown = () => act("Another node leads now.", () => post("cluster/stepdown"));
   return [
     n.until_resumed ? h("button", { onclick: resume }, "Resume")
