@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -10,8 +11,14 @@ import (
 // clock does not count that time.
 func suspended() time.Duration {
 	var all, awake unix.Timespec
-	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &all) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &awake) != nil {
+	if !readClock(unix.CLOCK_BOOTTIME, &all) || !readClock(unix.CLOCK_MONOTONIC, &awake) {
 		return 0
 	}
 	return time.Duration(all.Nano() - awake.Nano())
+}
+
+// readClock is unix.ClockGettime for a call that cannot block, which wakes no other thread of the runtime.
+func readClock(id uintptr, t *unix.Timespec) (ok bool) {
+	_, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, id, uintptr(unsafe.Pointer(t)), 0)
+	return errno == 0
 }

@@ -186,7 +186,7 @@ func (t *term) run(ctx context.Context) error {
 		for more := t.clockReady(); more && t.mayPropose(); more = t.waitingWeight.Load() > 0 {
 			t.proposeNext(ctx)
 		}
-		if t.clockReady() {
+		if t.mayPropose() && t.clockReady() { // reading the clock takes longer with each node
 			t.armDue(due)
 		}
 	}
