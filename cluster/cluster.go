@@ -277,7 +277,7 @@ func (c *Cluster) Leave(ctx context.Context) error {
 		// Publish the leaving flag before memberlist's own leave message: its delegate cannot tell
 		// a node that left from one that failed.
 		c.publishMeta(true)
-		done <- c.gossip.list.Leave(4 * lightGossipEvery)
+		done <- c.gossip.list.Leave(leaveTimeout)
 	}()
 	select {
 	case err := <-done:

@@ -141,9 +141,6 @@ func (c *Cluster) refuseFormer(m meta, addr string) error {
 	return err
 }
 
-// GetBroadcasts returns nothing: no message is for all nodes.
-func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
-
 // LocalState returns nothing: there is no state besides the metadata.
 func (delegate) LocalState(bool) []byte { return nil }
 

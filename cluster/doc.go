@@ -45,7 +45,8 @@
 //   - forming a cluster: join.go, bootstrap.go
 //   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), lostentries.go
 //     (who may not vote)
-//   - members without the log: light.go, roster.go (the leader's side), tunnel.go (for their requests)
+//   - members without the log: light.go, roster.go (the leader's side), tunnel.go (for their requests),
+//     beat.go (how they rest)
 //   - large values next to the log: blobs.go (who has to have them), package blob
 //   - upgrades: level.go
 //   - disk: identity.go, snapshot.go (when to take one), package raftstore (log and snapshots)

@@ -19,12 +19,11 @@ import (
 const (
 	announceEvery = 500 * time.Millisecond // minimum time between two announcements of this node's load
 	gossipTimeout = 3 * time.Second        // for TCP exchanges; Close may have to wait for one
+	leaveTimeout  = 3 * time.Second        // for announcing that this node leaves
 	peersDebounce = 20 * time.Millisecond  // peer changes within this time are handled together
 	stalePeerAge  = time.Hour              // when a dead node that is not a member of raft is forgotten
 	// staleTemporaryAge is the same for temporary nodes, of which thousands may come and go in an hour.
 	staleTemporaryAge = time.Minute
-	// A light node passes news on to lightGossipNodes others, once every lightGossipEvery.
-	lightGossipEvery, lightGossipNodes = 750 * time.Millisecond, 8
 	// savePeersEvery is how often a node saves what it knows about the logs of the others. It saves new
 	// addresses at once.
 	savePeersEvery = 10 * time.Second
@@ -36,6 +35,8 @@ type gossip struct {
 	addr    string // advertised host:port
 	load    atomic.Uint32
 	leaving atomic.Bool
+
+	emptyPacket int // bytes; see GetBroadcasts
 
 	// These channels have capacity 1; see notify.
 	peersChanged chan struct{} // the peer list changed
@@ -69,11 +70,6 @@ func (c *Cluster) openGossip() error {
 	conf.BindAddr, conf.BindPort = bind, port
 	conf.AdvertiseAddr, conf.AdvertisePort = advertise, port
 	conf.TCPTimeout = gossipTimeout
-	if joins := c.clusterID() == uuid.Nil && len(c.cfg.Join) > 0 && c.cfg.BootstrapExpect == 0; joins || c.IsLight() {
-		// This timer would be most of an idle light node's work, and memberlist cannot change it later. So a node
-		// that may be light tells more nodes, less often.
-		conf.GossipInterval, conf.GossipNodes = lightGossipEvery, lightGossipNodes
-	}
 	conf.RetransmitMult = 4
 	// Messages have about 100 bytes, and compressing them costs as much as all the rest of gossip.
 	conf.EnableCompression = false
@@ -84,7 +80,8 @@ func (c *Cluster) openGossip() error {
 		return err
 	}
 	d := delegate{c}
-	conf.Delegate, conf.Events, conf.Alive, conf.Merge = d, d, d, d
+	conf.Delegate, conf.Events, conf.Alive, conf.Merge, conf.Ping = d, d, d, d, d
+	c.gossip.emptyPacket = emptyPacket(conf)
 	conf.Logger = telemetry.GossipLogger(c.log, c.warnings.reportGossip)
 	if p := c.cfg.Timing.GossipProbe; p > 0 {
 		conf.ProbeInterval, conf.ProbeTimeout = p, p/2

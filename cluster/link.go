@@ -182,7 +182,7 @@ func (c *Cluster) awaitIdle(id string, slot *linkSlot, client *rpc.Client, ended
 		select {
 		case <-ended:
 			return false
-		case <-time.After(idleLink):
+		case <-time.After(idleLink - time.Second + c.UntilBeat(time.Second)):
 		}
 		light := c.IsLight() || c.peers.get(id).isLight()
 		c.links.mu.Lock()

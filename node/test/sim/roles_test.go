@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pytasks/cluster"
 )
 
 // byRole returns the running machines that hold the log, without the leader, and those that are light.
@@ -121,6 +123,64 @@ func TestRemovedNodeReturns(t *testing.T) {
 		w.wantTask(task, "STARTED", 1)
 		if record := w.leader().node().Parts().State.NodeByID(m.node().Parts().ID); record == nil || record.Temporary {
 			t.Errorf("got the record %v, want a permanent node", record)
+		}
+	})
+}
+
+// TestIdleLightNodes counts the messages of a light node. Although it seldom probes, all notice a silent one.
+func TestIdleLightNodes(t *testing.T) {
+	simulate(t, 20, func(t *testing.T, w *world) {
+		time.Sleep(30 * time.Second)
+		_, light := w.byRole()
+		m := light[0]
+		before := w.net.Traffic(m.ip).Messages
+		time.Sleep(time.Minute)
+		if got := w.net.Traffic(m.ip).Messages - before; got > 5*60 {
+			t.Errorf("got %d messages in a minute, want at most five a second", got)
+		}
+		wantAlive := func(want int) {
+			t.Helper()
+			for _, other := range w.without(m) {
+				gone := func(n cluster.Member) bool { return n.Status != cluster.Alive }
+				if got := len(slices.DeleteFunc(other.node().Parts().Cluster.Members(), gone)); got != want {
+					t.Errorf("%s sees %d live nodes, want %d", other.name, got, want)
+				}
+			}
+		}
+		wantAlive(20)
+		m.setCable(false)
+		time.Sleep(40 * time.Second)
+		wantAlive(19)
+	})
+}
+
+// TestLightNodeLostDuringRestart: the cluster misses a light node that died while all others were down.
+func TestLightNodeLostDuringRestart(t *testing.T) {
+	simulate(t, 8, func(t *testing.T, w *world) {
+		time.Sleep(15 * time.Second)
+		_, light := w.byRole()
+		m := light[0]
+		id := w.startOn(m, work("work", time.Hour)+fiveMinutes)
+		for _, each := range w.machines {
+			each.kill()
+		}
+		for _, other := range w.without(m) {
+			other.start()
+		}
+		time.Sleep(30 * time.Second)
+		w.wantTask(id, "STARTED", 2)
+		leader := w.leader()
+		token := leader.adminToken(t)
+		isListed := func() bool {
+			view := leader.send(t.Context(), http.MethodGet, "/cluster", "", token)
+			return strings.Contains(view.Body.String(), `"name":"`+m.name+`"`)
+		}
+		if !isListed() {
+			t.Errorf("the cluster does not list %s", m.name)
+		}
+		a := leader.send(t.Context(), http.MethodDelete, "/nodes/"+m.name, "", token)
+		if a.Code != http.StatusOK || isListed() {
+			t.Errorf("remove: got %d %s, want 200, and that the node is gone", a.Code, a.Body)
 		}
 	})
 }
