@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,9 +25,6 @@ const (
 	// retryHeartbeat is how soon a failed heartbeat is sent again. A new leader assigns no tasks to
 	// a node before its first heartbeat.
 	retryHeartbeat = 100 * time.Millisecond
-	// maxContactGap is the longest pause between two answers after which the second one needs no proof
-	// that it comes from the current leader. A leader that was frozen believes for a moment that it still leads.
-	maxContactGap = heartbeatEvery * 3 / 2
 	// progressPause is the minimum time between two reports of the progress of tasks.
 	progressPause = 200 * time.Millisecond
 	// lendingPause is the minimum time between two reports of CPUs that tasks lend.
@@ -73,7 +71,9 @@ type membership struct {
 	reported []byte // the last result of packs.NodePacks that the cluster knows; used by Run only
 	complete bool   // the registration has every field of this release; used by Run only
 
-	verified  time.Time     // when the last contact with executor.Contact.Verified began; used by Run only
+	verified  time.Time // when the last contact with executor.Contact.Verified began; used by Run only
+	proof     *proof    // nil unless one is under way; used by Run only
+	proving   sync.WaitGroup
 	suspended time.Duration // the last result of scheduler.Suspended; used by Run only
 	left      atomic.Bool   // this boot has declared itself down, so it must not register again
 }
@@ -81,6 +81,9 @@ type membership struct {
 // Run registers the node and sends a heartbeat to the leader every second. The answers renew the
 // leases of the running tasks. It stops all tasks if the leader has declared this boot dead.
 func (m *membership) Run(ctx context.Context) error {
+	defer m.proving.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	m.suspended = scheduler.Suspended()
 	if err := m.register(ctx); err != nil || ctx.Err() != nil {
 		return err
@@ -122,7 +125,7 @@ func (m *membership) Run(ctx context.Context) error {
 			m.log.Warn("no leader answers, tasks run until their leases end", "after", executor.LeaderTimeout)
 			cutOff = true
 		}
-		next.Reset(heartbeatEvery)
+		next.Reset(m.link.cluster.UntilBeat(heartbeatEvery))
 		if err != nil || packsChanged {
 			next.Reset(retryHeartbeat)
 		}
@@ -185,7 +188,7 @@ func (m *membership) register(ctx context.Context) error {
 		case err == nil:
 			nodeBoot := &fsm.NodeBoot{Node: number, Boot: m.boot}
 			m.exec.Register(nodeBoot)
-			m.verified = sent
+			m.verified, m.proof = sent, nil
 			m.reported, m.complete = command.Packs, command.Isolation != nil
 			if old := m.nodeBoot.Swap(nodeBoot); !nodeBoot.Is(old) {
 				m.log.Info("node registered", "number", number, "dashboard", m.url())
@@ -220,53 +223,15 @@ func (m *membership) namesakeIsAlive() bool {
 	})
 }
 
-// renewLeases sends a heartbeat, and tells the executor if a leader has answered.
-func (m *membership) renewLeases(ctx context.Context) (err error) {
-	m.countSuspension()
-	c := executor.Contact{Sent: time.Now()}
-	if time.Since(m.verified) > maxContactGap {
-		ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
-		_, err := m.link.cluster.ReadIndex(ctx)
-		cancel()
-		c.Verified = err == nil
-	}
-	if c.Applied, err = m.heartbeat(ctx); err != nil {
-		return err
-	}
-	if m.countSuspension() {
-		return fsm.ErrNoLeader // the answer may be hours old
-	}
-	if c.Verified = c.Verified || time.Since(m.verified) <= maxContactGap; c.Verified {
-		m.verified = c.Sent
-	}
-	m.exec.Renew(c)
-	return nil
-}
-
-// countSuspension reports whether the machine was suspended since the last call, and counts that time
-// against the leases. If this node is the only voter, no leader can have moved its tasks meanwhile.
-func (m *membership) countSuspension() bool {
-	slept := scheduler.Suspended() - m.suspended
-	if slept < heartbeatEvery {
-		return false
-	}
-	m.suspended += slept
-	if slices.Equal(m.link.Voters(), []string{m.link.self}) {
-		return false
-	}
-	m.verified = time.Time{}
-	m.exec.Suspended(slept)
-	return true
-}
-
 // heartbeat reports to the leader that this node is alive, and returns the log index that the
 // leader has applied.
 func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 	busy, queued, _ := m.exec.Usage()
 	lending, lendingTypes := m.exec.Lending()
+	diskLow := !m.link.cluster.IsLight() && m.disk.Low() // only the disks of voters count
 	h := &fsm.Heartbeat{
 		NodeBoot: m.nodeBoot.Load(), Busy: uint32(busy), Queued: uint32(queued),
-		DiskLow: m.disk.Low(), ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
+		DiskLow: diskLow, ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
 	}

@@ -16,6 +16,8 @@ type Contact struct {
 	Applied uint64
 	// Verified means that this leader still had a majority. Otherwise the contact counts only for LeaderTimeout.
 	Verified bool
+	// ProofAge is how long before Sent the node asked for the proof of that. Long leases count from then.
+	ProofAge time.Duration
 }
 
 // lease is the lease of an attempt. The executor's mu guards it.
@@ -41,10 +43,10 @@ func (e *Executor) Renew(c Contact) {
 	defer e.mu.Unlock()
 	e.stopExpired()
 	if c.Verified {
-		e.lastVerified = c.Sent
+		e.lastVerified = c.Sent.Add(-c.ProofAge)
 		for _, a := range e.attempts {
 			// Before this heartbeat, the leader may have decided to move the task under its shorter lease.
-			if !c.Sent.Before(a.lease.grantedAt) {
+			if !e.lastVerified.Before(a.lease.grantedAt) {
 				a.lease.length = max(a.lease.length, a.lease.granted)
 			}
 			e.extendLease(a)

@@ -14,7 +14,7 @@ import (
 
 const (
 	// The free space is measured again when it is used and older than diskFreshFor, or else after
-	// checkDiskEvery. Each heartbeat uses it, so an idle node does not have to wake up for it.
+	// checkDiskEvery. Each heartbeat of a node with the log uses it.
 	diskFreshFor, checkDiskEvery = 500 * time.Millisecond, 5 * time.Second
 	// enoughPercent is how much space must be free, in percent of the minimum, before a full disk
 	// counts as recovered. With a single threshold, the state would flip with every log entry.

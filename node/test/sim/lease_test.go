@@ -265,3 +265,23 @@ func TestCheckpointWhileRebuilding(t *testing.T) {
 		}
 	})
 }
+
+// TestSlowClusterKeepsLongTasks: commits take seconds for longer than the lease, but the cluster works.
+func TestSlowClusterKeepsLongTasks(t *testing.T) {
+	simulateLeases(t, func(t *testing.T, w *world, m *machine) {
+		id := w.startOn(m, work("work", 150*time.Second)+`,"lost_after":"1m"`)
+		setLatency := func(latency time.Duration) {
+			for _, m := range w.without(w.leader()) {
+				m.disk.set(func(d *disk) { d.latency = latency })
+			}
+		}
+		setLatency(1500 * time.Millisecond)
+		m.setCable(false) // from now on, the node needs a proof that the leader still leads
+		time.Sleep(3 * time.Second)
+		m.setCable(true)
+		time.Sleep(2 * time.Minute)
+		setLatency(diskLatency)
+		time.Sleep(40 * time.Second)
+		w.wantTask(id, "SUCCESS", 1)
+	})
+}
