@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
@@ -62,6 +63,7 @@ type Blobs struct {
 	log        *slog.Logger
 	failures   *prometheus.CounterVec // by operation
 	used       usedValues
+	warnCopy   rate.Sometimes // in an outage, each result tries again every second
 
 	count, bytes atomic.Int64  // on this disk, at the last check
 	transfers    chan struct{} // has an element for each transfer of FetchAll that is running
@@ -79,7 +81,8 @@ type Blobs struct {
 // NewBlobs returns the blobs of a store. Run maintains them.
 func NewBlobs(cfg BlobsConfig) *Blobs {
 	b := &Blobs{
-		cfg: cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
+		warnCopy: rate.Sometimes{Interval: 10 * time.Second},
+		cfg:      cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
 		missing: map[blob.Digest]int64{}, pinned: map[int]map[[32]byte]int64{},
 		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), transfers: make(chan struct{}, maxTransfers),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -144,7 +147,7 @@ func (b *Blobs) Replicate(ctx context.Context, d blob.Digest, size int64) error 
 		return nil
 	}
 	b.failures.WithLabelValues("spread").Inc()
-	b.log.Warn("blob not copied to a majority", "blob", d, "bytes", size, "err", err)
+	b.warnCopy.Do(func() { b.log.Warn("blob not copied to a majority", "blob", d, "bytes", size, "err", err) })
 	if errors.Is(err, fsm.ErrDiskFull) {
 		return fsm.ErrDiskFull
 	}
