@@ -26,7 +26,7 @@ from typing import Any, Callable, Dict, Iterator, List
 
 ROOT = Path(__file__).resolve().parent.parent
 TIMEOUT = 120  # seconds for one step
-SETTLE = 8  # seconds until gossip about new nodes has ended
+SETTLE = 15  # seconds until gossip about new nodes has ended, and the links of GET /cluster are closed
 ROLES = ("leader", "voter", "nonvoter", "light")
 CLIENTS = ("clients at all nodes", "clients at 3 voters")
 
@@ -166,7 +166,12 @@ class Cluster:
         return report
 
     def succeeded(self) -> int:
-        return int(json.loads(self.nodes[0].get("/cluster"))["tasks"]["SUCCESS"])
+        """Asks the leader, the only node with this metric. GET /cluster would leave a link to each node open."""
+        for node in self.nodes:
+            _, found, rest = node.get("/metrics").partition(b'\npytasks_tasks{status="SUCCESS"} ')
+            if found:
+                return int(float(rest.split()[0]))
+        return 0
 
     def join_seconds(self) -> float:
         """Adds a node, and removes it again."""
