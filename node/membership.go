@@ -257,7 +257,7 @@ func (m *membership) leave(ctx context.Context) {
 	submit("draining", func(ctx context.Context) error {
 		return m.queue.NodeDrain(ctx, &fsm.NodeDrain{NodeBoot: nodeBoot, Draining: true})
 	})
-	if running := m.exec.Drain(ctx); len(running) > 0 {
+	if running := m.exec.Leave(ctx); len(running) > 0 {
 		m.log.Warn("some tasks do not stop; other nodes will run them after this process has ended", "tasks", running)
 		return
 	}

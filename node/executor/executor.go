@@ -119,6 +119,7 @@ type Executor struct {
 	stopping          chan struct{}        // closed by AnnounceStop
 	checking          bool                 // Run checks the attempts, or has been woken to do so
 	recentLogs        []recentLog          // oldest first
+	leaving           bool                 // Leave was called
 	running, closed   bool                 // Run was called; Close was called
 }
 

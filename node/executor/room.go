@@ -284,6 +284,9 @@ func (e *Executor) startAttempts() {
 	if !e.running || e.closed {
 		return
 	}
+	if e.leaving {
+		e.requeueWaiting()
+	}
 	e.room.resumeAttempts()
 	for a := e.takeWaiting(); a != nil; a = e.takeWaiting() {
 		e.lastStart = time.Now()

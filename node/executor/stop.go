@@ -119,6 +119,15 @@ func (e *Executor) IdleFor() time.Duration {
 	return max(0, idle)
 }
 
+// Leave is Drain for a node that shuts down. No attempt starts afterwards: a log that is behind may still bring
+// assignments, whose tasks other nodes get as soon as this one has declared itself down.
+func (e *Executor) Leave(ctx context.Context) (running []string) {
+	e.mu.Lock()
+	e.leaving = true
+	e.mu.Unlock()
+	return e.Drain(ctx)
+}
+
 // Drain requeues the attempts that have not started, and tells the others that they have until ctx ends.
 // Then it stops them and waits for at most drainGrace. It returns the ids of the tasks whose code
 // did not stop.

@@ -151,6 +151,17 @@ func TestDrainReturnsWhenIdle(t *testing.T) {
 	})
 }
 
+// TestNothingStartsAfterLeave: the node has declared itself down by then, so other nodes run its tasks.
+func TestNothingStartsAfterLeave(t *testing.T) {
+	testExecutor(t, 2, func(t *testing.T, h *harness) {
+		h.Leave(t.Context())
+		h.assign(newTask(1, "echo", 1))
+		h.notify(100, newTask(2, "echo", 1))
+		h.wantReports(0, 2)
+		h.wantRequeued(map[byte]string{1: fsm.ReasonNotStarted, 2: fsm.ReasonNotStarted})
+	})
+}
+
 // TestDrainWithoutLeader: Drain gives up when no leader accepts the reports.
 func TestDrainWithoutLeader(t *testing.T) {
 	testExecutor(t, 1, func(t *testing.T, h *harness) {
