@@ -7,9 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
+
+	"pytasks/node/test/history"
 )
 
 // rollingRestart stops and starts one node after another. Clients that retry once after a 503 must
@@ -72,6 +75,13 @@ func (r *run) stopWithUnstoppableTasks() {
 		rest := r.all.without(n)
 		processes := r.runLong(n, `{"type":"chaos.main.ignoreSignals","args":{"n":0,"ms":60000}}`)
 		code := r.runLong(n, `{"type":"chaos.main.ignoreCancel","args":{"n":0,"ms":30000}}`)
+		eventually(r, 10*time.Second, "the code runs", func() error { // STARTED only means assigned
+			entries, err := history.ReadJournal(n.journal())
+			if !slices.ContainsFunc(entries, func(e history.Entry) bool { return slices.Contains(code, e.Task) }) {
+				return errors.Join(err, errors.New("it is not in the journal"))
+			}
+			return nil
+		})
 		r.faults++
 		start := time.Now()
 		r.recorder.Note("drain", n.name)
