@@ -178,3 +178,12 @@ func TestIdleWithoutCluster(t *testing.T) {
 		}
 	})
 }
+
+// TestLeaseCountsFromProof: a proof that took long gains no time.
+func TestLeaseCountsFromProof(t *testing.T) {
+	testExecutor(t, 1, func(t *testing.T, h *harness) {
+		h.assign(longTask(1))
+		h.Renew(Contact{Sent: time.Now(), Verified: true, ProofAge: 5 * time.Second})
+		h.wantStopAfter(fsm.StopAfter(5*time.Minute) - 5*time.Second)
+	})
+}
