@@ -101,6 +101,16 @@ func (s *State) PendingLines(queue QueueKey) []*Line {
 	return s.index.ready.OpenLines(queue)
 }
 
+// LineHead is a line with lower bounds for its pending tasks.
+type LineHead = ready.Head
+
+// AppendLineHeads appends the heads of the PendingLines of a queue. It reads no tasks.
+func (s *State) AppendLineHeads(heads []LineHead, queue QueueKey) []LineHead {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.index.ready.AppendHeads(heads, queue)
+}
+
 // VisitPending calls visit for the tasks in line that may start now, in order, until visit returns
 // false. It skips tasks whose Place is not above after. Of the tasks with the same limit key, it
 // visits only the first; NextOfKey returns the others. visit must not write to the state.

@@ -311,7 +311,7 @@ func (s *Schedule) addRun(r *ScheduleRun) {
 
 // putSchedule stores the record of a schedule. nil deletes it.
 func (a *applier) putSchedule(name string, s *Schedule) {
-	a.changes.Schedules = true
+	a.changes.Schedules, a.changes.ScheduleNames = true, append(a.changes.ScheduleNames, name)
 	a.mem.schedules.put(name, s)
 	i, found := slices.BinarySearchFunc(a.scheduleList, name, func(s *Schedule, name string) int {
 		return cmp.Compare(s.Name, name)

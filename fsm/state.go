@@ -71,7 +71,8 @@ type Changes struct {
 	SigningKeys bool // the signing keys changed
 	// SecretRotation is set if a rotation of the cluster secret began, continued or ended.
 	SecretRotation bool
-	Schedules      bool // a schedule's record changed
+	Schedules      bool     // a schedule's record changed
+	ScheduleNames  []string // of those records, unless Reset is set
 	Workflows      []WorkflowChange
 	Reset          bool // a snapshot replaced the whole state
 	Webhooks       bool // a webhook's record changed

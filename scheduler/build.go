@@ -310,7 +310,7 @@ func (e *entry) assignFirst(
 func (t *term) assignPending(e *entry, nodes *assigner) {
 	q := newPendingTasks(t.cfg.State, nodes, t.flight, t.turns, t.tooLong)
 	defer func() {
-		t.turns.end(q.users)
+		t.turns.remember()
 		if q.passedOver >= maxPassedOver {
 			t.notify() // the search continues with the next entry
 		}

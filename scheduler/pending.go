@@ -1,8 +1,8 @@
 package scheduler
 
 import (
+	"container/heap"
 	"math"
-	"slices"
 	"strings"
 
 	"pytasks/fsm"
@@ -11,7 +11,7 @@ import (
 // firstRead and maxRead are how many pending tasks of a line are read at a time. The first read is
 // small, because nodes usually have room for only a few tasks of a line.
 const (
-	firstRead = 4
+	firstRead = 2
 	maxRead   = 128
 )
 
@@ -21,9 +21,7 @@ type pendingTasks struct {
 	nodes  *assigner
 	flight *inFlight
 	turns  *turns
-	users  map[string]*waitingUser // by name
-	lines  []*pendingLine          // those that may still have tasks to assign
-	places uint64                  // the last Place that read gave to a task
+	places uint64 // the last Place that read gave to a task
 
 	tooLong    map[*fsm.Line]passedOver // see passOver
 	passedOver int                      // tasks that it has read and passed over
@@ -31,12 +29,12 @@ type pendingTasks struct {
 
 // pendingLine has the pending tasks of a line.
 type pendingLine struct {
-	*fsm.Line
-	user  *waitingUser
-	tasks []fsm.PendingTask // read, but not yet returned by next
-	last  uint64            // Place of the last task that was read
-	count int               // how many to read next
-	more  bool              // there may be more tasks to read
+	fsm.LineHead // refill raises its bounds
+	queue        *queueTurns
+	tasks        []fsm.PendingTask // read, but not yet returned by next
+	last         uint64            // Place of the last task that was read
+	count        int               // how many to read next
+	more         bool              // there may be more tasks to read
 	// passed has the tasks with a limit key that are being assigned already. When the line has no
 	// other tasks left, read adds the next task of each of these keys.
 	passed []fsm.PendingTask
@@ -44,23 +42,13 @@ type pendingLine struct {
 
 func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns, tooLong map[*fsm.Line]passedOver) *pendingTasks {
 	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2, tooLong: tooLong}
-	p.users = map[string]*waitingUser{}
+	t.begin()
 	for queue, n := range nodes.pending {
-		if n <= 0 || !nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true}) {
-			continue
-		}
-		for _, line := range s.PendingLines(queue) {
-			u := p.users[line.Owner]
-			if u == nil {
-				u = &waitingUser{name: line.Owner}
-				p.users[line.Owner] = u
-			}
-			if len(u.queues) == 0 || u.queues[len(u.queues)-1] != queue {
-				t.add(u, queue)
-			}
-			p.lines = append(p.lines, &pendingLine{Line: line, user: u, count: firstRead, more: true})
+		if n > 0 && nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true}) {
+			t.add(s, queue)
 		}
 	}
+	t.rank()
 	t.forget(nodes.pending)
 	return p
 }
@@ -70,34 +58,21 @@ func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns, tooLong ma
 // all tasks of its queue that have the same priority. ok is false if no task can be assigned.
 func (p *pendingTasks) next(oldest bool) (r fsm.PendingTask, ok bool) {
 	for {
-		var best, first *pendingLine // the line with the next task, and the one with the oldest task
-		left := p.lines[:0]
-		for _, s := range p.lines {
-			if len(s.tasks) == 0 {
-				p.read(s)
-			}
-			if len(s.tasks) == 0 {
-				continue
-			}
-			left = append(left, s)
-			if best == nil || s.before(best) {
-				best = s
-			}
-			if oldest && (first == nil || s.tasks[0].Order < first.tasks[0].Order) && !p.nodes.wouldWait(s.tasks[0]) {
-				first = s
-			}
+		var user *waitingUser
+		var best *pendingLine
+		if oldest {
+			user, best = p.oldestLine()
 		}
-		p.lines = left
+		if best == nil {
+			user, best = p.bestLine()
+		}
 		if best == nil {
 			return fsm.PendingTask{}, false
 		}
-		if first != nil {
-			best = first
-		}
 		r = best.tasks[0]
-		if !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type)) {
-			p.skip(func(s *pendingLine) bool { return s.Queue == r.Queue && s.Priority == r.Priority })
-			p.turns.leave(p.users, r.Queue)
+		if queue := best.queue; !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type)) {
+			p.skip(func(s *pendingLine) bool { return s.queue == queue && s.Priority == r.Priority })
+			p.turns.leave(queue)
 			continue
 		}
 		if p.passOver(best) {
@@ -116,24 +91,99 @@ func (p *pendingTasks) next(oldest bool) (r fsm.PendingTask, ok bool) {
 		if r.LimitKey != "" {
 			best.passed = append(best.passed, r)
 		}
-		p.turns.take(best.user)
+		p.turns.take(user)
 		return r, true
 	}
 }
 
-func (p *pendingTasks) skip(lines func(*pendingLine) bool) {
-	p.lines = slices.DeleteFunc(p.lines, lines)
+// bestLine returns the line with the next task by rank, nil if there is none.
+func (p *pendingTasks) bestLine() (*waitingUser, *pendingLine) {
+	for waiting := &p.turns.waiting; len(*waiting) > 0; {
+		first := &(*waiting)[0]
+		u := first.user
+		if first.rank.turn != u.turn { // others may be next now, which saves a read
+			first.rank.turn = u.turn
+			heap.Fix(waiting, 0)
+			continue
+		}
+		p.refill(u)
+		var best *pendingLine
+		if *first, best = u.ranked(); best == nil {
+			heap.Pop(waiting)
+		} else if heap.Fix(waiting, 0); first.user == u {
+			return u, best
+		}
+	}
+	return nil, nil
 }
 
-// before reports whether the next task of s comes before that of o.
-func (s *pendingLine) before(o *pendingLine) bool {
-	switch {
-	case s.Priority != o.Priority:
-		return s.Priority > o.Priority
-	case s.user.turn != o.user.turn:
-		return s.user.turn < o.user.turn
+// oldestLine returns the line with the oldest task that would not just wait for others, nil if there is none.
+func (p *pendingTasks) oldestLine() (user *waitingUser, oldest *pendingLine) {
+	waiting, order := p.turns.waiting, uint64(math.MaxUint64)
+	if len(waiting) == 0 {
+		return nil, nil
 	}
-	return s.tasks[0].Place < o.tasks[0].Place
+	consider := func(w *rankedUser) {
+		p.refill(w.user)
+		for i := range w.user.lines {
+			if s := &w.user.lines[i]; s.tasks[0].Order < order && !p.nodes.wouldWait(s.tasks[0]) {
+				user, oldest, order = w.user, s, s.tasks[0].Order
+			}
+		}
+		exact, _ := w.user.ranked()
+		w.order = exact.order
+	}
+	likeliest := &waiting[0]
+	for i := range waiting {
+		if waiting[i].order < likeliest.order {
+			likeliest = &waiting[i]
+		}
+	}
+	consider(likeliest) // usually, this rules out all others
+	for i := range waiting {
+		if w := &waiting[i]; w.order < order && w != likeliest {
+			consider(w)
+		}
+	}
+	return user, oldest
+}
+
+// refill reads the next task of each line of a user, and removes the lines that have none.
+func (p *pendingTasks) refill(u *waitingUser) {
+	u.removeLines(func(s *pendingLine) bool {
+		if len(s.tasks) == 0 {
+			p.read(s)
+		}
+		if len(s.tasks) == 0 {
+			return true
+		}
+		if s.MinPlace = s.tasks[0].Place; s.MinOrder > 0 {
+			s.MinOrder = s.tasks[0].Order
+		}
+		return false
+	})
+}
+
+func (p *pendingTasks) skip(lines func(*pendingLine) bool) {
+	for _, w := range p.turns.waiting {
+		w.user.removeLines(lines)
+	}
+	p.turns.rank()
+}
+
+// removeLines is slices.DeleteFunc with a function that may change the lines.
+func (u *waitingUser) removeLines(remove func(*pendingLine) bool) {
+	kept := 0
+	for i := range u.lines {
+		if remove(&u.lines[i]) {
+			continue
+		}
+		if kept != i {
+			u.lines[kept] = u.lines[i]
+		}
+		kept++
+	}
+	u.lines = u.lines[:kept]
 }
 
 // read reads the next tasks of a line. At the end of the line, it adds those that follow the tasks in

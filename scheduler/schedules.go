@@ -1,9 +1,7 @@
 package scheduler
 
 import (
-	"cmp"
 	"context"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -44,6 +42,7 @@ const (
 
 // ticks says when the leader must look at the schedules again.
 type ticks struct {
+	agenda  agenda
 	changed atomic.Bool // a schedule changed since the leader last looked
 	refused atomic.Bool // the log refused a tick; upkeep makes the leader look again
 	dueMs   int64       // by the cluster's time; used by run only
@@ -71,30 +70,41 @@ func (t *term) endTicks(e *entry) {
 		return
 	}
 	ending := t.flight.schedules() // before the state, which may change in between
-	var due []*fsm.Schedule
-	for _, s := range t.cfg.State.Schedules() {
-		switch ms, ok := s.DueAt(offset); {
-		case ending[s.Name] || s.Paused:
-		case ok && ms <= e.now:
-			due = append(due, s)
-		default:
+	t.ticks.agenda.update(t.cfg.State, offset, func(s *fsm.Schedule) int64 { return t.nextLook(s, e) })
+	// Begin with the one that was due first. Otherwise, the last ones might never have a turn.
+	began := time.Now()
+	t.ticks.agenda.byTime.Ascend(func(item agendaItem) bool {
+		if item.ms > e.now || e.isFull() || time.Since(began) > maxTickTime {
+			t.ticks.dueMs = min(t.ticks.dueMs, max(item.ms, e.now))
+			return false
+		}
+		if ending[item.name] {
+			return true
+		}
+		if s := t.cfg.State.Schedule(item.name); s != nil && !s.Paused {
 			t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
 		}
-	}
-	// Begin with the one that was due first. Otherwise, the last ones might never have a turn.
-	slices.SortStableFunc(due, func(a, b *fsm.Schedule) int {
-		dueA, _ := a.DueAt(offset)
-		dueB, _ := b.DueAt(offset)
-		return cmp.Compare(dueA, dueB)
+		return true
 	})
-	began := time.Now()
-	for _, s := range due {
-		if time.Since(began) > maxTickTime {
-			t.ticks.dueMs = e.now // in the next entry
-			return
-		}
-		t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
+}
+
+func (e *entry) isFull() bool { return len(e.cmds) >= maxEntryCommands || e.bytes >= maxEntryBytes }
+
+// nextLook returns from when endTick has something to do for a schedule that is not paused, by the cluster's time.
+func (t *term) nextLook(s *fsm.Schedule, e *entry) (ms int64) {
+	due, ok := s.DueAt(e.now - e.clock)
+	switch {
+	case !ok: // its only tick is over; the schedule is kept as long as a finished task
+		return s.PlannedMs + e.now - e.clock + t.cfg.KeepFinished.Milliseconds()
+	case wasSetBack(s, e.clock):
+		return 0
 	}
+	return due
+}
+
+// wasSetBack reports whether a schedule follows the clocks, and these were set back by a lot since it was planned.
+func wasSetBack(s *fsm.Schedule, clock int64) bool {
+	return s.PlannedMs > clock+maxSetBack.Milliseconds() && s.Plan.Cron != "" && !s.Plan.IsInterval()
 }
 
 // endTick adds a command if a schedule is due. It returns when to look at the schedule again, by
@@ -102,16 +112,13 @@ func (t *term) endTicks(e *entry) {
 func (t *term) endTick(e *entry, s *fsm.Schedule) (againMs int64) {
 	const never = 1 << 62
 	due, ok := s.DueAt(e.now - e.clock)
-	switch {
-	case !ok: // its only tick is over; the schedule is kept as long as a finished task
-		if removeMs := s.PlannedMs + e.now - e.clock + t.cfg.KeepFinished.Milliseconds(); removeMs > e.now {
+	if !ok {
+		if removeMs := t.nextLook(s, e); removeMs > e.now {
 			return removeMs
 		}
 		remove := &fsm.ScheduleRemove{Name: s.Name, Version: s.Version}
 		e.add(&fsm.Command{Kind: &fsm.Command_ScheduleRemove{ScheduleRemove: remove}}, origin{})
 		return never
-	case len(e.cmds) >= maxEntryCommands || e.bytes >= maxEntryBytes:
-		return e.now
 	}
 	f, err := t.nextTick(s, e, due)
 	switch {
@@ -142,8 +149,7 @@ func (t *term) endTick(e *entry, s *fsm.Schedule) (againMs int64) {
 // It returns nil if there is nothing to do yet.
 func (t *term) nextTick(s *fsm.Schedule, e *entry, dueMs int64) (*fsm.ScheduleFire, error) {
 	f := &fsm.ScheduleFire{Name: s.Name, Version: s.Version, TickMs: s.NextMs}
-	if s.PlannedMs > e.clock+maxSetBack.Milliseconds() && s.Plan.Cron != "" && !s.Plan.IsInterval() {
-		// The clocks were set back by a lot. Plan the next tick anew, and start nothing now.
+	if wasSetBack(s, e.clock) { // plan the next tick anew, and start nothing now
 		var err error
 		f.NextMs, err = t.tickAfter(s.Plan, e.clock)
 		return f, err

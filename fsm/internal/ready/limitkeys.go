@@ -152,7 +152,7 @@ func (x *Queue) updateQueue(q *keyQueue) {
 	if first != nil {
 		ready = q.tasks.Len()
 	}
-	q.line.ready += ready - q.ready
+	q.line.countReady(ready - q.ready)
 	if q.ready = ready; q.tasks.Len() == 0 {
 		last := len(k.queues) - 1
 		k.queues[q.position], k.queues[last].position = k.queues[last], q.position

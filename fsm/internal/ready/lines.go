@@ -27,7 +27,8 @@ type Line struct {
 	// tasks has the pending tasks by place. Of those with the same limit key, it has only the first, and
 	// only if the limit lets it start. It is nil before the first task.
 	tasks    *btree.BTreeG[*Task]
-	position int // in queue.lines; valid while tasks is not empty
+	position int    // in queue.lines; valid while tasks is not empty
+	first    uint64 // the lowest Place in tasks; valid while that is not empty
 	// keys has all pending tasks with a limit key.
 	keys map[keyQueueID]*keyQueue
 }
@@ -90,6 +91,11 @@ func (line *Line) countTask(by int) {
 	line.queue.pack.count += by
 }
 
+func (line *Line) countReady(by int) {
+	line.ready += by
+	line.queue.ready += by
+}
+
 // forgetIfUnused removes a line that no unfinished task needs.
 func (x *Queue) forgetIfUnused(line *Line) {
 	if line.count > 0 {
@@ -140,7 +146,7 @@ func (x *Queue) enqueue(l *Task) {
 		l.keyed.enqueue(x, l)
 		return
 	}
-	l.Line.ready++
+	l.Line.countReady(1)
 	l.Line.insert(l)
 }
 
@@ -155,7 +161,7 @@ func (x *Queue) dequeue(l *Task, started bool) {
 		l.keyed.dequeue(x, l, started)
 		return
 	}
-	l.Line.ready--
+	l.Line.countReady(-1)
 	l.Line.remove(l)
 }
 
@@ -176,16 +182,18 @@ func (line *Line) insert(l *Task) {
 		line.tasks = btree.NewG(32, placeBefore)
 	}
 	if line.tasks.Len() == 0 {
-		line.position = len(line.queue.lines)
+		line.position, line.first = len(line.queue.lines), l.Place
 		line.queue.lines = append(line.queue.lines, line)
 	}
+	line.first = min(line.first, l.Place)
 	line.tasks.ReplaceOrInsert(l)
 }
 
 // remove undoes insert.
 func (line *Line) remove(l *Task) {
 	line.tasks.Delete(l)
-	if line.tasks.Len() > 0 {
+	if first, ok := line.tasks.Min(); ok {
+		line.first = first.Place
 		return
 	}
 	lines := line.queue.lines
@@ -204,14 +212,46 @@ func (x *Queue) OpenLines(key QueueKey) []*Line {
 	return slices.DeleteFunc(slices.Clone(q.lines), func(line *Line) bool { return !x.isOpen(line) })
 }
 
+// Head is a line with lower bounds for the tasks that may start.
+type Head struct {
+	*Line
+	MinPlace uint64
+	MinOrder uint64 // 0 if the line has limit keys, whose tasks do not start by Order
+}
+
+// AppendHeads appends the heads of the OpenLines of a queue.
+func (x *Queue) AppendHeads(heads []Head, key QueueKey) []Head {
+	q := x.queues[key]
+	if q == nil {
+		return heads
+	}
+	for _, line := range q.lines {
+		if !x.isOpen(line) {
+			continue
+		}
+		head := Head{Line: line, MinPlace: line.first}
+		if len(line.keys) == 0 {
+			head.MinOrder = line.first / turnsPerTask
+		}
+		heads = append(heads, head)
+	}
+	return heads
+}
+
 // Counts returns the number of pending tasks in each queue, without those that limits hold back.
 func (x *Queue) Counts() map[QueueKey]int {
 	counts := map[QueueKey]int{}
 	for key, q := range x.queues {
-		for _, line := range q.lines {
-			if x.isOpen(line) {
-				counts[key] += line.ready
+		n := q.ready
+		if len(x.limits) > 0 {
+			for _, line := range q.lines {
+				if !x.isOpen(line) {
+					n -= line.ready
+				}
 			}
+		}
+		if n > 0 {
+			counts[key] = n
 		}
 	}
 	return counts

@@ -53,6 +53,7 @@ func (k QueueKey) isPlain() bool { return k.Where == "" && k.Needs == OneCPU && 
 
 // taskQueue is the queue of tasks with the same needs. It consists of lines.
 type taskQueue struct {
+	ready int // sum of Line.ready
 	pack  *packTasks
 	count int     // of its lines, including those without a pending task
 	lines []*Line // those with a task that no limit key holds back
