@@ -122,7 +122,8 @@ type Config struct {
 	// SnapshotBytes is the minimum number of appended bytes that triggers a snapshot; a large state
 	// raises it (see StateSize). 0 means 64 MiB.
 	SnapshotBytes int64
-	// SnapshotEntries is the number of appended entries that triggers a snapshot. 0 means 200,000.
+	// SnapshotEntries is the number of appended entries that triggers a snapshot; a large state
+	// raises it as it raises SnapshotBytes. 0 means 200,000.
 	SnapshotEntries int64
 }
 

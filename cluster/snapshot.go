@@ -62,8 +62,8 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 			c.whileLight(ctx)
 		}
 		bytes, entries := c.snapshotDue.bytes.Load(), c.snapshotDue.entries.Load()
-		maxBytes := max(c.cfg.SnapshotBytes, c.cfg.StateSize()/4)
-		due := bytes >= maxBytes || entries >= c.cfg.SnapshotEntries || c.snapshotDue.needed.Load()
+		maxBytes, maxEntries := c.cfg.snapshotAfter()
+		due := bytes >= maxBytes || entries >= maxEntries || c.snapshotDue.needed.Load()
 		wait--
 		if wait > 0 || !due {
 			continue
@@ -89,6 +89,13 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 		c.snapshotDue.entries.Add(-entries)
 		c.log.Info("snapshot taken", "bytes_logged", bytes, "entries_logged", entries, "took", time.Since(start))
 	}
+}
+
+// snapshotAfter returns how much the log may grow until the next snapshot. A snapshot copies the whole state, so
+// both limits rise with its size. That keeps the cost for each entry the same.
+func (cfg *Config) snapshotAfter() (bytes, entries int64) {
+	bytes = max(cfg.SnapshotBytes, cfg.StateSize()/4)
+	return bytes, cfg.SnapshotEntries * (bytes / cfg.SnapshotBytes)
 }
 
 // trailingLogs returns how many entries stay in the log after a snapshot, for followers that are
