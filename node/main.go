@@ -14,6 +14,7 @@ import (
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
+	"pytasks/node/internal/memlimit"
 	"pytasks/taskpacks"
 	pythonclient "pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/sandbox"
@@ -30,7 +31,7 @@ const frugalGCPercent, callsPerCPU = 40, 32
 
 // memoryLimit is the process size in bytes above which the garbage collector runs more often. Large
 // requests are copied several times on their way, and this keeps the copies from piling up. It is a
-// soft limit. If your tasks need more memory, set GOMEMLIMIT.
+// soft limit, and rises if the node must keep more. GOMEMLIMIT replaces it with a fixed one.
 const memoryLimit = 256 << 20
 
 // version replaces the version of pytasks if the linker sets it: -X pytasks/node.version=v1.2.3.
@@ -57,7 +58,7 @@ func runMain(host func() Host, packs []taskpacks.Pack) {
 		debug.SetGCPercent(gcPercent)
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(memoryLimit)
+		memlimit.Follow(memoryLimit)
 	}
 	open := func(ctx context.Context, cfg config.Config) (cli.Node, error) {
 		if err := cfg.Validate(); err != nil {
