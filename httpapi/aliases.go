@@ -33,6 +33,7 @@ type (
 	Workflows       = flows.Workflows
 	Schedules       = schedules.Schedules
 	Events          = feed.Events
+	EventFollower   = feed.EventFollower
 	TaskWatcher     = feed.TaskWatcher
 	Webhooks        = feed.Webhooks
 	Packs           = packs.Packs

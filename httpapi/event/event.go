@@ -3,6 +3,7 @@ package event
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"strconv"
@@ -34,6 +35,19 @@ const (
 
 // Item is an event that many readers share.
 type Item = wire.EventItem
+
+// Source returns the next events of a reader and, unless it fails, the position after which the reader continues.
+type Source func(ctx context.Context) (events []*Item, reached fsm.EventID, err error)
+
+// Matching returns the events that a filter selects.
+func Matching(events []*Item, f *Filter) (matching []*Item) {
+	for _, e := range events {
+		if f.Matches(e) {
+			matching = append(matching, e)
+		}
+	}
+	return matching
+}
 
 // Records are the records that events refer to. *fsm.State implements it.
 type Records interface {

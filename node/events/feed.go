@@ -35,14 +35,17 @@ type Config struct {
 	Accepting context.Context
 }
 
-// Feed has the events that this node has applied. It implements httpapi.Events and httpapi.TaskWatcher.
+// Feed has the events that this node has applied. It implements httpapi.Events, httpapi.TaskWatcher and
+// httpapi.EventFollower.
 type Feed struct {
 	event.Records
 	cfg        Config
-	readers    atomic.Int32  // how many calls wait for events
+	readers    atomic.Int32  // how many calls and followers wait for events
 	applied    chan struct{} // capacity 1; receives a value when there may be new events
 	leaderSeen atomic.Int64  // when Next last saw a leader, in ms since 1970
 	watches    taskWatches
+	followers  followers
+	deletions  atomic.Uint64 // how often Observe has dropped the blocks
 
 	mu      sync.Mutex
 	changed chan struct{}     // guarded by mu; closed when there may be new events
@@ -67,6 +70,7 @@ func (f *Feed) Observe(c fsm.Changes) {
 	if c.Deleted || c.Reset { // the blocks may have events of the deleted task, or lack those from a time without the log
 		f.mu.Lock()
 		f.blocks, f.bytes = map[uint64]*block{}, 0
+		f.deletions.Add(1)
 		f.mu.Unlock()
 	}
 	if f.readers.Load() == 0 || len(c.Tasks) == 0 && len(c.Workflows) == 0 && !c.Reset {
@@ -90,6 +94,7 @@ func (f *Feed) Run(ctx context.Context) error {
 		f.changed = make(chan struct{})
 		f.mu.Unlock()
 		pause.Reset(gatherTime)
+		f.dispatch()
 		select {
 		case <-pause.C:
 		case <-ctx.Done():

@@ -5,22 +5,17 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strconv"
 	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/event"
 	"pytasks/httpapi/internal/access"
-	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/tasks"
 	"pytasks/httpapi/wire"
 )
-
-// This file sends events, which are the changes of tasks and workflows. An answer is a stream of
-// server-sent events, a stream of JSON lines, or with ?wait=, one JSON object with a list.
 
 // Events are the changes of tasks and workflows, as this node has applied them. Positions are the
 // same at all nodes. Errors carry the codes of package fsm.
@@ -48,21 +43,11 @@ type TaskWatcher interface {
 	WatchTask(task fsm.Key) (wait func(ctx context.Context) (changed bool, err error), stop func())
 }
 
-const (
-
-	// maxEventScan is how much longer than ?wait= a request may take to search old events for those
-	// that match its filter.
-	maxEventScan = time.Second
-)
-
-// eventSource returns the next events for a caller. It waits for some until ctx ends. end is true
-// if there will be no more.
-type eventSource func(ctx context.Context) (events []sentEvent, end bool, err error)
-
-// sentEvent is an event as JSON on one line.
-type sentEvent struct {
-	id   string
-	json []byte
+// EventFollower is an optional part of Events. Without it, each caller reads and filters all events.
+type EventFollower interface {
+	// Follow returns the events after a position that match a filter, until stop is called. next waits and
+	// fails as Next does.
+	Follow(after fsm.EventID, filter event.Filter) (next event.Source, stop func())
 }
 
 // events is GET /events.
@@ -78,19 +63,31 @@ func (a *API) events(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	source, stop := a.follow(after, filter)
+	defer stop()
 	next := func(ctx context.Context) (matching []sentEvent, end bool, err error) {
-		var all []*event.Item
-		if all, after, err = a.Events.Next(ctx, after); err != nil {
+		events, reached, err := source(ctx)
+		if err != nil {
 			return nil, false, err
 		}
-		for _, e := range all {
-			if filter.Matches(e) {
-				matching = append(matching, sentEvent{e.ID, e.JSON})
-			}
+		after, matching = reached, make([]sentEvent, len(events))
+		for i, e := range events {
+			matching[i] = sentEvent{e.ID, e.JSON}
 		}
 		return matching, false, nil
 	}
 	return a.sendEvents(c, next, func() string { return after.String() })
+}
+
+// follow is EventFollower.Follow for any Events.
+func (a *API) follow(after fsm.EventID, filter event.Filter) (next event.Source, stop func()) {
+	if follower, ok := a.Events.(EventFollower); ok {
+		return follower.Follow(after, filter)
+	}
+	return func(ctx context.Context) (events []*event.Item, _ fsm.EventID, err error) {
+		events, after, err = a.Events.Next(ctx, after)
+		return event.Matching(events, &filter), after, err
+	}, func() {}
 }
 
 // eventFilter reads the query parameters that select events.
@@ -247,125 +244,4 @@ func ignoreNotFound(err error) error {
 		return nil
 	}
 	return err
-}
-
-// sendEvents answers with events, in the form that the caller wants. reached returns the id after
-// which the caller can continue.
-func (a *API) sendEvents(c *rest.Call, next eventSource, reached func() string) (any, error) {
-	if c.Query.Has("wait") {
-		return sendEventPage(c, next, reached)
-	}
-	a.streamEvents(c, next, reached)
-	return nil, nil
-}
-
-// streamEvents sends events until there are no more, or until the client has to connect again.
-func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string) {
-	a.Streams.Inc()
-	defer a.Streams.Dec()
-	asLines := c.AcceptsLines()
-	contentType := rest.TypeEvents
-	if asLines {
-		contentType = rest.TypeLines
-	}
-	c.Header()["Cache-Control"] = []string{"no-store"}
-	out := c.Stream(contentType)
-	pulse, lastLine := func() string { return positionEvent(reached()) }, problemEvent
-	if asLines {
-		pulse, lastLine = func() string { return "\n" }, rest.ProblemLine
-	}
-	out.SetLastLine(lastLine)
-	if _, err := out.Write([]byte(pulse())); err != nil { // sends the headers
-		return
-	}
-	lastSent := time.Now()
-	for {
-		ctx, cancel := context.WithDeadline(c.Request.Context(), lastSent.Add(rest.AnswerPulse))
-		events, end, err := next(ctx)
-		cancel()
-		if errors.Is(err, fsm.ErrEventsGone) { // a client that has no id yet would start again after the gap
-			_, _ = out.Write(lastLine(eventsGone())) // an error means that the client has gone
-			return
-		}
-		if err != nil || c.Request.Context().Err() != nil {
-			// The client connects again, and continues or learns what is wrong.
-			c.Server.Logger.Debug("stream of events ended", "request", c.RequestID(), "err", err)
-			return
-		}
-		c.Buf = c.Buf[:0]
-		for _, e := range events {
-			if len(c.Buf) > rest.SendLinesAt { // so that thousands of readers do not need much memory
-				if _, err := out.Write(c.Buf); err != nil {
-					return
-				}
-				c.Buf = c.Buf[:0]
-			}
-			if asLines {
-				c.Buf = append(append(c.Buf, e.json...), '\n')
-				continue
-			}
-			c.Buf = append(append(c.Buf, "id: "...), e.id...)
-			c.Buf = append(append(append(c.Buf, "\ndata: "...), e.json...), "\n\n"...)
-		}
-		if len(events) == 0 && !end && time.Since(lastSent) >= rest.AnswerPulse {
-			c.Buf = append(c.Buf, pulse()...)
-		}
-		if len(c.Buf) > 0 {
-			if _, err := out.Write(c.Buf); err != nil {
-				return
-			}
-			lastSent = time.Now()
-		}
-		if end {
-			return
-		}
-	}
-}
-
-// positionEvent returns a server-sent event without data. A browser passes nothing to the page, but continues
-// after this id if it has to connect again, even if it never got an event that matches its filter.
-func positionEvent(id string) string {
-	if id == "" {
-		return ":\n"
-	}
-	return "id: " + id + "\n\n"
-}
-
-// problemEvent returns a problem as a server-sent event of the type "error".
-func problemEvent(p *problem.Problem) []byte {
-	return slices.Concat([]byte("event: error\ndata: "), rest.ProblemLine(p), []byte("\n"))
-}
-
-// sendEventPage answers with the next events as soon as there are some, or with none after the time in
-// ?wait=.
-func sendEventPage(c *rest.Call, next eventSource, reached func() string) (any, error) {
-	c.ExtendDeadline(c.Wait)
-	ctx, cancel := context.WithTimeout(c.Request.Context(), c.Wait)
-	defer cancel()
-	giveUp := time.Now().Add(c.Wait + maxEventScan)
-	var events []sentEvent
-	var err error
-	end := false
-	for before, first := "", true; err == nil && len(events) == 0 && !end; first = false {
-		if !first && ctx.Err() != nil && (before == reached() || time.Now().After(giveUp)) {
-			break
-		}
-		before = reached()
-		events, end, err = next(ctx)
-	}
-	if err != nil {
-		return nil, failEvents(err)
-	}
-	b := append(c.Buf[:0], `{"events":[`...)
-	for i, e := range events {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, e.json...)
-	}
-	b = jsonbuf.Text(append(b, ']'), "after", reached())
-	if end {
-		b = strconv.AppendBool(append(b, `,"end":`...), end)
-	}
-	return c.JSON(http.StatusOK, append(b, '}')), nil
 }
