@@ -13,7 +13,7 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -125,12 +125,19 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== one node, single tasks";         ./pytasks bench --local 1 --tasks 50000 --connections 64
 	@echo "== packs of each kind, one node";   ./deploy/bench-packs.sh
 	@echo "== workflows on three nodes";       ./deploy/bench-workflows.py
-	@echo "== Python client and others";       ./deploy/bench-python.py
 	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench-values.py
 	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench-celery.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
 	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh
+
+# To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/compare/compare.py --help.
+compare: build ## compare with NATS, a process pool, Celery, Dask and the previous release
+	@.ci/install compare
+	$(BENCH_PYTHON) deploy/compare/compare.py --out $(BUILD) $(COMPARE_FLAGS)
+
+growth: build ## measure how cost grows with the number of tasks, users, schedules and streams
+	$(BENCH_PYTHON) deploy/growth.py --out $(BUILD) $(GROWTH_FLAGS)
 
 scale: scale-real scale-sim ## measure and plot how cost and latency grow with the number of nodes
 
