@@ -85,6 +85,7 @@ lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
 	@.ci/lint-scripts
 
 lint: check ## run gofmt, go vet and staticcheck
+	go -C deploy/compare/nats vet .
 	go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies

@@ -42,8 +42,7 @@ class System(NamedTuple):
 def prepare(name: str, program: Path) -> System:
     """Builds a system, or checks that it is installed."""
     if name == "nats":
-        go(HERE / "nats", "vet", ".")  # make check does not, because it would have to download and compile NATS
-        go(HERE / "nats", "build", "-o", f"{PROGRAMS}/", ".", "tool")
+        go_build(HERE / "nats", "-o", f"{PROGRAMS}/", ".", "tool")
         return System(output(PROGRAMS / "nats-server", "--version").split()[-1], start_nats)
     if name == "celery":
         redis = output("redis-server", "--version").split()[2].lstrip("v=")
@@ -62,8 +61,8 @@ def installed(package: str) -> str:
         raise Failure(f"{sys.executable} lacks {package}. On Debian: apt-get install python3-{package}") from None
 
 
-def go(folder: Path, command: str, *args: object) -> None:
-    output("go", command, "-trimpath", "-buildvcs=false", *args, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"})
+def go_build(folder: Path, *args: object) -> None:
+    output("go", "build", "-trimpath", "-buildvcs=false", *args, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"})
 
 
 def build_release() -> Path:
@@ -75,7 +74,7 @@ def build_release() -> Path:
             except Failure as error:
                 raise Failure(f"this needs a clone with its history: {error}") from None
             output("tar", "-xf", "source.tar", cwd=source)
-            go(Path(source), "build", f"-ldflags=-s -w -X pytasks/node.version={RELEASE}", "-o", program, ".")
+            go_build(Path(source), f"-ldflags=-s -w -X pytasks/node.version={RELEASE}", "-o", program, ".")
     return program
 
 
