@@ -2,6 +2,8 @@
 package feed
 
 import (
+	"sync"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/httpapi/auth"
@@ -17,6 +19,8 @@ type API struct {
 	Webhooks Webhooks
 	Tasks    tasks.TaskReader
 	Streams  prometheus.Gauge // open streams of events
+
+	buffers sync.Pool // of *[]byte, see writeEvents
 }
 
 // Routes returns the operations of this package.

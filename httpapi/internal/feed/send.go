@@ -59,6 +59,7 @@ func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string
 		pulse, lastLine = func() string { return "\n" }, rest.ProblemLine
 	}
 	out.SetLastLine(lastLine)
+	c.Buf = nil                                           // an earlier request may have left a large one
 	if _, err := out.Write([]byte(pulse())); err != nil { // sends the headers
 		return
 	}
@@ -76,34 +77,43 @@ func (a *API) streamEvents(c *rest.Call, next eventSource, reached func() string
 			c.Server.Logger.Debug("stream of events ended", "request", c.RequestID(), "err", err)
 			return
 		}
-		c.Buf = c.Buf[:0]
-		for _, e := range events {
-			if len(c.Buf) > rest.SendLinesAt { // so that thousands of readers do not need much memory
-				if _, err := out.Write(c.Buf); err != nil {
-					return
-				}
-				c.Buf = c.Buf[:0]
-			}
-			if asLines {
-				c.Buf = append(append(c.Buf, e.json...), '\n')
-				continue
-			}
-			c.Buf = append(append(c.Buf, "id: "...), e.id...)
-			c.Buf = append(append(append(c.Buf, "\ndata: "...), e.json...), "\n\n"...)
-		}
-		if len(events) == 0 && !end && time.Since(lastSent) >= rest.AnswerPulse {
-			c.Buf = append(c.Buf, pulse()...)
-		}
-		if len(c.Buf) > 0 {
-			if _, err := out.Write(c.Buf); err != nil {
-				return
-			}
+		switch {
+		case len(events) > 0:
+			err, lastSent = a.writeEvents(out, events, asLines), time.Now()
+		case !end && time.Since(lastSent) >= rest.AnswerPulse:
+			_, err = out.Write([]byte(pulse()))
 			lastSent = time.Now()
 		}
-		if end {
+		if end || err != nil {
 			return
 		}
 	}
+}
+
+// writeEvents sends events in parts of limited size. Streams share the buffers, because most of them wait.
+func (a *API) writeEvents(out *rest.Stream, events []sentEvent, asLines bool) error {
+	shared, ok := a.buffers.Get().(*[]byte)
+	if !ok {
+		shared = new([]byte)
+	}
+	defer a.buffers.Put(shared)
+	b := (*shared)[:0]
+	for i, e := range events {
+		if asLines {
+			b = append(append(b, e.json...), '\n')
+		} else {
+			b = append(append(b, "id: "...), e.id...)
+			b = append(append(append(b, "\ndata: "...), e.json...), "\n\n"...)
+		}
+		if len(b) > rest.SendLinesAt || i == len(events)-1 {
+			if _, err := out.Write(b); err != nil {
+				return err
+			}
+			b = b[:0]
+		}
+	}
+	*shared = b
+	return nil
 }
 
 // positionEvent returns a server-sent event without data. A browser passes nothing to the page, but continues

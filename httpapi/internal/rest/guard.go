@@ -111,17 +111,14 @@ func (g *guard) run(c *Call, rt *Route) {
 	}
 }
 
-// watch calls cancel when the token has ended. It returns when ctx ends.
+// watch calls cancel when the token has ended, and stops when ctx ends. It keeps no goroutine between two
+// checks, because each garbage collection would scan the stacks for thousands of streams.
 func (g *guard) watch(ctx context.Context, cancel func()) {
-	ticker := time.NewTicker(recheckEvery)
-	defer ticker.Stop()
-	for ctx.Err() == nil && g.recheck() == nil {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-		}
+	if ctx.Err() != nil || g.recheck() != nil {
+		cancel()
+		return
 	}
-	cancel()
+	time.AfterFunc(recheckEvery, func() { g.watch(ctx, cancel) })
 }
 
 // catchAbort calls f, and reports whether it panicked to close the connection.

@@ -25,7 +25,9 @@ func needed() (bytes int64) {
 		{Name: "/memory/classes/heap/unused:bytes"},
 		{Name: "/memory/classes/metadata/mspan/inuse:bytes"},
 		{Name: "/memory/classes/metadata/other:bytes"},
-		{Name: "/gc/scan/total:bytes"},
+		// The room. Stacks are slow to scan, so they count with their full size.
+		{Name: "/gc/scan/heap:bytes"},
+		{Name: "/memory/classes/heap/stacks:bytes"},
 	}
 	metrics.Read(samples)
 	for _, s := range samples {
