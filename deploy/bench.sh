@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures what `pytasks bench` cannot: memory, restarts, idle CPU, a long queue and lost leaders, with
-# three nodes on this machine. Linux only. Takes four minutes.
+# Measures what `pytasks bench` cannot: memory, idle CPU and lost leaders, with three nodes on this
+# machine. Linux only. Takes about three minutes. For long queues and large states, see growth.py.
 set -euo pipefail
 
 pytasks=${PYTASKS:-$(cd "$(dirname "$0")/.." && pwd)/pytasks}
@@ -44,7 +44,6 @@ await_ready() {
 
 rss() { awk '/^VmRSS/ {print int($2 / 1024)}' "/proc/${pids[$1]}/status"; }
 cpu_ns() { cat "/proc/${pids[$1]}"/task/*/schedstat | awk '{s += $1} END {print s}'; }
-count() { curl -fs "$(url 0)/cluster" | grep -o "\"$1\":[0-9]*" | head -n 1 | cut -d: -f2; }
 leader() { curl -fs "$(url "$1")/cluster" | grep -o '"leader":"n[0-9]' | tail -c 2; }
 bench() { "$pytasks" bench --addr "$urls" --verify none "$@" 2>/dev/null | grep -E '^end to end' | awk '{print $4}'; }
 
@@ -60,41 +59,6 @@ printf 'of one core\n'
 
 rate=$(bench --tasks 100000 --connections 64)
 printf 'after 100,000 tasks (%s)     %d MB resident, three nodes together\n' "$rate" $(($(rss 0) + $(rss 1) + $(rss 2)))
-
-# deep N: queues N tasks that become due at the same moment; prints how many finish per second.
-deep() {
-	local n=$1 done0 at t
-	done0=$(count SUCCESS)
-	at=$(($(date +%s) + 3 + n / 20000))
-	for _ in $(seq $((n / 5000))); do
-		{
-			printf '{"tasks":['
-			for k in $(seq 5000); do
-				if [ "$k" -gt 1 ]; then printf ','; fi
-				printf '{"type":"test.main.add","args":{"x":%d,"y":1},"eta":%d}' "$k" "$at"
-			done
-			printf ']}'
-		} >"$dir/batch"
-		curl -fs -o /dev/null -H 'Content-Type: application/json' --data-binary "@$dir/batch" "$(url 1)/tasks/batch"
-	done
-	t=$((at * 1000000000))
-	while [ $(($(count SUCCESS) - done0)) -lt "$n" ]; do sleep 0.01; done
-	echo $((n * 1000 / $(ms_since "$t")))
-}
-deep 10000 >/dev/null
-printf 'from a queue of 10,000            %d/s finished\n' "$(deep 10000)"
-printf 'from a queue of 100,000           %d/s\n' "$(deep 100000)"
-
-text=$(head -c 98 /dev/zero | tr '\0' 'x')
-rate=$(bench --tasks $((1000000 - $(count SUCCESS))) --connections 16 --batch 100 --type test.main.echo --args "{\"value\":\"$text\"}")
-sleep 5
-printf '%s finished (%s)    %d, %d, %d MB resident\n' "$(count SUCCESS)" "$rate" "$(rss 0)" "$(rss 1)" "$(rss 2)"
-kill -9 "${pids[1]}"
-wait "${pids[1]}" 2>/dev/null || true
-t=$(now)
-start 1
-await_ready 1
-printf 'kill -9 of one, started again     ready after %d ms\n' "$(ms_since "$t")"
 
 took=()
 for _ in $(seq "$kills"); do

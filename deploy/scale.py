@@ -79,14 +79,17 @@ class Node:
     def __init__(self, cluster: Cluster, name: str) -> None:
         http, self.gossip, calls = (next(cluster.addresses) for _ in range(3))
         self.name, self.url, self.log = name, f"http://{http}", cluster.folder / f"{name}.log"
-        command = [
+        self.command = [
             cluster.program, "start", "--name", name, "--data-dir", str(cluster.folder / name), "--cpus", "2",
             "--http", http, "--gossip", self.gossip, "--cluster", calls, "--anonymous", "read",
             *(f"--join={other.gossip}" for other in cluster.nodes[:3]),
         ]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, env=cluster.env, stdout=log, stderr=log)
         self.http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        self.start(cluster.env)
+
+    def start(self, env: dict[str, str]) -> None:
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(self.command, env=env, stdout=log, stderr=log)
 
     def check_running(self) -> None:
         if self.process.poll() is not None:
@@ -143,7 +146,7 @@ class Cluster:
     def grow(self, size: int) -> None:
         while len(self.nodes) < size:
             self.add(min(size - len(self.nodes), len(self.nodes) or 1, 10))
-        followers = 4 if size >= 5 else 2
+        followers = 4 if size >= 5 else 2 if size >= 3 else 0
         wait_for("all voters have their votes", lambda: len(self.by_role()["voter"]) >= followers)
 
     def by_role(self) -> dict[str, list[Node]]:
