@@ -318,7 +318,7 @@ def parse_options() -> argparse.Namespace:
     add("--nodes", type=int, choices=(1, 3, 5), default=1, help="nodes of each cluster; each needs 5 GB of disk")
     add("--scale", type=float, default=1.0, help="factor for all sizes and loads, from 0.01 to 1")
     add("--turns", type=int, default=10, help="how often each cluster gets each load, from 1 to 100")
-    add("--program", type=os.path.abspath, default=str(ROOT / "pytasks"), help="the binary to measure")
+    add("--program", default=str(ROOT / "pytasks"), help="the binary to measure")
     add("--out", type=Path, default=ROOT / "build", help="folder for growth.txt and growth.json")
     add("--keep", action="store_true", help="put the data and logs of the nodes into that folder, and keep them")
     options = parser.parse_args()
@@ -326,6 +326,7 @@ def parse_options() -> argparse.Namespace:
         parser.error("--scale must be from 0.01 to 1, and --turns from 1 to 100")
     if not os.access(options.program, os.X_OK):
         parser.error(f"{options.program} is not a program")
+    options.program = os.path.abspath(options.program)
     return options
 
 
