@@ -21,7 +21,8 @@ from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
     picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
 )
-from pytasks.celery import _ahead, _attempt, _chords, _client, _shortcut, _waiting
+from pytasks import _shortcut
+from pytasks.celery import _ahead, _attempt, _chords, _client, _waiting
 
 PATIENCE = 120  # only a test that fails waits that long
 client = _client.broker_of(app)
@@ -273,7 +274,7 @@ class Callers(unittest.TestCase):
         id, read_answer = new_id(), _shortcut.read_answer
 
         def lose(sock):
-            self.assertIn(id.encode(), read_answer(sock))
+            self.assertIn(id.encode(), read_answer(sock)[1])
             finished(id)
             raise ConnectionResetError
 

@@ -70,7 +70,7 @@ class Cluster(Tasks):
         """Returns the Cluster that gets the calls of this one right now. Maps and workflows stay with it."""
         if Nodes.eager is not None:
             return Nodes.eager.cluster
-        local = self._local()
+        local = self._local() if self._locals else None
         return self if local is None else local._stands_for
 
     @property
@@ -92,9 +92,9 @@ class Cluster(Tasks):
             return queue.for_call(None)
         return queue.for_call(self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN"))
 
-    def _submit(self, request, look_again=None):
+    def _submit(self, request, look_again=None, queue=None):
         """Queues a task, which is JSON as for POST /task. Returns a TaskFuture. If the cluster refuses the
-        arguments, look_again returns the request for the current release."""
+        arguments, look_again returns the request for the current release. queue is _queue, if the caller has it."""
         if _runtime.runtime.importing:
             raise RuntimeError(
                 "the cluster imports this file, so it must not call tasks outside of functions:"
@@ -102,7 +102,7 @@ class Cluster(Tasks):
             )
         if Nodes.eager is not None:
             return Nodes.eager.submit(request, look_again)
-        future = TaskFuture(self._queue, request, look_again=look_again)
+        future = TaskFuture(queue or self._queue, request, None, look_again)
         future.queue.submitter.add(future)
         return future
 
@@ -184,21 +184,24 @@ class Cluster(Tasks):
     def _pack(self, name, outdated=None, max_age=None):
         """Returns the Pack with this name. If the caller has found out that a Pack is outdated, it passes that
         one, and gets a newer one. max_age replaces KEEP_PACK."""
-        from ._installed import read_pack
-
         chosen = self._chosen()
         if chosen is not self:
             return chosen._pack(name, outdated, max_age)
         pack = self._packs.get(name)
         if pack is None or pack is outdated:
-            pack = self._packs[name] = read_pack(self, name)
+            pack = self._packs[name] = self._read_pack(name)
         elif time.monotonic() - pack.read_at > (KEEP_PACK if max_age is None else max_age):
             pack.read_at = time.monotonic()  # if no node can answer, the next calls do not wait for that again
             try:
-                pack = self._packs[name] = read_pack(self, name, patience=0)
+                pack = self._packs[name] = self._read_pack(name, patience=0)
             except ClusterError:
                 pass  # the old description is probably right
         return pack
+
+    def _read_pack(self, name, patience=None):
+        from ._installed import read_pack
+
+        return read_pack(self, name, patience)
 
     def __dir__(self):
         packs = self._queue.nodes.request("GET", "/packs")["packs"]

@@ -16,7 +16,7 @@ from ._passing.undecided import Guess, MustAsk, guess, warn, write_call
 from ._script import _located as located, _scripts as scripts, locate, settings_for
 from ._signature import signature as signature_of
 from ._tracing import current_traceparent
-from ._values import encode
+from ._values import encode, to_json
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
@@ -68,18 +68,20 @@ class RemoteTask:
         # An asyncio task that was started in the block may continue after it. Then the workflow is no longer open.
         if workflow is not None and workflow.is_open:
             return workflow
-        for option in (option for option in self.step_options if option != "after"):
-            raise TypeError(
-                "the option %s is only for the steps of a workflow: call it inside `with workflow(...)`" % option
-            )
+        for option in self.step_options:
+            if option != "after":
+                raise TypeError(
+                    "the option %s is only for the steps of a workflow: call it inside `with workflow(...)`" % option
+                )
         return None
 
     def start(self, args, kwargs):
         """Starts a task."""
         is_map = self.settings is not None  # it would wait for the cluster again for each call
-        nodes = self.cluster._queue.nodes
+        queue = self.cluster._queue
+        nodes = queue.nodes
         request = write_call(self.type, lambda: self.with_context(self.describe(args, kwargs), nodes), nodes, is_map)
-        return self.cluster._submit(request, self.look_again if len(request) > 2000 else None)
+        return self.cluster._submit(request, self.look_again if len(request) > 2000 else None, queue)
 
     def with_context(self, request, nodes):
         """Adds what only a call that starts now has, unlike a step or a schedule: the tasks before it, and the trace."""
@@ -131,7 +133,7 @@ class RemoteTask:
     def request(self, description, args, kwargs):
         """Returns a call as JSON for POST /task. description has the signature and checks the arguments."""
         try:
-            arguments = description.signature.bind(*args, **kwargs).arguments
+            arguments = description.parameters.bind(args, kwargs)
         except TypeError as err:
             # For a mistyped name, bind only says that the right one is missing.
             unknown = [name for name in kwargs if name not in description.signature.parameters]
@@ -150,7 +152,7 @@ class RemoteTask:
             warn(lambda: explain(self.type, loads(settings), "finish the upgrade of the cluster"))
         elif settings:
             text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
-        return '{"type":%s,"args":%s%s}' % (json.dumps(self.type), text, self._suffix)
+        return '{"type":%s,"args":%s%s}' % (to_json(self.type), text, self._suffix)
 
     def encode(self, arguments, name="arguments"):
         """Returns arguments as JSON. If they contain files, it sends those to the cluster first. name is what errors

@@ -55,12 +55,14 @@ class TaskFuture(concurrent.futures.Future):
         look_again gets the JSON and the error, and returns the JSON to try instead."""
         super().__init__()
         self.queue, self.request, self.look_again = queue, request, look_again
+        self.direct = None  # a DirectCall, once the thread that waits for the result has sent the request
         self._id, self._task = id, None  # _task is the result of info once the task has finished
         self._status = ""  # one of FINAL, or SKIPPED
         self._args = None  # known if the future comes from cluster.tasks
         self._process = os.getpid()
         self._unread = None  # a Reporter if the task was not submitted
         self._acknowledged = False
+        self._has_result = False  # then it never changes again, so reading it needs no lock
 
     def __repr__(self):
         return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
@@ -68,7 +70,7 @@ class TaskFuture(concurrent.futures.Future):
     # ---- What _queue calls ----
 
     def queued(self, id):
-        self._id, self.request, self.look_again = id, None, None
+        self._id, self.request, self.look_again, self.direct = id, None, None, None
 
     def refuse(self, err):
         """Takes the reason why the cluster refuses the task. Returns True if the future has a new request that
@@ -101,6 +103,7 @@ class TaskFuture(concurrent.futures.Future):
         try:
             if self._status in ("SUCCESS", SKIPPED):
                 self.set_result(None if self._status == SKIPPED else part_of(task, "result"))
+                self._has_result = True
             elif self._status == "REVOKED":
                 self._set_cancelled()
             else:
@@ -130,6 +133,8 @@ class TaskFuture(concurrent.futures.Future):
 
     def _when_done(self, callback):
         """Adds a callback that runs only if somebody keeps the future."""
+        if self._id is None and not self.done():
+            self.queue.submitter.hurry()  # callbacks must not run in a thread that calls result
         super().add_done_callback(callback)
 
     def _has_failed(self):
@@ -258,13 +263,28 @@ class TaskFuture(concurrent.futures.Future):
 
     def result(self, timeout=None):
         """Waits for the task and returns its result. Raises a TaskFailed if it failed."""
-        with self._waiting():
-            return self._read(super().result, timeout)
+        if not self._has_result:
+            with self._waiting():
+                self._send(timeout)
+                if not self._has_result:
+                    return self._read(super().result, timeout)
+        return self._result.get() if type(self._result) is Received else self._result
 
     def exception(self, timeout=None):
         """Waits for the task and returns its exception, or None."""
+        if self._has_result:
+            return None
         with self._waiting():
+            self._send(timeout)
             return self._read(super().exception, timeout)
+
+    def _send(self, timeout):
+        """Gets the task on its way, because the caller is going to wait for it."""
+        if self._id is None and not self.done():
+            if timeout is None:
+                self.queue.submitter.call(self)
+            else:  # a request could take longer
+                self.queue.submitter.hurry()
 
     def _read(self, get, timeout):
         """Calls get, and notes that the caller knows what happened to the task."""

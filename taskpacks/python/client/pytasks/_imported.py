@@ -9,6 +9,7 @@ import time
 from typing import Any
 
 from . import _application, _runtime
+from ._cluster import cluster as default_cluster
 from ._connection import is_temporary
 from ._failures import ClusterError
 from ._function import of_task
@@ -53,6 +54,11 @@ def pack_of(file: str) -> tuple[str, bool]:
         projects[folder] = _application.find(file)
     project = projects[folder]
     return (project.name, bool(project.options.keys() - {"exact"})) if project else ("", False)
+
+
+def client_of(task: Any, known: Any) -> Any:
+    """Returns what calls a pytasks._task.Task. known is as for of_task."""
+    return of_application(task, default_cluster, known) or of_task(task, default_cluster, known)
 
 
 def of_application(task: Any, cluster: Any, known: Any) -> ApplicationTask | None:

@@ -102,7 +102,8 @@ class InstalledTask(RemoteTask):
         Then the task is sent again as that release expects it."""
         known = self.description()
         plain = self.describe(args, kwargs, known)
-        request = self.with_context(plain, self.cluster._queue.nodes)
+        queue = self.cluster._queue
+        request = self.with_context(plain, queue.nodes)
         context = request[len(plain) - 1:]  # look_again runs in another thread, which has another trace
 
         def look_again(refused, err):
@@ -110,7 +111,7 @@ class InstalledTask(RemoteTask):
                 return self.request(self.description(known), args, kwargs)[:-1] + context
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
-        return self.cluster._submit(request, look_again)
+        return self.cluster._submit(request, look_again, queue)
 
     def current_parameters(self):
         return self.description().parameters

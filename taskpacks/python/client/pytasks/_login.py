@@ -68,15 +68,17 @@ class Renewal:
         given, newest, _ = self.state
         return newest if token == given else token
 
+    def is_due(self, token):
+        """Reports whether half of the time of a token is over."""
+        if token != self.state[0]:
+            self.state = token, token, sum(times_of(token)) / 2
+        return time.time() >= self.state[2]
+
     def keep_valid(self, token, nodes):
         """Renews a token if half of its time is over. If that fails, the token stays in use until it expires."""
-        given, newest, renew_at = self.state
-        if token != given:
-            newest, renew_at = token, sum(times_of(token)) / 2
-            self.state = token, newest, renew_at
-        now = time.time()
-        if now < renew_at:
+        if not self.is_due(token):
             return
+        newest, now = self.newest(token), time.time()
         self.state = token, newest, now + RENEW_AGAIN
         try:
             response = nodes.send(nodes.in_turn()[0], "POST", "/token", b"", None, 0)

@@ -2,7 +2,7 @@
 
 Submitter sends tasks in batches: while one request is under way, the next batch gathers. So a single
 call is sent at once, and a loop needs few requests. Its daemon thread starts when it is needed. Then a
-Watcher waits for the results.
+Watcher waits for the results. A caller that waits for the only task sends it itself: see _direct.py.
 """
 
 import atexit
@@ -10,12 +10,14 @@ import collections
 import os
 import sys
 import threading
+import time
 import weakref
 
-from . import _future, _lost, _runtime, _waits
+from . import _direct, _future, _lost, _runtime, _waits
 from ._connection import TEMPORARY
 from ._failures import ClusterError
 from ._passing.undecided import decide
+from ._refusals import refuse, use_installed
 from ._script import script_in
 from ._watcher import Watcher, here
 
@@ -25,6 +27,9 @@ MAX_SCRIPT_UPLOADS = 5  # for one batch: other scripts may push ours out again a
 MAX_FILE_UPLOADS = 20  # the same for files; an error names only one file of each task
 IDLE = 60  # how long the thread waits for work, in seconds
 SOON = 1  # the cluster usually queues a task within this time, in seconds
+STREAK = 8  # after so many direct calls in a row, add expects another one and does not wake the thread
+TICK = 0.01  # how often the thread then looks for a task that nobody waits for, in seconds
+DIRECT_PAUSE = 1  # how long to make no direct calls after one had to be repeated, in seconds
 
 
 class Submitter:
@@ -39,24 +44,70 @@ class Submitter:
 
     def reset(self):
         """Forgets everything: a child process must not send the tasks of its parent."""
-        self.changed = threading.Condition()
+        self.lock = threading.RLock()
+        self.changed = threading.Condition(self.lock)
         self.gathered = collections.deque()  # futures that no request has yet; guarded by changed
         self.sending = []  # the futures of the current request; guarded by changed
-        self.thread = None  # guarded by changed
+        self.thread = None  # guarded by changed, like the rest
+        self.direct = None  # the future whose caller sends it right now
+        self.direct_after = 0.0  # see DIRECT_PAUSE
+        self.streak = 0  # direct calls since the thread has last had work
+        self.is_urgent = False  # whether hurry has reserved the gathered futures for the thread
+        self.is_ticking = False  # whether the thread wakes up within TICK
 
     def add(self, future):
         """Sends the task of a future soon."""
-        with self.changed:
+        with self.lock:
             if self.thread is None:
                 self.start()  # before anything else changes, because it fails if there are too many threads
             alone = self.thread is None
+            if self.direct is not None:
+                self.hurry()  # so that the tasks stay in order
             self.gathered.append(future)
-            if not self.sending:
+            if not self.sending and (len(self.gathered) > 1 or not self.is_ticking):
                 self.changed.notify_all()
         if alone:
             self.send_gathered()
         elif Submitter.ending:
             self.wait_for(future)
+
+    def call(self, future):
+        """Sends the task of a future in this thread if it is the only one, and waits a moment for the result."""
+        try:
+            with self.lock:
+                is_alone = not self.sending and len(self.gathered) == 1 and self.gathered[0] is future
+                if not is_alone or self.thread is None or self.is_urgent or time.monotonic() < self.direct_after:
+                    return
+                if not _direct.is_possible(future.request, self.queue.nodes):
+                    return
+                call = future.direct = _direct.DirectCall(future.request, self.queue.nodes)
+                self.direct = future
+                self.gathered.remove(future)
+            if call.attempt():
+                with self.lock:
+                    if self.direct is future:
+                        future._id = call.answer["id"]  # the request stays, in case Ctrl-C comes before the result
+                        future.finish(call.answer)
+                    if self.direct is future:  # a signal handler may have called hurry
+                        self.direct, self.streak = None, self.streak + 1
+                        future.queued(future._id)
+        finally:
+            if future.request is not None:
+                self.hurry()
+
+    def hurry(self):
+        """Makes the thread send all tasks now, including that of a direct call."""
+        with self.lock:
+            future = self.direct
+            if future is not None:
+                if future.direct.answer is None:
+                    self.direct_after = time.monotonic() + DIRECT_PAUSE
+                if future not in self.gathered:
+                    self.gathered.appendleft(future)
+                self.direct = None
+            self.is_urgent = bool(self.gathered)
+            if self.gathered and not self.sending:
+                self.changed.notify_all()
 
     def start(self):
         """Starts the thread, unless the program ends and Python starts no more threads. The caller holds changed."""
@@ -78,6 +129,8 @@ class Submitter:
     def remove(self, future):
         """Takes a future back. Returns False if its task may already be in the cluster."""
         with self.changed:
+            if future.direct is not None:
+                return False
             try:
                 self.gathered.remove(future)
             except ValueError:
@@ -91,6 +144,7 @@ class Submitter:
         self.wait_until(lambda: future.is_queued() or future not in self.gathered and future not in self.sending)
 
     def wait_until(self, condition):
+        self.hurry()
         if self.thread is threading.current_thread():  # a done-callback
             self.send_gathered()
         if _waits.wait_for(self.changed, condition, SOON):
@@ -104,13 +158,25 @@ class Submitter:
             with self.changed:
                 self.sending = []
                 self.changed.notify_all()  # for flush and wait_for
-                while not self.gathered:
-                    if self.is_closed or not self.changed.wait(IDLE) and not self.gathered:
-                        self.thread = None
-                        return
+                if not self.wait_for_work():
+                    self.thread = None
+                    return
                 batch = self.sending = self.take()
             self.send(batch)
             del batch  # so that futures which the program has not kept can log their errors
+
+    def wait_for_work(self):
+        """Returns False if the thread must end. The caller holds changed."""
+        self.streak = seen = 0
+        while not self.gathered:
+            if self.is_closed and self.direct is None:
+                return False
+            self.is_ticking, self.is_urgent, seen = self.streak > max(seen, STREAK), False, self.streak
+            is_in_use = self.changed.wait(TICK if self.is_ticking else IDLE) or self.is_ticking
+            self.is_ticking = False
+            if not is_in_use and not self.gathered and self.direct is None:
+                return False
+        return True
 
     def send_gathered(self):
         """Sends tasks in the caller's thread."""
@@ -127,6 +193,8 @@ class Submitter:
             future = self.gathered.popleft()
             batch.append(future)
             size += len(future.request)
+            if future.direct is not None:  # it is the first one, and has a request of its own
+                break
         return batch
 
     def send(self, batch):
@@ -174,9 +242,12 @@ class Submitter:
 
     def post(self, batch):
         """Queues the tasks of futures with one request."""
-        body = '{"tasks":[%s]}' % ",".join(future.request for future in batch)
-        headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}  # so that no task is queued twice
-        answer = self.queue.nodes.request("POST", "/tasks/batch", body.encode(), headers, divisible=len(batch) > 1)
+        direct, batch[0].direct = batch[0].direct, None
+        answer = direct and direct.confirm()
+        if answer is None:
+            body = '{"tasks":[%s]}' % ",".join([future.request for future in batch])
+            headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}  # so that no task is queued twice
+            answer = self.queue.nodes.request("POST", "/tasks/batch", body.encode(), headers, divisible=len(batch) > 1)
         if len(answer.get("ids", ())) != len(batch):
             raise ClusterError("The answer to POST /tasks/batch is not from a pytasks node.")
         for future, id in zip(batch, answer["ids"]):
@@ -214,44 +285,10 @@ class Submitter:
     def flush(self):
         """Waits until every task is in the cluster or has failed. Returns the futures that it has waited for."""
         with self.changed:
+            self.hurry()
             futures = [*self.sending, *self.gathered]
         self.wait_until(lambda: not self.gathered and not self.sending)
         return futures
-
-
-def use_installed(request, err):
-    """Returns the error for a task whose code the caller may not send. request is the task as JSON."""
-    if '"args":{"workers":' in request[:400] and ".call." in _future.type_in(request):
-        return err  # the call of an Executor has no installed code
-    text = (
-        "%s Your program has to send its own copy of the code for this call. If the pack is installed, call cluster.%s"
-        " instead."
-    )
-    better = ClusterError(text % (err, _future.type_in(request)), err.code, err.status)
-    better.__suppress_context__ = True
-    return better
-
-
-def refuse(batch, err, faults):
-    """Passes an error to the futures that it is about, and returns the futures to send again."""
-    if len(batch) == 1 and err.status == 413:
-        err = too_large(batch[0].request, err)
-    if len(batch) == 1 or not faults:
-        refused = dict.fromkeys(range(len(batch)), err)
-    else:
-        refused = {fault["task"]: type(err)(fault["message"], err.code, err.status, [fault]) for fault in faults}
-    if not any(0 <= index < len(batch) for index in refused):
-        raise err  # sending the same again would not help
-    return [future for index, future in enumerate(batch) if index not in refused or future.refuse(refused[index])]
-
-
-def too_large(request, err):
-    """Returns the error for a task whose arguments are too large."""
-    text = (
-        "The call of %s is too large: it has %.1f MiB as JSON. %s Pass large data as a pytasks.File. The flags --max-args"
-        " and --max-body of the nodes set the limits."
-    )
-    return ClusterError(text % (_future.type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)
 
 
 class Queue:

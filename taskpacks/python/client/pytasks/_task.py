@@ -6,6 +6,8 @@ import re
 from . import _runtime
 from ._errors import REASONS, failure_names, not_celery
 
+client_of = None  # imported by the first call; repeating the statement would slow down each one
+
 
 def decorate(fn, unknown, options):
     """Does the work of @task. options has the kind and the value of each option, by its name."""
@@ -101,11 +103,11 @@ class Task:
     @property
     def client(self):
         """The pytasks._function.RemoteTask, which calls the task on the cluster."""
-        from ._cluster import cluster
-        from ._function import of_task
-        from ._imported import of_application
+        global client_of
+        if client_of is None:
+            from ._imported import client_of
 
-        self._client = of_application(self, cluster, self._client) or of_task(self, cluster, self._client)
+        self._client = client_of(self, self._client)
         return self._client
 
     def remote(self, /, *args, **kwargs):

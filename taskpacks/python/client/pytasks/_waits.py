@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import io
+import select
 import socket
 import threading
 import time
@@ -49,11 +50,14 @@ class SocketReader(io.RawIOBase):
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.file = sock.makefile("rb", 0)  # keeps the socket open after its connection has closed it
+        self.is_paused = False  # then it reads nothing
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> Any:
+        if self.is_paused:
+            return None
         if threading.current_thread() is not threading.main_thread():
             return self.file.readinto(buffer)
         timeout, count = self.sock.gettimeout(), 0
@@ -85,5 +89,20 @@ class HTTPResponse(http.client.HTTPResponse):
 
     def __init__(self, sock: socket.socket, *args: Any, **kwargs: Any) -> None:
         super().__init__(sock, *args, **kwargs)
-        plain, self.fp = self.fp, io.BufferedReader(SocketReader(sock))
+        self.reader = SocketReader(sock)
+        plain, self.fp = self.fp, io.BufferedReader(self.reader)
         plain.close()
+
+    def is_drained(self) -> bool:
+        """Reports whether it is certain that reading more of the body would have to wait."""
+        sock, self.reader.is_paused = self.reader.sock, True
+        try:
+            if len(self.fp.peek()) > len(b"\r\n") or getattr(sock, "pending", int)():  # the end of a chunk, and TLS
+                return False
+            poll = select.poll()
+            poll.register(sock, select.POLLIN)
+            return not poll.poll(0)
+        except (OSError, ValueError, AttributeError):  # the answer is closed, or this is Windows, which has no poll
+            return False
+        finally:
+            self.reader.is_paused = False

@@ -20,10 +20,14 @@ from ._passing.fetch import Fetcher
 from ._values import Tagged
 
 MAX_STREAMS = 4
+MAX_LARGE_STREAMS = 16  # the limit instead if many new tasks would mean asking again for many others
 MAX_IDS = 10_000  # that one request can wait for
 FEW_IDS = 100  # asking again for so many costs little
 IDLE = 60.0  # how long a thread waits for work, in seconds
 TURN = 5.0  # how long one request waits if other ids need their turn, in seconds
+MIN_GATHER, MAX_GATHER = 0.001, 0.025  # see Stream.gather; in seconds
+GATHER_SHARE = 0.05  # of the time that the other tasks of a request will probably take
+SHORT_LINE = 4 << 10  # longer results would fill the connection's buffer while they gather, in bytes
 
 # In the threads that run done-callbacks, here.hand_over lets the thread's work go on while a callback waits.
 here = threading.local()
@@ -84,6 +88,9 @@ class Watcher:
             self.streams.append(Stream(self))
             return self.streams[-1]
         smallest = by_size[0]
+        if min(count, len(smallest.watches)) > FEW_IDS and len(by_size) < MAX_LARGE_STREAMS:
+            self.streams.append(Stream(self))
+            return self.streams[-1]
         if len(by_size) > 1 and len(smallest.watches) > max(FEW_IDS, 4 * count):
             by_size[1].add(smallest.give_up())
         return smallest
@@ -189,7 +196,7 @@ class Stream:
         nodes = self.watcher.nodes
         body = json.dumps({"ids": ids}).encode()
         response = nodes.open("POST", "/tasks/wait", body, patience=_backoff.STREAM_PATIENCE)
-        left, began = len(ids), time.monotonic()
+        left, began, first_result = len(ids), time.monotonic(), 0.0
         try:
             with self.changed:
                 if self.outdated:
@@ -203,7 +210,7 @@ class Stream:
                     left -= 1
                 if left:
                     nodes.keep_token_valid()
-                with self.changed:
+                with self.watcher.lock:
                     self.watcher.forget_dropped()
                     waiting = len(self.watches)
                 # Some of these tasks may take days, so the ids that are not in the request get their turn.
@@ -211,11 +218,23 @@ class Stream:
                     return True
                 if left and not waiting:
                     return True
+                if len(ids) > FEW_IDS and 0 < len(lines[-1]) < SHORT_LINE:
+                    first_result = first_result or time.monotonic()
+                    self.gather(response, (time.monotonic() - first_result) * left / (len(ids) - left))
             return left < len(ids) or self.outdated
         finally:
             with self.changed:
                 self.response = None
             response.close()
+
+    def gather(self, response: Any, time_left: float) -> None:
+        """Lets the next results of a large request gather. Waking this thread and the program for each one would cost
+        more than all their other work. New tasks end the pause."""
+        pause = min(MAX_GATHER, time_left * GATHER_SHARE)
+        if pause >= MIN_GATHER and response.response.is_drained():
+            with self.changed:
+                if not self.outdated:
+                    self.changed.wait(pause)
 
     def deliver(self, line: bytes) -> bool:
         """Passes a line of the answer to the futures of its task. Returns False if it is about no task."""
@@ -250,6 +269,6 @@ class Stream:
 
     def take(self, id: str) -> list[Any]:
         """Removes a task and returns its futures."""
-        with self.changed:
+        with self.watcher.lock:
             watches = self.watches.pop(id, ())
-        return [future for future in (watch() for watch in watches) if future is not None]
+        return [future for watch in watches if (future := watch()) is not None]

@@ -44,6 +44,7 @@ class Node(ThreadingHTTPServer):
         self.received = 0  # bytes of all bodies that were read
         self.waits = []  # the ids of each POST /tasks/wait
         self.wait_answers = []  # the next answers to POST /tasks/wait
+        self.extra = {}  # more fields for the answers to submissions
         self.connections = set()
         self.faults = []  # for the next requests: a status, (status, code), "drop", "answer lost" or "half an answer"
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
@@ -155,6 +156,8 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, node.wait_answers.pop(0))
         elif path == "/tasks/batch":
             self.batch(json.loads(body)["tasks"], fault)
+        elif path == "/task" and self.command == "POST":
+            self.batch([json.loads(body)], fault)
         elif path == "/task":
             self.list(dict(parse_qsl(self.path.partition("?")[2])))
         elif path.startswith("/workflows"):
@@ -249,8 +252,19 @@ class Handler(BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(b'{"ids":["')
             self.close_connection = True
+        elif self.path == "/tasks/batch":
+            self.answer(200, {"ids": node.keys[key], **node.extra})
         else:
-            self.answer(200, {"ids": node.keys[key]})
+            self.queued(*node.keys[key])
+
+    def queued(self, id):
+        """Answers POST /task."""
+        node, seconds = self.server, self.path.partition("?wait=")[2]
+        if not seconds:
+            return self.answer(200, {"id": id, "status": node.tasks[id]["status"], **node.extra})
+        with node.changed:
+            finished = node.changed.wait_for(lambda: self.finished(id), float(seconds))
+        self.answer(200 if finished else 202, {**node.tasks[id], **node.extra})
 
     def wait(self, ids):
         node = self.server

@@ -312,7 +312,7 @@ class ClientTest(unittest.TestCase):
                 add.remote(1)
                 os.environ["PYTASKS_TOKEN"] = "another"
                 add.remote(1)
-        tokens = [token for _, path, token in self.node.requests if path == "/tasks/batch"]
+        tokens = [token for _, path, token in self.node.requests if path in ("/task", "/tasks/batch")]
         self.assertEqual(tokens, ["Bearer local-token", "Bearer another"])
 
     def test_password(self):
@@ -324,7 +324,7 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(self.node.logins, 3)
         first = next(request for request in self.node.requests if request[1] == "/token")
         self.assertEqual(first[2], "Basic " + base64.b64encode("ann:pässword".encode()).decode())
-        self.assertEqual(len({token for _, path, token in self.node.requests if path == "/tasks/batch"}), 3)
+        self.assertEqual(len({token for _, path, token in self.node.requests if path in ("/task", "/tasks/batch")}), 3)
 
     def test_password_file(self):
         pytasks.connect(self.node.url)

@@ -234,7 +234,7 @@ class Tokens(TestWithNode):
         pytasks.connect(self.node.url, user="ann", password="right")
         add.remote(1)
         self.node.faults = [401]
-        self.assertEqual((add.remote(1), self.node.logins), (2, 2))
+        self.assertEqual((add.submit(1).result(30), self.node.logins), (2, 2))
         self.node.faults = [401, None, 401]
         self.assertEqual((add.submit(1).exception(30).status, self.node.logins), (401, 3))
 
@@ -244,7 +244,7 @@ class Tokens(TestWithNode):
         pytasks.connect(self.node.url, token=old)
         add.remote(1)
         add.remote(1)
-        tokens = [token for _, path, token in self.node.requests if path in ("/tasks/batch", "/token")]
+        tokens = [token for _, path, token in self.node.requests if path in ("/task", "/tasks/batch", "/token")]
         self.assertEqual([token == "Bearer " + old for token in tokens], [True, True, False])
 
 

@@ -28,6 +28,7 @@ Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
 MAX_TEXT = 63 << 20  # of one argument; nodes take 64 MiB of arguments at most
 SHARED_TEXT = 32 << 10  # a longer argument of all calls of a map becomes a file
 STEP_TEXT = 8 << 10  # the same in a workflow, where all of them together may have 16 KiB
+MAX_SHAPES = 64  # of calls, that Parameters.bind remembers
 ENCODE_AGAIN = 1200  # the cluster may delete a file after an hour, so a map sends it again; in seconds
 
 
@@ -94,6 +95,8 @@ class Parameters:
         self.rest, self.keywords = kinds.get(inspect.Parameter.VAR_POSITIONAL), kinds.get(inspect.Parameter.VAR_KEYWORD)
         self.names = signature.parameters.keys() - {self.keywords}
         self.is_simple = not any(annotation.is_ambiguous for annotation in self.annotations.values())
+        self.signature = signature
+        self.bound: dict[tuple[Any, ...], list[str]] = {}  # see bind
 
     @classmethod
     def of_function(cls, type: str, signature: inspect.Signature, is_exact: bool) -> Parameters:
@@ -102,6 +105,21 @@ class Parameters:
             for p in signature.parameters.values()
         }
         return cls(type, signature, texts, is_exact)
+
+    def bind(self, args: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
+        """Returns the arguments of a call by name, or raises a TypeError. Which parameters get them depends only on
+        their number and names, so this asks the signature once for each such shape."""
+        shape = (len(args), *named)
+        names = self.bound.get(shape)
+        if names is None:
+            arguments = dict(self.signature.bind(*args, **named).arguments)
+            if self.rest not in arguments and self.keywords not in arguments and len(self.bound) < MAX_SHAPES:
+                self.bound[shape] = list(arguments)
+            return arguments
+        arguments = dict(zip(names, args))
+        for name in names[len(args):]:
+            arguments[name] = named[name]
+        return arguments
 
     def write(self, arguments: dict[str, Any], cluster: Any) -> str:
         """Returns bound arguments as a JSON object. It sends their files to the cluster first."""

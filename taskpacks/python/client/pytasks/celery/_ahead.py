@@ -7,8 +7,9 @@ import json
 from typing import Dict, Optional
 
 from .._adapter import Record
+from .. import _shortcut
 from .._failures import ClusterError
-from . import _ids, _shortcut, _waiting
+from . import _ids, _waiting
 from ._client import Client, Refused
 from ._outcomes import FINISHED
 

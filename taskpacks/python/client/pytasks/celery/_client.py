@@ -10,11 +10,11 @@ from celery import current_app
 from celery.exceptions import NotRegistered
 from kombu.exceptions import OperationalError
 
-from .. import _adapter, _cluster, _runtime
+from .. import _adapter, _cluster, _runtime, _shortcut
 from .._adapter import PLAIN, TaskType, own_cluster
 from .._failures import ClusterError
 from .._http import PATIENCE
-from . import _shortcut, _url
+from . import _url
 
 NOT_REDIS = ": for locks and other data in Redis, connect to it with redis.Redis.from_url"
 

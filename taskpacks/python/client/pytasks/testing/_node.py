@@ -233,7 +233,7 @@ class EagerCluster(Cluster):
     def _chosen(self) -> Cluster:
         return self  # a map stays with it, also after the end
 
-    def _submit(self, request: str, look_again: Any = None) -> TaskFuture:
+    def _submit(self, request: str, look_again: Any = None, queue: Any = None) -> TaskFuture:
         return self._node.submit(request, look_again)
 
     def _pack(self, name: str, outdated: object = None, max_age: object = None) -> EagerPack:
