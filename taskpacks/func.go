@@ -23,6 +23,9 @@ type Func struct {
 	// CallsReady means that the func calls Ready before it runs the task's code. It must limit the time until
 	// then itself, and its context has no deadline.
 	CallsReady bool
+	// InWorker means that the task's code runs in another process, so the func neither computes for long nor
+	// changes its thread.
+	InWorker bool
 
 	run Run
 }

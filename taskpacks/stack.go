@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"regexp"
 	"runtime/pprof"
+	"strconv"
 	"strings"
 	"sync"
 )
@@ -69,7 +70,7 @@ func showGoroutines(ctx context.Context) (hide func()) {
 	if !ok || c.Stack == nil {
 		return func() {}
 	}
-	name := fmt.Sprintf("%p", c.Stack) // unique in this process, unlike the task's id
+	name := strconv.FormatUint(uint64(reflect.ValueOf(c.Stack).Pointer()), 16) // unique in this process, unlike the task's id
 	pprof.SetGoroutineLabels(pprof.WithLabels(ctx, pprof.Labels(goroutineLabel, name)))
 	hideStack := c.Stack.Show(func(context.Context) (string, error) { return goroutinesOf(name) })
 	return func() {

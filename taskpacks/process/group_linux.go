@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/quick"
+
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -214,8 +216,11 @@ func namesFolder(env []byte, dir string) bool {
 // lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.
 func (h *Host) lastPID() int {
 	var b [128]byte
-	n, _ := h.loadavg.ReadAt(b[:], 0) // n is 0 if there is no file; a short file returns io.EOF
-	text := bytes.TrimSpace(b[:n])
+	n := 0
+	if raw, err := h.loadavg.SyscallConn(); err == nil { // there may be no such file
+		raw.Control(func(fd uintptr) { n, _ = quick.ReadStart(int(fd), b[:]) })
+	}
+	text := bytes.TrimSpace(b[:max(n, 0)])
 	pid, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
 	return pid
 }

@@ -18,6 +18,10 @@ import (
 // each call asks for a different amount of memory, for example, these workers are never used again.
 const maxOthers = 8
 
+// spareAfter is how long a worker is idle before the kernel is told to kill it first if memory runs out. Telling
+// it before and after each call would take longer than a short call.
+const spareAfter = 50 * time.Millisecond
+
 // Pool keeps worker processes for one program. It starts a worker when a call finds none idle, a few
 // at a time, until there are as many as there are calls. If a call leaves child processes, they are
 // killed together with the worker, so code that always does this gets a new worker for each call. A
@@ -180,8 +184,10 @@ func (p *Pool) take(k kind) (*worker, error) {
 			continue
 		}
 		p.idle = slices.Delete(p.idle, n, n+1)
-		w.idle.Stop()
-		w.setIdle(false)
+		if w.spare {
+			w.spare = false
+			w.setIdle(false)
+		}
 		if w.version == version {
 			return w, nil
 		}
@@ -246,12 +252,12 @@ func (p *Pool) keep(w *worker, done bool) {
 		w.retire()
 		return
 	}
-	w.setIdle(true)
+	w.idleAt = time.Now()
 	p.idle = append(p.idle, w)
-	if w.idle == nil {
-		w.idle = time.AfterFunc(p.host.cfg.Idle, func() { p.expire(w) })
+	if wait := min(spareAfter, p.host.cfg.Idle); w.idle == nil {
+		w.idle = time.AfterFunc(wait, func() { p.expire(w) })
 	} else {
-		w.idle.Reset(p.host.cfg.Idle)
+		w.idle.Reset(wait)
 	}
 }
 
@@ -269,11 +275,17 @@ func (p *Pool) Workers() (idle, busy int) {
 	return len(p.idle), p.busy + len(p.leases)
 }
 
-// expire retires a worker that was idle for too long.
+// expire marks an idle worker as spare, and retires it after Config.Idle.
 func (p *Pool) expire(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if i := slices.Index(p.idle, w); i >= 0 {
+	switch i, left := slices.Index(p.idle, w), p.host.cfg.Idle-time.Since(w.idleAt); {
+	case i < 0:
+	case left <= 0:
 		p.removeIdle(i)
+	default:
+		w.spare = true
+		w.setIdle(true)
+		w.idle.Reset(left)
 	}
 }

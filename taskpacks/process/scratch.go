@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/quick"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -84,15 +85,16 @@ const timestampSlack = 2 * time.Second
 
 // scratch is a folder for calls. The next call can use it again if this one leaves it empty.
 type scratch struct {
-	path  string        // "" if it has not been created
-	empty unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
+	path   string        // "" if it has not been created
+	empty  unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
+	lookup quick.Path
 }
 
 // untouched reports whether the folder is still empty and accessible. Comparing its change time is
 // five times as fast as reading it.
 func (s *scratch) untouched() bool {
 	var info unix.Stat_t
-	if err := unix.Stat(s.path, &info); err == nil && info.Ctim == s.empty {
+	if err := s.lookup.Stat(s.path, &info, 0); err == nil && info.Ctim == s.empty {
 		return true
 	}
 	fd, err := unix.Open(s.path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
@@ -155,6 +157,17 @@ type tmpLink struct {
 	mu     sync.Mutex
 	path   string // "" until it has been created; guarded by mu
 	warned bool   // guarded by mu
+
+	lookup quick.Path  // guarded by mu
+	kept   unix.Stat_t // the link after keepLink; guarded by mu
+}
+
+// isFresh reports whether the link is the one that keepLink has renewed within the last minute. mu is held.
+func (l *tmpLink) isFresh() bool {
+	var now unix.Stat_t
+	return time.Since(time.Unix(l.kept.Ctim.Unix())).Abs() < time.Minute &&
+		l.lookup.Stat(l.path, &now, unix.AT_SYMLINK_NOFOLLOW) == nil &&
+		now.Ino == l.kept.Ino && now.Ctim == l.kept.Ctim && now.Uid == l.kept.Uid && now.Size == l.kept.Size
 }
 
 // shortTmp returns the value of TMPDIR for a folder below Config.Dir. Call it for each use,
@@ -166,6 +179,9 @@ func (h *Host) shortTmp(dir string) string {
 	l := &h.tmpLink
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.isFresh() {
+		return l.path + dir[len(h.cfg.Dir):]
+	}
 	folder := "/tmp"
 	if h.NewUser() != 0 {
 		folder = "/run" // a process with a user of its own has its own /tmp
@@ -183,6 +199,7 @@ func (h *Host) shortTmp(dir string) string {
 		removeDanglingLinks(folder)
 	}
 	l.path = path
+	_ = unix.Lstat(path, &l.kept) // after an error, the link is not fresh
 	return path + dir[len(h.cfg.Dir):]
 }
 

@@ -63,7 +63,9 @@ type worker struct {
 	leaks    leakCheck
 	forks    int         // lastPID when the worker was last known to have no child processes
 	forksAt  time.Time   // when that was; zero before its first call has ended
-	idle     *time.Timer // retires the worker after Config.Idle; nil until it is idle for the first time
+	idle     *time.Timer // calls Pool.expire; nil until it is idle for the first time
+	idleAt   time.Time   // when it last became idle; guarded by the pool's mu
+	spare    bool        // the kernel knows that it is idle; guarded by the pool's mu
 
 	retired   chan struct{} // closed by retire
 	cleanedUp chan struct{} // closed when its processes and folders are gone
@@ -248,7 +250,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 	defer taskpacks.StackFrom(ctx).Show(w.stack.read)()
 
 	if frame != nil {
-		if _, err := w.requests.Write(frame); err != nil {
+		if err := send(w.requests, frame); err != nil {
 			return a, errUnread
 		}
 	}

@@ -198,6 +198,7 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 func (p *Pack) newFunc(spec taskpacks.Spec) taskpacks.Func {
 	f := taskpacks.NewFunc(spec, p.run(&spec))
 	f.Stacks, f.Tags = true, true
+	f.InWorker = true
 	f.CallsReady = p.app != nil || spec.Concurrency > 1 // the timeout then starts after the worker's import
 	return f
 }
