@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"reflect"
+	"strings"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -85,63 +87,87 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 // build does not know the command or one of its fields, RequiredLevel returns a level that this
 // build cannot apply.
 func RequiredLevel(c *Command) uint32 {
-	m := c.ProtoReflect()
-	if c.Kind == nil || len(m.GetUnknown()) > 0 || len(c.Actor.ProtoReflect().GetUnknown()) > 0 {
+	if c.Kind == nil || len(c.unknownFields) > 0 || c.Actor != nil && len(c.Actor.unknownFields) > 0 {
 		return unknownLevel
 	}
-	fields := commandFields()
-	kind := m.WhichOneof(fields[0].desc.ContainingOneof())
-	f := &fields[kind.Index()]
-	return max(f.level, requiredLevel(m.Get(kind).Message(), f.fields))
+	number := c.number()
+	return max(commands[number].level, commandLayouts()[number].level(reflect.ValueOf(c.Kind).Elem().Field(0)))
 }
 
-func requiredLevel(m protoreflect.Message, fields []field) uint32 {
-	if len(m.GetUnknown()) > 0 {
+// layout says where RequiredLevel must look in the Go struct of a message. The leader checks every command, and
+// protoreflect takes several times as long.
+type layout struct {
+	unknown int // the index of unknownFields
+	fields  []field
+}
+
+// field is a field that needs more than Level1, or contains messages, which may have such fields.
+type field struct {
+	index int
+	level uint32
+	inner *layout // of the messages in it; nil if it has none
+}
+
+// level returns the level that a pointer to a message needs.
+func (l *layout) level(pointer reflect.Value) uint32 {
+	m, level := pointer.Elem(), Level1
+	if !m.IsValid() {
+		return level
+	}
+	if m.Field(l.unknown).Len() > 0 {
 		return unknownLevel
 	}
-	level := Level1
-	for i := range fields {
-		f := &fields[i]
-		if !m.Has(f.desc) {
+	for _, f := range l.fields {
+		v := m.Field(f.index)
+		isList := v.Kind() == reflect.Slice
+		if isList && v.Len() == 0 || v.IsZero() {
 			continue
 		}
-		level = max(level, f.level)
-		switch v := m.Get(f.desc); {
-		case f.desc.Message() == nil:
-		case f.desc.IsList():
-			for i := range v.List().Len() {
-				level = max(level, requiredLevel(v.List().Get(i).Message(), f.fields))
+		switch level = max(level, f.level); {
+		case f.inner == nil:
+		case isList:
+			for i := range v.Len() {
+				level = max(level, f.inner.level(v.Index(i)))
 			}
 		default:
-			level = max(level, requiredLevel(v.Message(), f.fields))
+			level = max(level, f.inner.level(v))
 		}
 	}
 	return level
 }
 
-// field is a field that RequiredLevel must look at: it needs more than Level1, or it contains messages,
-// which may have such fields.
-type field struct {
-	desc   protoreflect.FieldDescriptor
-	level  uint32
-	fields []field // of the messages in it
-}
+// commandLayouts returns the layout of each command, by its number.
+var commandLayouts = sync.OnceValue(func() []*layout {
+	layouts := make([]*layout, len(commands))
+	for kind, number := range commandNumbers() {
+		layouts[number] = layoutOf(kind.Elem().Field(0).Type)
+	}
+	return layouts
+})
 
-// commandFields returns the fields of Command.
-var commandFields = sync.OnceValue(func() []field { return fieldsOf((*Command)(nil).ProtoReflect().Descriptor()) })
-
-func fieldsOf(m protoreflect.MessageDescriptor) []field {
-	var fields []field
-	for i := range m.Fields().Len() {
-		f := field{desc: m.Fields().Get(i), level: fieldLevel(m.Fields().Get(i))}
-		if f.desc.Message() != nil {
-			f.fields = fieldsOf(f.desc.Message())
+// layoutOf returns the layout of the messages in a pointer or a slice.
+func layoutOf(t reflect.Type) *layout {
+	for t.Kind() != reflect.Struct {
+		t = t.Elem()
+	}
+	unknown, _ := t.FieldByName("unknownFields")
+	l := &layout{unknown: unknown.Index[0]}
+	declared := reflect.New(t).Interface().(proto.Message).ProtoReflect().Descriptor().Fields()
+	for i := range t.NumField() {
+		name, _, _ := strings.Cut(t.Field(i).Tag.Get("json"), ",")
+		desc := declared.ByName(protoreflect.Name(name))
+		if desc == nil {
+			continue
 		}
-		if f.level > Level1 || f.desc.Message() != nil {
-			fields = append(fields, f)
+		f := field{index: i, level: fieldLevel(desc)}
+		if desc.Message() != nil {
+			f.inner = layoutOf(t.Field(i).Type)
+		}
+		if f.level > Level1 || f.inner != nil {
+			l.fields = append(l.fields, f)
 		}
 	}
-	return fields
+	return l
 }
 
 func fieldLevel(f protoreflect.FieldDescriptor) uint32 {
