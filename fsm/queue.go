@@ -51,12 +51,12 @@ const (
 	laneReports
 )
 
-// request is one command on its way to the leader.
+// request has the commands of one caller on their way to the leader.
 type request struct {
 	ctx   context.Context
-	cmd   *Command
+	cmds  []*Command
 	size  int
-	out   *Outcome
+	outs  []*Outcome
 	err   error
 	done  chan struct{}
 	tries int // calls that may have written the command; used by its lane only
@@ -105,11 +105,11 @@ func (q *Queue) sendBatches(ctx context.Context, lane chan *request) {
 		case <-ctx.Done():
 			return
 		}
-		for size := batch[0].size; len(batch) < maxCallCommands && size < maxCallBytes; {
+		for n, size := len(batch[0].cmds), batch[0].size; n < maxCallCommands && size < maxCallBytes; {
 			select {
 			case r := <-lane:
 				batch = append(batch, r)
-				size += r.size
+				n, size = n+len(r.cmds), size+r.size
 				continue
 			default:
 			}
@@ -126,9 +126,9 @@ func (q *Queue) send(ctx context.Context, batch []*request) {
 		if len(batch) == 0 {
 			return
 		}
-		cmds := make([]*Command, len(batch))
-		for i, r := range batch {
-			cmds[i] = r.cmd
+		cmds := make([]*Command, 0, len(batch))
+		for _, r := range batch {
+			cmds = append(cmds, r.cmds...)
 		}
 		callCtx, cancel := latestDeadline(ctx, batch)
 		outs, err := q.log.Do(callCtx, cmds)
@@ -137,10 +137,10 @@ func (q *Queue) send(ctx context.Context, batch []*request) {
 			err = errors.New("the number of outcomes is not the number of commands")
 		}
 		if err == nil {
-			for i, r := range batch {
-				r.out = outs[i]
-				if r.tries > 1 && r.out.Code == Code_NOT_FOUND && commands[r.cmd.number()].removes {
-					r.out = &Outcome{} // an earlier try has removed it
+			for _, r := range batch {
+				r.outs, outs = outs[:len(r.cmds)], outs[len(r.cmds):]
+				if r.tries > 1 && r.outs[0].Code == Code_NOT_FOUND && commands[r.cmds[0].number()].removes {
+					r.outs[0] = &Outcome{} // an earlier try has removed it
 				}
 				close(r.done)
 			}
@@ -227,11 +227,20 @@ func (q *Queue) do(ctx context.Context, cmd *Command) (*Outcome, error) {
 	if err := q.log.CheckLevel(cmd); err != nil {
 		return nil, err
 	}
+	outs, err := q.await(ctx, []*Command{cmd}, cmd.ApproxSize())
+	if err != nil {
+		return nil, err
+	}
+	return outs[0], outs[0].Err()
+}
+
+// await sends commands of one kind in the same call, and returns their outcomes. size is the sum of their ApproxSize.
+func (q *Queue) await(ctx context.Context, cmds []*Command, size int) ([]*Outcome, error) {
 	lane := q.lanes[laneRequests]
-	if cmd.IsReport() {
+	if cmds[0].IsReport() {
 		lane = q.lanes[laneReports]
 	}
-	r := &request{ctx: ctx, cmd: cmd, size: cmd.ApproxSize(), done: make(chan struct{})}
+	r := &request{ctx: ctx, cmds: cmds, size: size, done: make(chan struct{})}
 	select {
 	case lane <- r:
 	case <-ctx.Done():
@@ -252,8 +261,5 @@ func (q *Queue) do(ctx context.Context, cmd *Command) (*Outcome, error) {
 		}
 		return nil, ErrUnknown
 	}
-	if r.err != nil {
-		return nil, r.err
-	}
-	return r.out, r.out.Err()
+	return r.outs, r.err
 }

@@ -44,6 +44,29 @@ func (q *Queue) Finish(ctx context.Context, f *Finish) error {
 	return q.run(ctx, &Command_Finish{f})
 }
 
+// FinishAll is Finish for attempts that have succeeded without blobs or files, which every level allows. It
+// ignores stale attempts, and returns the first other error.
+func (q *Queue) FinishAll(ctx context.Context, results []*Finish) (first error) {
+	kinds, all := make([]Command_Finish, len(results)), make([]Command, len(results))
+	for i := 0; i < len(results); {
+		cmds, size := make([]*Command, 0, len(results)-i), 0
+		for ; i < len(results) && size < maxCallBytes/2; i++ {
+			kinds[i].Finish, all[i].Kind = results[i], &kinds[i]
+			cmds, size = append(cmds, &all[i]), size+all[i].ApproxSize()
+		}
+		outs, err := q.await(ctx, cmds, size)
+		if err != nil {
+			return err
+		}
+		for _, out := range outs {
+			if first == nil && out.Code != Code_STALE {
+				first = out.Err()
+			}
+		}
+	}
+	return first
+}
+
 // Begin confirms an attempt of a task with Unconfirmed. Run its code only if Begin returns nil.
 func (q *Queue) Begin(ctx context.Context, b *Begin) error { return q.run(ctx, &Command_Begin{b}) }
 

@@ -223,7 +223,7 @@ func (n *Node) openExecutor() error {
 		Capacity: (&fsm.Node{Resources: n.resources()}).Capacity(), GPUs: machine.FirstGPUs(n.cfg.GPUs),
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: taskFiles{n.files, n.link},
-		Reporter: n.tasks, Applied: n.state.Applied,
+		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
 		Results: &stepResults{n.link, stepReader}, MaxArgs: n.cfg.MaxArgs,
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,

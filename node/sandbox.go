@@ -60,7 +60,7 @@ func (n *Node) openPack(ctx context.Context, dir, name string, packages []string
 			return result, err
 		})
 		funcs[i].Offline, funcs[i].Stacks, funcs[i].Tags = f.Offline, f.Stacks, f.Tags
-		funcs[i].CallsReady = f.CallsReady
+		funcs[i].CallsReady, funcs[i].InWorker = f.CallsReady, f.InWorker
 	}
 	opened.Pack.Funcs = funcs
 	return opened, nil

@@ -33,12 +33,16 @@ type attempt struct {
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
 	group       groupKey
 	callsReady  bool // see taskpacks.Func.CallsReady
+	inWorker    bool // see taskpacks.Func.InWorker
 	log         TaskLog
 	items       *taskpacks.Items // what the code has yielded; apart from the attempt, because recentLogs keeps that
 	started     time.Time        // set before the code starts
 	timeout     time.Duration    // set before the code starts
 	toDeadline  bool             // timeout ends at the deadline of the task; set before the code starts
 	heldUp      bool             // the code returned taskpacks.ErrHeldUp
+
+	accepted     time.Time     // when it came to this node
+	workedBefore time.Duration // Executor.worked at that time
 
 	// The other fields are guarded by the executor's mu.
 
@@ -69,8 +73,16 @@ const (
 	attemptReporting
 )
 
-// run runs the code of an attempt and reports the outcome.
+// run runs the code of an attempt and reports the outcome. It may go on with the attempts that waited for it.
 func (e *Executor) run(ctx context.Context, a *attempt) {
+	for a != nil {
+		ctx, a = e.runOne(ctx, a)
+	}
+}
+
+// runOne runs one attempt, and returns the next one for this goroutine, or nil. A new goroutine would wake another
+// thread. But Go code gets no successor, because it may have locked and changed its thread.
+func (e *Executor) runOne(ctx context.Context, a *attempt) (context.Context, *attempt) {
 	_ = e.cfg.Fault.At("executor.start.before")
 	outcome := e.call(ctx, a)
 	if outcome != nil {
@@ -85,7 +97,6 @@ func (e *Executor) run(ctx context.Context, a *attempt) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.room.giveBack(a)
-	defer e.startAttempts()
 	a.cancel()
 	e.keepLog(a)
 	switch {
@@ -97,6 +108,7 @@ func (e *Executor) run(ctx context.Context, a *attempt) {
 	default:
 		e.reportOutcome(a, outcome)
 	}
+	return e.startOrKeep(a.inWorker)
 }
 
 // wasInterrupted reports whether the outcome of an attempt that was told to stop may be due to that.
@@ -167,7 +179,9 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if a.task.Tagged && !code.Tags {
 		a.items.Escape()
 	}
-	socket.BeforeLongWork()
+	if !code.InWorker {
+		socket.BeforeLongWork()
+	}
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,

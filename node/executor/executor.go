@@ -24,9 +24,12 @@ const (
 	// stuckAfter is how long attempts may wait while none can start. After that they go back to the
 	// queue, because another node may have room for them.
 	stuckAfter = 250 * time.Millisecond
+	// maxBacklog is how much work an attempt may wait behind. The leader plans for far less, so the tasks have
+	// become slower, and it has to plan again.
+	maxBacklog = 2 * time.Second
 )
 
-// Config configures an Executor. All fields are required, except EndsAt, Checkpoint, Level and Fault.
+// Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Level and Fault.
 type Config struct {
 	Node      string        // name of this node
 	URL       string        // of this node's API, for tasks that call it
@@ -44,6 +47,8 @@ type Config struct {
 	Files    Files
 	Results  Results
 	Reporter Reporter
+	// FinishAll reports small results together; see fsm.Queue.FinishAll. If it is nil, Reporter gets each one.
+	FinishAll func(context.Context, []*fsm.Finish) error
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.
 	Checkpoint func(context.Context, *fsm.Checkpoint) error
 	// Begin confirms that an attempt is about to run, or extends its lease; see fsm.Queue.Begin.
@@ -109,6 +114,8 @@ type Executor struct {
 	attempts          map[fsm.Key]*attempt // all attempts on this node
 	waiting           []*attempt           // the attempts that have not started, in order
 	room              room                 // free resources of this node
+	gathered          gathered             // results that wait for more
+	worked            time.Duration        // for how long the attempts that have ended have kept the node busy
 	lastStart         time.Time            // when an attempt last started
 	lastLeaderContact time.Time            // Contact.Sent of the last contact
 	lastVerified      time.Time            // the same for the last one with Contact.Verified
@@ -297,7 +304,8 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	code, _ := e.cfg.Funcs.Func(t.Type, t.Release) // prepare handles the error
 	a := &attempt{
 		task: t, args: t.Args, files: t.Files, saved: t.Saved.GetValue(), items: &taskpacks.Items{},
-		group: groupOf(t, code), callsReady: code != nil && code.CallsReady,
+		group: groupOf(t, code), callsReady: code != nil && code.CallsReady, inWorker: code != nil && code.InWorker,
+		accepted: time.Now(), workedBefore: e.worked,
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(), lease: lease{length: t.Lease()},
 	}
 	e.attempts[k] = a

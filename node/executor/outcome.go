@@ -1,10 +1,8 @@
 package executor
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/taskpacks"
@@ -94,37 +92,4 @@ func (a *attempt) decideRetry(f *fsm.Finish, err error) *fsm.Finish {
 	}
 	f.Permanent = f.Permanent || !f.WantsRetry && !a.task.Retry.Allows(names...)
 	return f
-}
-
-// wantsOutcome reports whether the outcome of a running attempt must still be reported. mu is held.
-func (e *Executor) wantsOutcome(a *attempt) bool {
-	return !a.dropped && a.state == attemptRunning && !e.closed
-}
-
-// reportOutcome reports how an attempt ended. mu is held.
-func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
-	f.Key, f.Attempt, f.RunUs = a.task.Key, a.task.Attempt, max(1, time.Since(a.started).Microseconds())
-	f.Log = a.log.stored()
-	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Finish(ctx, f) })
-}
-
-// requeueAttempt returns an attempt to the queue of the cluster. Its code must not be running,
-// because another node may start the task at once. mu is held.
-func (e *Executor) requeueAttempt(a *attempt, reason string) {
-	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason}
-	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
-}
-
-// report calls send in the background. The attempt stays in e.attempts until the state shows that
-// it ended. Otherwise the node could run it twice: if the state of this node is behind, it may show
-// the assignment only after the report. mu is held.
-func (e *Executor) report(a *attempt, send func(context.Context) error) {
-	a.state = attemptReporting
-	e.wg.Go(func() {
-		err := send(e.base)
-		_ = e.cfg.Fault.At("executor.finish.after")
-		if err != nil && !errors.Is(err, fsm.ErrStale) && e.base.Err() == nil {
-			e.log.Warn("could not report outcome", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
-		}
-	})
 }

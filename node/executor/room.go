@@ -279,10 +279,13 @@ func (e *Executor) Busy() int {
 }
 
 // startAttempts starts the attempts for which there is room. Those that continue after they waited for
-// other tasks come first. It also signals LendingChanged. mu is held.
-func (e *Executor) startAttempts() {
+// other tasks come first. It also signals LendingChanged, and sends gathered results. mu is held.
+func (e *Executor) startAttempts() { e.startOrKeep(false) }
+
+// startOrKeep is startAttempts. With keep, it may return one attempt, which the caller must run.
+func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attempt) {
 	if !e.running || e.closed {
-		return
+		return nil, nil
 	}
 	if e.leaving {
 		e.requeueWaiting()
@@ -290,10 +293,13 @@ func (e *Executor) startAttempts() {
 	e.room.resumeAttempts()
 	for a := e.takeWaiting(); a != nil; a = e.takeWaiting() {
 		e.lastStart = time.Now()
-		if a.mustLoad() {
+		switch {
+		case a.mustLoad():
 			ctx := e.beginLoading(a)
 			e.wg.Go(func() { e.loadAndRun(ctx, a) })
-		} else {
+		case keep && kept == nil:
+			keptCtx, kept = e.beginRunning(a), a
+		default:
 			ctx := e.beginRunning(a)
 			e.wg.Go(func() { e.run(ctx, a) })
 		}
@@ -305,6 +311,8 @@ func (e *Executor) startAttempts() {
 		default:
 		}
 	}
+	e.sendGathered(len(e.waiting) == 0)
+	return keptCtx, kept
 }
 
 // takeWaiting removes the first attempt that may start from waiting, and gives it what it needs. It
