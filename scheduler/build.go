@@ -3,8 +3,6 @@ package scheduler
 import (
 	"bytes"
 	"context"
-	"math"
-	"math/rand/v2"
 	"time"
 
 	"pytasks/fsm"
@@ -13,7 +11,7 @@ import (
 const (
 	// maxEntryCommands and maxEntryBytes limit a log entry. The commands of one call stay together,
 	// so an entry may exceed them.
-	maxEntryCommands = 512
+	maxEntryCommands = 2048
 	maxEntryBytes    = 256 << 10
 	// tickLimit is how many due tasks one entry makes pending.
 	tickLimit = 1000
@@ -101,7 +99,9 @@ func (t *term) build(rs []*request) *entry {
 		e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
 	}
 	t.endTicks(e)
+	ended := t.readFinishes(rs)
 	nodes := t.newAssigner()
+	nodes.replace(ended)
 	for _, r := range rs {
 		for i, c := range r.cmds {
 			t.addRequested(e, nodes, c, origin{r, i})
@@ -230,56 +230,6 @@ func newQueueKey(pack string, task placeable) fsm.QueueKey {
 	return fsm.QueueKey{
 		Pack: pack, Where: task.GetWhere(), Needs: r.Needs(), Group: r.GroupFor(task.GetType(), task.GetRelease()),
 	}
-}
-
-// prepareFinish sets the delay before a failed attempt is retried, and records how long the attempt
-// took.
-func (t *term) prepareFinish(f *fsm.Finish) {
-	if len(f.Key) != len(fsm.Key{}) {
-		return
-	}
-	key := fsm.Key(f.Key)
-	if f.RunUs > 0 {
-		if a, _, ok := t.cfg.State.CurrentAttempt(key); ok {
-			t.durations.record(a.Type, time.Duration(f.RunUs)*time.Microsecond)
-		}
-	}
-	if f.Error == nil || f.Permanent || f.Again != nil {
-		return
-	}
-	if f.RetryAfterMs > 0 {
-		f.RetryInMs = f.RetryAfterMs
-		return
-	}
-	policyFor := func(r *fsm.Retry) *fsm.Retry {
-		if r == nil && f.WantsRetry {
-			return fsm.NewRetry(0) // only its delays count
-		}
-		return r
-	}
-	task, err := t.cfg.State.TaskByKey(key)
-	switch {
-	case err != nil:
-		t.log.Warn("could not read the retry policy of a task", "task", key, "err", err)
-	case task != nil:
-		f.RetryInMs = backoff(policyFor(task.Retry), task.Failures+1, rand.Float64())
-	default: // the node that ran the task is ahead: this one has not applied the Submit yet
-		f.RetryInMs = backoff(policyFor(t.flight.retryOf(key)), 1, rand.Float64())
-	}
-}
-
-// backoff returns the delay before the n-th retry in ms: initial * factor^(n-1), at most max,
-// varied by jitter. random is between 0 and 1.
-func backoff(r *fsm.Retry, n uint32, random float64) int64 {
-	if r == nil {
-		return 0
-	}
-	ms := float64(r.InitialMs) * math.Pow(max(1, r.Factor), float64(n-1))
-	if r.MaxMs > 0 {
-		ms = min(ms, float64(r.MaxMs))
-	}
-	ms *= 1 + r.Jitter*(2*random-1)
-	return int64(max(0, min(ms, float64(math.MaxInt64/4))))
 }
 
 // assignNow assigns a new task in the entry that queues it, if the task is ready, a node has room,

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"math"
 	"sync"
 	"time"
 
@@ -13,9 +14,9 @@ const (
 	maxShortTask = 20 * time.Millisecond
 	// maxWaitingWork is how long the tasks that wait behind each running task of a node may take,
 	// all together.
-	maxWaitingWork = 50 * time.Millisecond
+	maxWaitingWork = 100 * time.Millisecond
 	// maxAhead limits the number of tasks that wait behind each running one.
-	maxAhead = 512
+	maxAhead = 2048
 	// newDurationWeight is the weight of a new duration in the moving average.
 	newDurationWeight = 0.1
 	// maxTaskTypes limits the number of averages. Callers can choose the names of some types.
@@ -43,22 +44,31 @@ func newTaskDurations() *taskDurations {
 	return &taskDurations{mean: map[string]float64{}, usual: map[string]float64{}}
 }
 
-// record adds the duration of an attempt.
-func (t *taskDurations) record(taskType string, d time.Duration) {
+// runs adds up the durations of attempts.
+type runs struct {
+	count int
+	total time.Duration
+	cut   time.Duration // total, with each duration cut to bunchWork
+}
+
+func (r *runs) add(d time.Duration) {
+	r.count, r.total, r.cut = r.count+1, r.total+d, r.cut+min(d, bunchWork)
+}
+
+// recordRuns adds attempts that have ended together. Their order does not count.
+func (t *taskDurations) recordRuns(taskType string, r runs) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	mean, known := t.mean[taskType]
-	cut := min(d, bunchWork).Seconds()
-	if !known {
-		if len(t.mean) >= maxTaskTypes {
+	count := float64(r.count)
+	weight := 1 - math.Pow(1-newDurationWeight, count)
+	if _, known := t.mean[taskType]; !known {
+		if weight = 1; len(t.mean) >= maxTaskTypes {
 			clear(t.mean) // the types in use are back after one task each
 			clear(t.usual)
 		}
-		t.mean[taskType], t.usual[taskType] = d.Seconds(), cut
-		return
 	}
-	t.mean[taskType] = mean + newDurationWeight*(d.Seconds()-mean)
-	t.usual[taskType] += newDurationWeight * (cut - t.usual[taskType])
+	t.mean[taskType] += weight * (r.total.Seconds()/count - t.mean[taskType])
+	t.usual[taskType] += weight * (r.cut.Seconds()/count - t.usual[taskType])
 }
 
 // pace returns how long tasks of a type take. Unknown types count as long.
