@@ -25,12 +25,8 @@ class Channel:
     def read(self):
         """Returns the next frame, or None if the node has closed the connection."""
         data = os.read(self.fds[0], 1 << 16)
-        size = None
-        while size is None or len(data) < size:
-            if size is None and len(data) >= 4:
-                size = 4 + int.from_bytes(data[:4], "big")
-                data = bytearray(data) if len(data) < size else data
-                continue
+        while len(data) < 4 + int.from_bytes(data[:4], "big"):
+            data = bytearray(data) if type(data) is bytes else data  # grows in place
             more = os.read(self.fds[0], 1 << 20)
             if not more:
                 return None
@@ -51,9 +47,9 @@ def move_away(fd):
 
 
 def write_all(fd, data):
-    data = memoryview(data)
-    while data:
-        data = data[os.write(fd, data):]
+    done = os.write(fd, data)
+    while done < len(data):
+        done += os.write(fd, memoryview(data)[done:])
 
 
 def start_stack_thread(fds, read_stack):

@@ -1,6 +1,7 @@
 """Reads the parameters of tasks, and converts their arguments."""
 
 from pytasks import _runtime
+from pytasks._passing.converted import SCALARS
 from pytasks._values import message_of
 
 from .errors import ArgumentError
@@ -90,9 +91,13 @@ class Converters:
         self.positional = [p for p, _ in kinds[:last + 1]]
         self.rest = next((p.name for p in self.positional if p.kind == p.VAR_POSITIONAL), None)
         self.tagged = {}  # a TaggedParameter for each one that has got tags
+        # Scalars for exactly these parameters, in this order, need neither converting nor watching.
+        self.as_sent = None if self.positional or any(self.converters.values()) else self.named
 
     def call(self, values, has_tags, results):
         """Converts arguments and runs the task. results gets the warnings for the caller."""
+        if not has_tags and list(values) == self.as_sent and SCALARS.issuperset(map(type, values.values())):
+            return self.task.run(values)
         converted, objects = {}, {}  # the objects that are several arguments, by their numbers
 
         def convert(parameter, name, value):

@@ -32,36 +32,40 @@ class Output(io.FileIO):
 
 
 FIRST_LOCALE = _locale.setlocale(_locale.LC_ALL, None)
-
-
-def current_locale():
-    return _locale.setlocale(_locale.LC_ALL, None) if "locale" in sys.modules else FIRST_LOCALE
-
-
-def start_method():
-    module = sys.modules.get("multiprocessing")
-    return module and module.get_start_method(allow_none=True)
-
-
-def socket_timeout():
-    module = sys.modules.get("socket")
-    return module and module.getdefaulttimeout()
-
-
-# The settings that a task can change for its whole process: for each, a function that reads it and one that writes it.
 SIGNALS = [getattr(_signal, "SIG" + name) for name in "HUP INT USR1 USR2 PIPE ALRM TERM CHLD".split()]
-SETTINGS = [
-    (lambda: list(sys.path), lambda was: sys.path.__setitem__(slice(None), was)),
-    (lambda: list(sys.argv), lambda was: setattr(sys, "argv", was)),
-    (lambda: [_signal.getsignal(number) for number in SIGNALS], lambda was: list(map(_signal.signal, SIGNALS, was))),
-    (lambda: os.getpriority(os.PRIO_PROCESS, 0), lambda was: os.setpriority(os.PRIO_PROCESS, 0, was)),
-    (sys.getrecursionlimit, sys.setrecursionlimit),
-    (sys.gettrace, sys.settrace),
-    (sys.getprofile, sys.setprofile),
-    (gc.isenabled, lambda was: gc.enable() if was else gc.disable()),
-    (current_locale, lambda was: _locale.setlocale(_locale.LC_ALL, was)),
-    (start_method, lambda was: sys.modules["multiprocessing"].set_start_method(was, force=True)),
-    (socket_timeout, lambda was: sys.modules["socket"].setdefaulttimeout(was)),
+FILE_ENCODING = sys.getfilesystemencoding()
+
+
+def read_settings():
+    """Returns the settings that a task can change for its whole process, in the order of SETTERS."""
+    multiprocessing, socket = sys.modules.get("multiprocessing"), sys.modules.get("socket")
+    return (
+        list(sys.path),
+        list(sys.argv),
+        list(map(_signal.getsignal, SIGNALS)),
+        os.getpriority(os.PRIO_PROCESS, 0),
+        sys.getrecursionlimit(),
+        sys.gettrace(),
+        sys.getprofile(),
+        gc.isenabled(),
+        _locale.setlocale(_locale.LC_ALL, None) if "locale" in sys.modules else FIRST_LOCALE,
+        multiprocessing and multiprocessing.get_start_method(allow_none=True),
+        socket and socket.getdefaulttimeout(),
+    )
+
+
+SETTERS = [
+    lambda was: sys.path.__setitem__(slice(None), was),
+    lambda was: setattr(sys, "argv", list(was)),
+    lambda was: list(map(_signal.signal, SIGNALS, was)),
+    lambda was: os.setpriority(os.PRIO_PROCESS, 0, was),
+    sys.setrecursionlimit,
+    sys.settrace,
+    sys.setprofile,
+    lambda was: gc.enable() if was else gc.disable(),
+    lambda was: _locale.setlocale(_locale.LC_ALL, was),
+    lambda was: sys.modules["multiprocessing"].set_start_method(was, force=True),
+    lambda was: sys.modules["socket"].setdefaulttimeout(was),
 ]
 
 
@@ -100,7 +104,7 @@ class ProcessState:
         self.initial = dict(os.environ)
         self.call_variables = {}  # the environment variables of the last call
         self.streams = sys.stdin, sys.stdout, sys.stderr
-        self.settings = [(read, write, read()) for read, write in SETTINGS]
+        self.settings = read_settings()
         self.threads = set(threading.enumerate())
         self.busy = []  # threads of the last call that are still working
         self.umask = os.umask(0o077)
@@ -134,8 +138,11 @@ class ProcessState:
                 self.env.pop(os.fsencode(name), None)
         for name, value in variables.items():
             if self.call_variables.get(name) != value:
-                os.environ[name] = value
-                self.env[os.fsencode(name)] = os.fsencode(value)
+                key, raw = name.encode(FILE_ENCODING, "surrogateescape"), value.encode(FILE_ENCODING, "surrogateescape")
+                os.putenv(key, raw)
+                self.environ._data[key] = self.env[key] = raw  # os.environ would encode both again
+                if os.environ is not self.environ:
+                    os.environ[name] = value
         self.call_variables = variables
         if self.moves_tempdir and "tempfile" in sys.modules:
             sys.modules["tempfile"].tempdir = request["tmp"]
@@ -180,7 +187,8 @@ class ProcessState:
             self.watcher.request = None
         self.written.log(self.files[2], self.lost_files)
         try:
-            if any(stream.closed for stream in self.streams):
+            stdin, stdout, stderr = self.streams
+            if stdin.closed or stdout.closed or stderr.closed:
                 return "a standard stream is closed"
         except ValueError as err:  # "underlying buffer has been detached"
             return str(err)
@@ -201,9 +209,11 @@ class ProcessState:
                 del os.environb[name]
             os.environb.update(self.env)
             time.tzset()
-        for read, write, was in self.settings:
-            if read() != was:
-                write(was)
+        settings = read_settings()
+        if settings != self.settings:
+            for write, now, was in zip(SETTERS, settings, self.settings):
+                if now != was:
+                    write(was)
         if "resource" in sys.modules:
             for number, was in self.limits.items():
                 if resource.getrlimit(number) != was:

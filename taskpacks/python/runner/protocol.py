@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 from pytasks import Call
 from pytasks._json import JSONError
-from pytasks._values import to_json
+from pytasks._values import decode_request, to_json
 
 from .errors import ArgumentError, PackError, ResultError, describe_error
 from .params import call_task
@@ -19,6 +20,13 @@ if TYPE_CHECKING:
 
 MAX_PROGRESS_DATA = 64 << 10  # in bytes of JSON
 YIELDED = '{"yielded":true}'  # the answer of a generator
+decode_json = json.JSONDecoder().raw_decode  # json.loads also looks for other encodings and for spaces
+
+
+def read_request(frame: bytes) -> Any:
+    if frame.startswith(b'{"id":'):  # it has no files
+        return decode_json(frame.decode("utf-8", "surrogatepass"))[0]
+    return decode_request(frame)
 
 
 def call_of(request: dict[str, Any]) -> Call:

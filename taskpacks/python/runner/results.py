@@ -78,6 +78,8 @@ class Results:
         return bool(self.request.get("tags")) and not self.is_exact and self.original(value, SMALL_ITEM) is not None
 
     def choose(self, value: Any) -> str:
+        if (value is None or type(value) is int and value.bit_length() < 64) and not self.files.paths:
+            return "null" if value is None else repr(value)  # the same in every form
         if not self.request.get("tags"):
             return self.without_tags(value)
         text = self.text_of(value) if converted.is_small_json(value) else ""

@@ -9,7 +9,7 @@ import types
 
 from pytasks import TaskStopped, _hooks, _logs, _runtime
 from pytasks._project import is_exact_folder
-from pytasks._values import SIMPLIFIERS, decode_request, to_json
+from pytasks._values import SIMPLIFIERS, to_json
 
 from . import protocol
 from .channel import Channel, start_stack_thread
@@ -173,7 +173,7 @@ class Worker(_runtime.Runtime):
                 self.close_loop()
                 return 0
             try:
-                request = decode_request(frame)
+                request = protocol.read_request(frame)
             except RecursionError:
                 self.channel.write(protocol.error_frame(self.pack, ArgumentError("the arguments have too many levels")))
                 continue
