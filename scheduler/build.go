@@ -3,6 +3,7 @@ package scheduler
 import (
 	"bytes"
 	"context"
+	"maps"
 	"time"
 
 	"pytasks/fsm"
@@ -99,8 +100,14 @@ func (t *term) build(rs []*request) *entry {
 		e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
 	}
 	t.endTicks(e)
+	defer t.flight.add(e)
+	if len(rs) == 0 && len(t.cfg.State.PendingCounts()) == 0 {
+		t.turns.forget(nil)
+		return e
+	}
 	ended := t.readFinishes(rs)
 	nodes := t.newAssigner()
+	waiting := maps.Clone(nodes.pending)
 	nodes.replace(ended)
 	for _, r := range rs {
 		for i, c := range r.cmds {
@@ -108,8 +115,48 @@ func (t *term) build(rs []*request) *entry {
 		}
 	}
 	t.assignPending(e, nodes)
-	t.flight.add(e)
+	if len(e.pending) > 0 && e.submitted > 0 {
+		t.assignRest(e, nodes, waiting)
+	}
 	return e
+}
+
+// assignRest assigns the new short tasks of an entry that has emptied their queue. Otherwise they would wait, the
+// next ones would wait behind them, and a steady stream would need an Assign for every task. waiting counts the
+// pending tasks before the entry.
+func (t *term) assignRest(e *entry, nodes *assigner, waiting map[fsm.QueueKey]int) {
+	for _, r := range e.pending {
+		waiting[r.Queue]--
+	}
+	nodes.pending = waiting
+	assigned := len(e.assignments)
+	for _, c := range e.cmds {
+		for _, n := range c.GetSubmit().GetTasks() {
+			switch {
+			case n.NodeBoot != nil:
+			case nodes.paceOf(n.Type).ahead > 0:
+				t.assignNow(e, nodes, n)
+			default:
+				nodes.addWaiting(t.queueOf(n))
+			}
+		}
+	}
+	if len(e.assignments) > assigned {
+		e.putSubmitsLast() // nodes start tasks in the order of the log
+	}
+}
+
+// putSubmitsLast moves the Submits to the end of the entry, in their order.
+func (e *entry) putSubmitsLast() {
+	cmds, origins := e.cmds, e.origins
+	e.cmds, e.origins = make([]*fsm.Command, 0, len(cmds)), make([]origin, 0, len(cmds))
+	for _, submits := range []bool{false, true} {
+		for i, c := range cmds {
+			if (c.GetSubmit() != nil) == submits {
+				e.cmds, e.origins = append(e.cmds, c), append(e.origins, origins[i])
+			}
+		}
+	}
 }
 
 // addRequested adds a requested command to the entry.
@@ -131,7 +178,6 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		for _, n := range k.Submit.Tasks {
 			n.NodeBoot = nil // a repeated command may still have the node of the first try
 			t.assignNow(e, nodes, n)
-			n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(nodes, t.queueOf(n), n.NodeBoot, n.Retry)
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)
@@ -239,6 +285,7 @@ func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
 		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, wishes{timeoutMs: n.TimeoutMs, files: n.Files})
 	}
+	n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(nodes, t.queueOf(n), n.NodeBoot, n.Retry)
 }
 
 // assignFirst chooses a node for a task that has just become ready, nil if it must wait.

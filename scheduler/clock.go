@@ -59,8 +59,23 @@ type appliedTime struct {
 // have reported.
 func newClock(wall func() time.Time, state State, now int64) *clock {
 	return &clock{
-		wall: wall, start: time.Now(), state: state, slept: suspended, suspendedFor: suspended(),
+		wall: wall, start: time.Now(), state: state, slept: cachedSuspended(), suspendedFor: suspended(),
 		samples: map[uint32]sample{}, last: max(now, state.Now()), wasDown: now == 0,
+	}
+}
+
+// cachedSuspended returns a function like suspended, for one goroutine at a time. It asks the kernel only if a
+// second has passed by the wall clock, which counts a suspension.
+func cachedSuspended() func() time.Duration {
+	var (
+		slept time.Duration
+		asked int64
+	)
+	return func() time.Duration {
+		if second := time.Now().Unix(); second != asked {
+			slept, asked = suspended(), second
+		}
+		return slept
 	}
 }
 
@@ -140,7 +155,7 @@ func (c *clock) stepped() (ahead int64, ok bool) {
 // median returns the median of the reported clocks, the lower one of two. If no node has reported,
 // it returns this node's clock. mu is held.
 func (c *clock) median(at time.Duration) int64 {
-	var clocks []int64 // minus the monotonic clock
+	clocks := make([]int64, 0, 8) // minus the monotonic clock
 	for node, s := range c.samples {
 		if at-s.at > maxSampleAge {
 			delete(c.samples, node)
