@@ -347,7 +347,17 @@ var commandNumbers = sync.OnceValue(func() map[reflect.Type]uint32 {
 })
 
 // number returns the number of a command, 0 if this build does not know it.
-func (c *Command) number() uint32 { return commandNumbers()[reflect.TypeOf(c.Kind)] }
+func (c *Command) number() uint32 {
+	switch c.Kind.(type) { // every task has these, and each is looked up several times
+	case *Command_Submit:
+		return 1
+	case *Command_Assign:
+		return 2
+	case *Command_Finish:
+		return 3
+	}
+	return commandNumbers()[reflect.TypeOf(c.Kind)]
+}
 
 // IsReport reports whether a command must never wait behind users' requests, because it is a node's
 // report or the leader's own work.

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"syscall"
@@ -151,7 +150,7 @@ func (e *brokenError) Unwrap() error { return e.error }
 // swapMemtable hands the active changes to the flusher. mu is held.
 func (s *State) swapMemtable() {
 	for k, c := range s.mem.tasks.active {
-		if bytes.Compare(k[:], s.newestKey[:]) > 0 {
+		if k.Compare(s.newestKey) > 0 {
 			s.newestKey = k
 		}
 		if l := s.index.tasks[k]; l != nil && c.Task != nil {

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"errors"
-	"maps"
 	"slices"
 
 	"pytasks/fsm/store"
@@ -50,11 +49,18 @@ func (t *taskTable) write(tx store.Tx) error {
 			return err
 		}
 	}
-	keys := slices.AppendSeq(make([]Key, 0, len(t.flushing)), maps.Keys(t.flushing))
-	slices.SortFunc(keys, Key.Compare)
+	type keyed struct {
+		key Key
+		taskChange
+	}
+	keys := make([]keyed, 0, len(t.flushing))
+	for k, c := range t.flushing {
+		keys = append(keys, keyed{k, c})
+	}
+	slices.SortFunc(keys, func(a, b keyed) int { return a.key.Compare(b.key) })
 	var arena []byte
 	for i := range keys {
-		k, c := keys[i][:], t.flushing[keys[i]]
+		k, c := keys[i].key[:], keys[i].taskChange
 		if c.Task == nil {
 			continue // purged, deleted above
 		}

@@ -290,6 +290,7 @@ func (l *leader) localWaitAny(ctx context.Context, ids []string) (finished []*fs
 		}
 		select {
 		case <-watch.Ready():
+			ids = watch.ChangedIDs()
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}

@@ -120,6 +120,7 @@ type Executor struct {
 	lastLeaderContact time.Time            // Contact.Sent of the last contact
 	lastVerified      time.Time            // the same for the last one with Contact.Verified
 	returnIndex       uint64               // leaderApplied when the node last came back; earlier assignments may have moved
+	applied           uint64               // the latest result of Config.Applied that canStart has seen
 	leaderApplied     uint64               // highest log index that a leader said it had applied
 	idle              chan struct{}        // closed when attempts becomes empty; nil if nobody waits for that
 	idleSince         time.Time            // when an attempt last ended, or the node registered
@@ -223,7 +224,10 @@ func (e *Executor) canStart(a *attempt) bool {
 	if a.noticeIndex > e.returnIndex {
 		needed = a.envIndex
 	}
-	return e.hasContact() && (needed == 0 || e.cfg.Applied() >= needed)
+	if needed > e.applied { // asking waits for the entry that is being applied
+		e.applied = e.cfg.Applied()
+	}
+	return e.hasContact() && e.applied >= needed
 }
 
 // AcceptNotice accepts assignments directly from the leader. It ignores those that this node's
@@ -266,6 +270,7 @@ func (e *Executor) Observe(c fsm.Changes) {
 func (e *Executor) Resync(index uint64, assigned []*fsm.Task) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	e.applied = 0
 	current := map[fsm.Key]uint32{}
 	for _, t := range assigned {
 		if e.assignedHere(t) {

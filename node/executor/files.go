@@ -158,6 +158,9 @@ func (f *attemptFiles) inResult(result json.RawMessage) ([]*fsm.File, error) {
 
 // referredBy returns the files that a value refers to, each once. what names the value in errors.
 func (f *attemptFiles) referredBy(what string, value json.RawMessage) (files []*fsm.File, err error) {
+	if !taskpacks.HasFiles(value) {
+		return nil, nil
+	}
 	known := f.known()
 	_, err = taskpacks.ReplaceFiles(value, func(ref taskpacks.File) (json.RawMessage, error) {
 		digest, ok := ref.SHA256()

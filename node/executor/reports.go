@@ -26,6 +26,7 @@ type gathered struct {
 	results []*fsm.Finish
 	wait    time.Duration // how long the first of them may wait
 	timer   *time.Timer   // sends them; nil unless they wait
+	leaving bool          // finishGathered is about to take them
 }
 
 // wantsOutcome reports whether the outcome of a running attempt must still be reported. mu is held.
@@ -56,14 +57,13 @@ func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
 func (e *Executor) sendGathered(now bool) {
 	g := &e.gathered
 	switch {
-	case len(g.results) == 0 || e.closed:
+	case len(g.results) == 0 || g.leaving || e.closed:
 	case now || len(g.results) >= maxGathered:
 		if g.timer != nil {
 			g.timer.Stop()
 		}
-		results := g.results
-		*g = gathered{}
-		e.wg.Go(func() { e.reported(e.cfg.FinishAll(e.base, results), results[0].Key, results[0].Attempt) })
+		g.leaving = true
+		e.wg.Go(e.finishGathered)
 	case g.timer == nil:
 		g.timer = time.AfterFunc(g.wait, func() {
 			e.mu.Lock()
@@ -71,6 +71,15 @@ func (e *Executor) sendGathered(now bool) {
 			e.sendGathered(true)
 		})
 	}
+}
+
+// finishGathered reports the gathered results, including those that have come since it was started.
+func (e *Executor) finishGathered() {
+	e.mu.Lock()
+	results := e.gathered.results
+	e.gathered = gathered{}
+	e.mu.Unlock()
+	e.reported(e.cfg.FinishAll(e.base, results), results[0].Key, results[0].Attempt)
 }
 
 // requeueAttempt returns an attempt to the queue of the cluster. Its code must not be running,

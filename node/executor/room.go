@@ -291,8 +291,9 @@ func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attemp
 		e.requeueWaiting()
 	}
 	e.room.resumeAttempts()
+	started := false
 	for a := e.takeWaiting(); a != nil; a = e.takeWaiting() {
-		e.lastStart = time.Now()
+		e.lastStart, started = time.Now(), true
 		switch {
 		case a.mustLoad():
 			ctx := e.beginLoading(a)
@@ -311,7 +312,8 @@ func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attemp
 		default:
 		}
 	}
-	e.sendGathered(len(e.waiting) == 0)
+	// The last attempts of a backlog have only just started. If they are short, they end within minGather.
+	e.sendGathered(len(e.waiting) == 0 && (!started || e.gathered.wait > minGather))
 	return keptCtx, kept
 }
 

@@ -3,7 +3,6 @@
 package ids
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"strconv"
@@ -21,7 +20,12 @@ func (k Key) String() string { return uuid.UUID(k).String() }
 func (k Key) Bytes() []byte { return k[:] }
 
 // Compare returns a negative number if k is before other, 0 if they are equal, and else a positive one.
-func (k Key) Compare(other Key) int { return bytes.Compare(k[:], other[:]) }
+func (k Key) Compare(other Key) int {
+	if a, b := binary.BigEndian.Uint64(k[:8]), binary.BigEndian.Uint64(other[:8]); a != b {
+		return cmp.Compare(a, b)
+	}
+	return cmp.Compare(binary.BigEndian.Uint64(k[8:]), binary.BigEndian.Uint64(other[8:]))
+}
 
 // CreatedMs returns when the key was created, in ms since 1970, by the clock of the node that
 // created it.
