@@ -101,6 +101,9 @@ func (s *State) EnvIndex() uint64 {
 func (s *State) EnvVariables() []*EnvVariable {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+	if len(s.visible().auth.env) == 0 {
+		return nil // every attempt asks
+	}
 	return slices.SortedFunc(maps.Values(s.visible().auth.env), func(a, b *EnvVariable) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pack, b.Pack))
 	})

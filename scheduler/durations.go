@@ -14,7 +14,7 @@ const (
 	maxShortTask = 20 * time.Millisecond
 	// maxWaitingWork is how long the tasks that wait behind each running task of a node may take,
 	// all together.
-	maxWaitingWork = 100 * time.Millisecond
+	maxWaitingWork = 150 * time.Millisecond
 	// maxAhead limits the number of tasks that wait behind each running one.
 	maxAhead = 2048
 	// newDurationWeight is the weight of a new duration in the moving average.

@@ -125,15 +125,18 @@ func (r *request) answer(err error) {
 
 // do adds the commands of one call to the next entry and waits for their outcomes.
 func (t *term) do(ctx context.Context, cmds []*fsm.Command) ([]*fsm.Outcome, error) {
-	r := newRequest(cmds)
+	r, patience := newRequest(cmds), t.patience(cmds)
 	lane := t.newWork
 	if len(cmds) > 0 && cmds[0].IsReport() {
 		lane = t.reports
 	}
 	select {
 	case lane <- r:
-		t.waitingWeight.Add(r.weight)
-		t.notify()
+		if t.waitingWeight.Add(r.weight) < maxEntryCommands/2 && patience > 0 && len(lane) < cap(lane)/2 {
+			defer time.AfterFunc(patience, t.notify).Stop()
+		} else {
+			t.notify()
+		}
 	case <-t.ended:
 		return nil, fsm.ErrNoLeader
 	case <-ctx.Done():
