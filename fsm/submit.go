@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
 
 	"pytasks/fsm/internal/ready"
 )
@@ -50,6 +51,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		tasks[i] = a.newTask(n, owner)
 		ids[i] = tasks[i].ID()
 	}
+	a.changes.Tasks = slices.Grow(a.changes.Tasks, len(tasks))
 	for _, t := range tasks {
 		a.enqueue(nil, t)
 		if t.CustomId != "" {

@@ -2,8 +2,8 @@ package scheduler
 
 import (
 	"bytes"
-	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -77,6 +77,18 @@ func (e *entry) answer(outs []*fsm.Outcome, err error) {
 	}
 }
 
+// grow makes room for the requested commands, and for the assignments of their batches.
+func (e *entry) grow() {
+	cmds, weight := 0, 0
+	for _, r := range e.requests {
+		cmds, weight = cmds+len(r.cmds), weight+int(r.weight)
+	}
+	e.cmds, e.origins = slices.Grow(e.cmds, cmds), slices.Grow(e.origins, cmds)
+	if weight > cmds {
+		e.assignments = slices.Grow(e.assignments, weight-cmds+2*len(e.requests))
+	}
+}
+
 func (e *entry) add(c *fsm.Command, o origin) {
 	e.cmds = append(e.cmds, c)
 	e.origins = append(e.origins, o)
@@ -108,6 +120,7 @@ func (t *term) build(rs []*request) *entry {
 	ended := t.readFinishes(rs)
 	nodes := t.newAssigner()
 	waiting := maps.Clone(nodes.pending)
+	e.grow()
 	nodes.replace(ended)
 	for _, r := range rs {
 		for i, c := range r.cmds {
@@ -339,46 +352,5 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 				e.slots = append(e.slots, limitOf(u))
 			}
 		}
-	}
-}
-
-// notifyNodes tells the nodes at once which tasks the entry assigned to them. It leaves out tasks
-// that the state does not show as assigned: only the log decides.
-func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
-	var notices map[string]*fsm.AssignmentNotice
-	for _, a := range e.assignments {
-		task, err := t.cfg.State.TaskByKey(a.Key)
-		if err != nil || task.GetStatus() != fsm.Status_STARTED ||
-			!task.NodeBoot.Is(a.NodeBoot) || task.Attempt != a.Attempt {
-			continue
-		}
-		if notices == nil {
-			notices = map[string]*fsm.AssignmentNotice{}
-		}
-		n := notices[a.nodeID]
-		if n == nil {
-			n = &fsm.AssignmentNotice{Index: index}
-			notices[a.nodeID] = n
-		}
-		task = forNode(task)
-		if task.Step != nil {
-			t.addResults(ctx, task)
-		}
-		n.Tasks = append(n.Tasks, task)
-	}
-	for id, n := range notices {
-		t.cfg.Cluster.NotifyAssigned(id, n)
-	}
-}
-
-// forNode returns the part of a task's record that the node needs to run it.
-func forNode(t *fsm.Task) *fsm.Task {
-	return &fsm.Task{
-		Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release,
-		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
-		TimeoutMs: t.TimeoutMs, Resources: t.Resources, Attempt: t.Attempt, NodeBoot: t.NodeBoot, Priority: t.Priority,
-		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
-		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
-		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs,
 	}
 }
