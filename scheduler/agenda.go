@@ -55,7 +55,7 @@ func (a *agenda) update(state State, offset int64, timeOf func(*fsm.Schedule) in
 			a.byTime.Delete(old)
 			delete(a.byName, name)
 		}
-		if s := state.Schedule(name); s != nil && !s.Paused {
+		if s := findSchedule(state, name); s != nil && !s.Paused {
 			item := agendaItem{timeOf(s), name}
 			a.byName[name] = item
 			a.byTime.ReplaceOrInsert(item)

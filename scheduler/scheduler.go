@@ -25,7 +25,6 @@ type State interface {
 	PendingCounts() map[fsm.QueueKey]int
 	HasQueue(key fsm.QueueKey) (ok bool, special int)
 	PendingLines(queue fsm.QueueKey) []*fsm.Line
-	AppendLineHeads(heads []fsm.LineHead, queue fsm.QueueKey) []fsm.LineHead
 	FirstPending(queue fsm.QueueKey) (fsm.PendingTask, bool)
 	VisitPending(line *fsm.Line, after uint64, visit func(fsm.PendingTask) bool)
 	NextOfKey(p fsm.PendingTask) (fsm.PendingTask, bool)
@@ -48,7 +47,6 @@ type State interface {
 	Part(step *fsm.Task, part uint32) (*fsm.Task, error)
 	PartCounts(step *fsm.Task) (unfinished, failed int)
 	Packs() []*fsm.Pack
-	Schedule(name string) *fsm.Schedule
 	Schedules() []*fsm.Schedule
 	User(name string) *fsm.User
 	Now() int64

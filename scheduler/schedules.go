@@ -81,7 +81,7 @@ func (t *term) endTicks(e *entry) {
 		if ending[item.name] {
 			return true
 		}
-		if s := t.cfg.State.Schedule(item.name); s != nil && !s.Paused {
+		if s := findSchedule(t.cfg.State, item.name); s != nil && !s.Paused {
 			t.ticks.dueMs = min(t.ticks.dueMs, t.endTick(e, s))
 		}
 		return true

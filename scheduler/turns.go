@@ -81,7 +81,7 @@ func (t *turns) add(s State, queue fsm.QueueKey) {
 		t.queues[queue] = q
 	}
 	q.hasRoom = true
-	t.heads = s.AppendLineHeads(t.heads[:0], queue)
+	t.heads = appendLineHeads(s, t.heads[:0], queue)
 	for i, head := range t.heads {
 		if i == len(q.byLine) {
 			q.byLine = append(q.byLine, lineTurn{})
