@@ -130,7 +130,7 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench-celery.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
-	@echo "== memory, restarts, a deep queue, lost leaders"; ./deploy/bench.sh
+	@echo "== memory and lost leaders"; ./deploy/bench.sh
 
 # To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/compare/compare.py --help.
 compare: build ## compare with NATS, a process pool, Celery, Dask and the previous release

@@ -138,7 +138,8 @@ def serve(way: str, address: str) -> None:
 
 def serve_dask(port: int) -> None:
     cluster = importlib.import_module("distributed").LocalCluster
-    with cluster(n_workers=CPUS, threads_per_worker=1, scheduler_port=port, dashboard_address=None):
+    with cluster(n_workers=CPUS, threads_per_worker=1, scheduler_port=port, dashboard_address="127.0.0.1:0",
+                 worker_dashboard_address="127.0.0.1:0", scheduler_kwargs={"dashboard": False}):
         print("null", flush=True)
         sys.stdin.read()
 
