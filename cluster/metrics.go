@@ -17,10 +17,11 @@ type metrics struct {
 	all        []prometheus.Collector
 	registered []prometheus.Collector
 
-	calls   *prometheus.CounterVec   // by method and code
-	serves  *prometheus.HistogramVec // by method
-	propose prometheus.Histogram
-	store   prometheus.Histogram
+	calls    *prometheus.CounterVec   // by method and code
+	serves   *prometheus.HistogramVec // by method
+	propose  prometheus.Histogram
+	store    prometheus.Histogram
+	appended prometheus.Counter
 
 	mu    sync.Mutex
 	codes map[string]bool // error codes that have a time series; guarded by mu
@@ -57,11 +58,14 @@ func newMetrics(c *Cluster, registry prometheus.Registerer) *metrics {
 			Name: "pytasks_raft_store_seconds",
 			Help: "Duration of an append to the log on disk.", Buckets: buckets,
 		}),
+		appended: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pytasks_raft_appended_bytes_total", Help: "Size of the entries that this node has appended to its log.",
+		}),
 	}
 	electionsWon := prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pytasks_raft_elections_won_total", Help: "Times that this node became the leader.",
 	}, func() float64 { return float64(c.leadership.won.Load()) })
-	m.all = append(c.gauges(), m.calls, m.serves, m.propose, m.store, c.warnings.authFailures, electionsWon)
+	m.all = append(c.gauges(), m.calls, m.serves, m.propose, m.store, m.appended, c.warnings.authFailures, electionsWon)
 	return m
 }
 
@@ -122,9 +126,10 @@ func (m *metrics) proposed(took time.Duration) {
 	}
 }
 
-func (m *metrics) stored(took time.Duration) {
+func (m *metrics) stored(bytes int64, took time.Duration) {
 	if m != nil {
 		m.store.Observe(took.Seconds())
+		m.appended.Add(float64(bytes))
 	}
 }
 

@@ -35,7 +35,7 @@ func (c *Cluster) openStore() (*raftstore.Store, error) {
 		OnAppend: func(entries int, bytes int64, took time.Duration) {
 			c.snapshotDue.bytes.Add(bytes)
 			c.snapshotDue.entries.Add(int64(entries))
-			c.metrics.stored(took)
+			c.metrics.stored(bytes, took)
 		},
 		OnDamage: func() { c.snapshotDue.needed.Store(true) },
 	})
