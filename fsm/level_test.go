@@ -102,14 +102,13 @@ func TestRequiredLevel(t *testing.T) {
 // TestCheckLevel checks that a command that needs a higher level is refused until the level is
 // raised.
 func TestCheckLevel(t *testing.T) {
-	fields := func() []field { return fieldsOf((*Command)(nil).ProtoReflect().Descriptor()) }
-	if got := requiredLevel(submit(task(1, func(n *NewTask) { n.Retry = &Retry{On: &RetryOn{}} })).ProtoReflect(), fields()); got != Level2 {
+	if got := RequiredLevel(submit(task(1, func(n *NewTask) { n.Retry = &Retry{On: &RetryOn{}} }))); got != Level2 {
 		t.Errorf("a command with a field of level 2 needs level %d", got)
 	}
-	if got := requiredLevel(clockStep(1).ProtoReflect(), fields()); got != Level2 {
+	if got := RequiredLevel(clockStep(1)); got != Level2 {
 		t.Errorf("a command of level 2 needs level %d", got)
 	}
-	if got := requiredLevel(tick(1).ProtoReflect(), fields()); got != Level1 {
+	if got := RequiredLevel(tick(1)); got != Level1 {
 		t.Errorf("a command of level 1 needs level %d", got)
 	}
 	m := newMachine(t)
@@ -217,5 +216,30 @@ func BenchmarkNeeds(b *testing.B) {
 				RequiredLevel(c)
 			}
 		})
+	}
+}
+
+// TestLayoutsHaveAllFields compares the layouts, which come from the Go structs, with fsm.proto.
+func TestLayoutsHaveAllFields(t *testing.T) {
+	var check func(m protoreflect.MessageDescriptor, l *layout)
+	check = func(m protoreflect.MessageDescriptor, l *layout) {
+		left := l.fields
+		for i := range m.Fields().Len() {
+			f := m.Fields().Get(i)
+			if f.Message() == nil && fieldLevel(f) == Level1 {
+				continue
+			}
+			if len(left) == 0 || left[0].level != fieldLevel(f) {
+				t.Fatalf("the layout lacks %s", f.FullName())
+			}
+			if f.Message() != nil {
+				check(f.Message(), left[0].inner)
+			}
+			left = left[1:]
+		}
+	}
+	kinds := (*Command)(nil).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
+	for i := range kinds.Len() {
+		check(kinds.Get(i).Message(), commandLayouts()[kinds.Get(i).Number()])
 	}
 }

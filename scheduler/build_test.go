@@ -218,12 +218,12 @@ func TestBuildAhead(t *testing.T) {
 	d, term := lead(t, Config{}, 1)
 	term.durations.record("p.short", time.Millisecond)
 	var short []*fsm.NewTask
-	for range 60 {
+	for range 160 {
 		short = append(short, d.task("p.short"))
 	}
 	e := term.build([]*request{asked(submit(short...), submit(d.task("p.long")))})
-	if got := len(e.assignments); got != 51 {
-		t.Errorf("%d tasks of 1 ms were given to one slot, want 51: one and 50 ms ahead", got)
+	if got := len(e.assignments); got != 151 {
+		t.Errorf("%d tasks of 1 ms were given to one slot, want 151: one and 150 ms ahead", got)
 	}
 	term.flight.remove(e)
 	e = term.build([]*request{asked(submit(d.task("p.long"), d.task("p.short")))})
@@ -435,9 +435,9 @@ func TestBuildQueueFull(t *testing.T) {
 // TestBuildFullEntries checks that an entry has a limited number of assignments, and that the next
 // entry has the rest.
 func TestBuildFullEntries(t *testing.T) {
-	d, term := lead(t, Config{}, 2000)
+	d, term := lead(t, Config{}, 4000)
 	var tasks []*fsm.NewTask
-	for i := range 700 {
+	for i := range 2700 {
 		n := d.task("p.f")
 		n.Key[12], n.Key[13] = 1, byte(i/256)
 		tasks = append(tasks, n)
@@ -446,8 +446,8 @@ func TestBuildFullEntries(t *testing.T) {
 	if got := len(term.commit().cmds); got != maxEntryCommands {
 		t.Errorf("the first entry has %d commands, want %d", got, maxEntryCommands)
 	}
-	if got := len(term.commit().cmds); got != 700-maxEntryCommands {
-		t.Errorf("the second entry has %d commands, want %d", got, 700-maxEntryCommands)
+	if got := len(term.commit().cmds); got != 2700-maxEntryCommands {
+		t.Errorf("the second entry has %d commands, want %d", got, 2700-maxEntryCommands)
 	}
 }
 

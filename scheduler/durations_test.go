@@ -14,8 +14,8 @@ func TestPaceAhead(t *testing.T) {
 	}{
 		"not known":            {nil, 0},
 		"long":                 {[]time.Duration{time.Second}, 0},
-		"just short":           {[]time.Duration{maxShortTask}, 2},
-		"short":                {[]time.Duration{time.Millisecond}, 50},
+		"just short":           {[]time.Duration{maxShortTask}, 7},
+		"short":                {[]time.Duration{time.Millisecond}, 150},
 		"very short":           {[]time.Duration{time.Microsecond}, maxAhead},
 		"no time at all":       {[]time.Duration{0}, maxAhead},
 		"one long among short": {[]time.Duration{time.Millisecond, time.Millisecond, time.Second}, 0},
@@ -42,8 +42,8 @@ func TestDurationsForget(t *testing.T) {
 	for range 100 {
 		p.record("p.f", time.Millisecond)
 	}
-	if got := p.pace("p.f").ahead; got < 30 {
-		t.Errorf("got %d ahead after 100 runs of 1 ms, want about 50", got)
+	if got := p.pace("p.f").ahead; got < 90 {
+		t.Errorf("got %d ahead after 100 runs of 1 ms, want about 150", got)
 	}
 }
 

@@ -5,7 +5,7 @@
 // once.
 //
 // Start with executor.go, which decides what this node runs and when. attempt.go runs the code of
-// one attempt and stops it at its timeout. outcome.go builds the outcome and reports it. stop.go
+// one attempt and stops it at its timeout. outcome.go builds the outcome, and reports.go sends it. stop.go
 // stops and requeues attempts for other reasons, for example when the node shuts down or loses its
 // leader. It also fails attempts whose code does not stop after its timeout. tasklog.go keeps what
 // tasks print. room.go counts the free resources, and group.go lets attempts share them.

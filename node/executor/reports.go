@@ -13,7 +13,7 @@ import (
 
 const (
 	// A result waits for others half as long as its attempt has waited on this node, but between minGather and
-	// maxGather. So the leader sends new work when about half of the old is left.
+	// maxGather. So the leader sends new work before the old is done.
 	minGather, maxGather = time.Millisecond, 50 * time.Millisecond
 	// maxGathered is the number of results that are sent without waiting for more.
 	maxGathered = 1024
@@ -40,9 +40,7 @@ func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
 	e.worked += took / time.Duration(e.room.running+1)
 	f.Key, f.Attempt, f.RunUs = a.task.Key, a.task.Attempt, max(1, took.Microseconds())
 	f.Log = a.log.stored()
-	isSmall := f.ResultBlob == nil && len(f.Files) == 0 && len(f.Result)+len(f.Log) < maxGatheredSize
-	// A result that is lost with this node must cost no more than running the task again.
-	if e.cfg.FinishAll == nil || f.Error != nil || !isSmall || !a.isRepeatable() {
+	if e.cfg.FinishAll == nil || !a.mayGather(f) {
 		e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Finish(ctx, f) })
 		return
 	}
@@ -51,6 +49,14 @@ func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
 	if len(g.results) == 1 {
 		g.wait = min(max(a.started.Sub(a.accepted)/2, minGather), maxGather)
 	}
+}
+
+// mayGather reports whether an outcome may wait for others. Losing it with this node must cost no more than
+// running the task again, and it must not hold up the next step of a workflow or the next task of a limit key.
+func (a *attempt) mayGather(f *fsm.Finish) bool {
+	isSmall := f.ResultBlob == nil && len(f.Files) == 0 && len(f.Result)+len(f.Log) < maxGatheredSize
+	isAwaited := a.task.Limit != nil || a.task.Step != nil && a.task.Step.Part == 0
+	return f.Error == nil && isSmall && !isAwaited && a.isRepeatable()
 }
 
 // sendGathered sends the gathered results, now or when they have waited long enough. mu is held.

@@ -134,10 +134,11 @@ func TestOOMScore(t *testing.T) {
 			if err != nil || string(got) != want {
 				t.Errorf("asked for %d: the score is %s, %v, want %s", memory, got, err, want)
 			}
-		}
-		pid, _ := p.Call(ctx, Request{Task: "pid"})
-		if got, _ := os.ReadFile("/proc/" + string(pid) + "/oom_score_adj"); strings.TrimSpace(string(got)) != "1000" {
-			t.Errorf("the score of an idle worker is %s, want 1000", got)
+			pid, _ := p.Call(ctx, Request{Task: "pid"})
+			eventually(t, "the score of the idle worker is 1000", func() bool {
+				got, _ := os.ReadFile("/proc/" + string(pid) + "/oom_score_adj")
+				return strings.TrimSpace(string(got)) == "1000"
+			})
 		}
 	}
 }
