@@ -192,7 +192,7 @@ func testThread(t *testing.T, p *Pack) {
 func testBroken(t *testing.T, p *Pack) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if got := run(ctx, t, p, "breaks_json", `{}`, nil); got.err != nil {
+	if got := run(ctx, t, p, "breaks_os", `{}`, nil); got.err != nil {
 		t.Fatal(got.err)
 	}
 	if err := run(ctx, t, p, "pid", `{}`, nil).failure(t); err.Reason != taskpacks.ReasonCrash {

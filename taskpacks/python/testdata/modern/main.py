@@ -1,7 +1,6 @@
 import asyncio
 import fcntl
 import functools
-import json
 import os
 import subprocess
 import sys
@@ -255,6 +254,6 @@ def pid():
 
 
 @task
-def breaks_json():
+def breaks_os():
     threading.Thread(target=threading.Event().wait).start()
-    json.loads = None
+    os.chdir = None
