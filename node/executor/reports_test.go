@@ -95,3 +95,15 @@ func TestSlowBacklogGoesBack(t *testing.T) {
 		h.wantReports(11, 88)
 	})
 }
+
+func TestEndOfLongTaskKeepsBacklog(t *testing.T) {
+	testExecutor(t, 2, func(t *testing.T, h *harness) {
+		tasks, _ := h.sleepers("8s", "10ms", "10ms", "10ms")
+		h.assign(tasks[0])
+		time.Sleep(8*time.Second - time.Millisecond)
+		h.assign(tasks[1:]...)
+		time.Sleep(5 * time.Millisecond)
+		h.requeueStuck()
+		h.wantReports(1, 0)
+	})
+}
