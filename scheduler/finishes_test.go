@@ -3,6 +3,7 @@ package scheduler
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pytasks/fsm"
@@ -90,4 +91,18 @@ func TestStateOfRelease(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+}
+
+func TestPatientResultsWakeLeaderLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, term, keys := busyNode(t, 0)
+		term.notify()
+		<-term.wake // now no earlier signal is left
+		start := time.Now()
+		go term.do(t.Context(), finishAll(keys[:2], 1))
+		<-term.wake
+		if got := time.Since(start); got != maxPatience {
+			t.Errorf("the leader woke after %v, want %v", got, maxPatience)
+		}
+	})
 }
