@@ -79,15 +79,35 @@ func (h *Host) removeFolder(path string) {
 	}
 }
 
-// timestampSlack is how old a folder's change time must be before we rely on it. Some file systems
-// store only whole seconds, so a second change soon after the first may not be visible.
-const timestampSlack = 2 * time.Second
+const (
+	// timestampSlack is how old a folder's change time must be before we rely on it. Some file systems
+	// store only whole seconds, so a second change soon after the first may not be visible.
+	timestampSlack = 2 * time.Second
+	// fineTimestampSlack is the same for a time with a fraction of a second. Such clocks tick at least
+	// every 16 ms.
+	fineTimestampSlack = 50 * time.Millisecond
+)
 
 // scratch is a folder for calls. The next call can use it again if this one leaves it empty.
 type scratch struct {
 	path   string        // "" if it has not been created
 	empty  unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
 	lookup quick.Path
+
+	changed unix.Timespec // the last change time that isSettled got
+	seen    time.Time     // when it first got that time
+}
+
+// isSettled reports whether any further change of the folder gets another change time. It measures the
+// age with this machine's clock alone, because that of a file server may differ.
+func (s *scratch) isSettled(changed unix.Timespec) bool {
+	if changed != s.changed {
+		s.changed, s.seen = changed, time.Now()
+	}
+	if changed.Nsec == 0 {
+		return time.Since(s.seen) > timestampSlack
+	}
+	return time.Since(s.seen) > fineTimestampSlack
 }
 
 // untouched reports whether the folder is still empty and accessible. Comparing its change time is
@@ -105,6 +125,7 @@ func (s *scratch) untouched() bool {
 	if err := unix.Fstat(fd, &info); err != nil || info.Mode&0o7777 != 0o700 {
 		return false
 	}
+	settled := s.isSettled(info.Ctim)
 	var buf [4096]byte
 	for {
 		n, err := unix.ReadDirent(fd, buf[:])
@@ -118,7 +139,7 @@ func (s *scratch) untouched() bool {
 			return false
 		}
 	}
-	if time.Since(time.Unix(info.Ctim.Unix())) > timestampSlack {
+	if settled {
 		s.empty = info.Ctim
 	}
 	return true

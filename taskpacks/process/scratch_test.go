@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +36,31 @@ func TestScratchChanges(t *testing.T) {
 	if s.untouched() {
 		t.Error("a file was left, and the folder counts as untouched")
 	}
+}
+
+// TestScratchSettles uses change times from a clock that is far behind.
+func TestScratchSettles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fine, whole := unix.Timespec{Sec: 7, Nsec: 4e6}, unix.Timespec{Sec: 8}
+		var s scratch
+		for i, step := range []struct {
+			after   time.Duration
+			changed unix.Timespec
+			want    bool
+		}{
+			{0, fine, false},
+			{16 * time.Millisecond, fine, false},
+			{50 * time.Millisecond, fine, true},
+			{time.Hour, whole, false},
+			{2 * time.Second, whole, false},
+			{time.Millisecond, whole, true},
+		} {
+			time.Sleep(step.after) // fake time
+			if got := s.isSettled(step.changed); got != step.want {
+				t.Errorf("step %d: got %v, want %v", i, got, step.want)
+			}
+		}
+	})
 }
 
 // TestClear: a task can make a folder unreadable, and its node must start again after a crash.

@@ -18,6 +18,8 @@ OWN_PREFIX = ".pytasks-"  # starts the names of the runner's own files
 
 # How old the change time of a folder must be before we rely on it. Some file systems store only whole seconds.
 TIMESTAMP_SLACK_NS = 2_000_000_000
+# The same for a time with a fraction of a second. Such clocks tick at least every 16 ms.
+FINE_TIMESTAMP_SLACK_NS = 50_000_000
 
 
 class WrittenFiles:
@@ -28,6 +30,8 @@ class WrittenFiles:
         self._workdir: Optional[WorkingDirectory] = None
         self._returned: Set[str] = set()
         self._empty_at = 0  # the folder is empty if it still has this change time
+        self._changed_at = 0  # the last change time that _is_settled got
+        self._seen_at = 0  # when it first got that time
 
     def start_call(self, folder: str, workdir: Optional[WorkingDirectory]) -> None:
         """folder is the call's empty folder. If there is a workdir, the call starts there instead."""
@@ -76,10 +80,19 @@ class WrittenFiles:
         changed_at = os.stat(self._folder).st_ctime_ns
         if changed_at == self._empty_at:
             return []
+        settled = self._is_settled(changed_at)
         names = os.listdir(self._folder)
-        if not names and time.time_ns() - changed_at > TIMESTAMP_SLACK_NS:
+        if not names and settled:
             self._empty_at = changed_at
         return [os.path.join(self._folder, name) for name in names]
+
+    def _is_settled(self, changed_at: int) -> bool:
+        """Reports whether any further change of the folder gets another change time. It measures the age with this
+        machine's clock alone, because that of a file server may differ."""
+        now = time.monotonic_ns()
+        if changed_at != self._changed_at:
+            self._changed_at, self._seen_at = changed_at, now
+        return now - self._seen_at > (FINE_TIMESTAMP_SLACK_NS if changed_at % 10**9 else TIMESTAMP_SLACK_NS)
 
 
 def files_in(paths: List[str]) -> Iterator[str]:
