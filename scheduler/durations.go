@@ -16,7 +16,7 @@ const (
 	// all together.
 	maxWaitingWork = 150 * time.Millisecond
 	// maxAhead limits the number of tasks that wait behind each running one.
-	maxAhead = 2048
+	maxAhead = 512
 	// newDurationWeight is the weight of a new duration in the moving average.
 	newDurationWeight = 0.1
 	// maxTaskTypes limits the number of averages. Callers can choose the names of some types.

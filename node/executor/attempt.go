@@ -41,8 +41,7 @@ type attempt struct {
 	toDeadline  bool             // timeout ends at the deadline of the task; set before the code starts
 	heldUp      bool             // the code returned taskpacks.ErrHeldUp
 
-	accepted     time.Time     // when it came to this node
-	workedBefore time.Duration // Executor.worked at that time
+	accepted time.Time // when it came to this node
 
 	// The other fields are guarded by the executor's mu.
 

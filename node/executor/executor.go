@@ -24,9 +24,6 @@ const (
 	// stuckAfter is how long attempts may wait while none can start. After that they go back to the
 	// queue, because another node may have room for them.
 	stuckAfter = 250 * time.Millisecond
-	// maxBacklog is how much work an attempt may wait behind. The leader plans for far less, so the tasks have
-	// become slower, and it has to plan again.
-	maxBacklog = 2 * time.Second
 )
 
 // Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Level and Fault.
@@ -115,7 +112,6 @@ type Executor struct {
 	waiting           []*attempt           // the attempts that have not started, in order
 	room              room                 // free resources of this node
 	gathered          gathered             // results that wait for more
-	worked            time.Duration        // for how long the attempts that have ended have kept the node busy
 	lastStart         time.Time            // when an attempt last started
 	lastLeaderContact time.Time            // Contact.Sent of the last contact
 	lastVerified      time.Time            // the same for the last one with Contact.Verified
@@ -310,7 +306,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	a := &attempt{
 		task: t, args: t.Args, files: t.Files, saved: t.Saved.GetValue(), items: &taskpacks.Items{},
 		group: groupOf(t, code), callsReady: code != nil && code.CallsReady, inWorker: code != nil && code.InWorker,
-		accepted: time.Now(), workedBefore: e.worked,
+		accepted:    time.Now(),
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(), lease: lease{length: t.Lease()},
 	}
 	e.attempts[k] = a

@@ -37,8 +37,6 @@ func (e *Executor) wantsOutcome(a *attempt) bool {
 // reportOutcome reports how an attempt ended. After a success, call startAttempts. mu is held.
 func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
 	took := time.Since(a.started)
-	// Most of a long attempt was over before the waiting ones came.
-	e.worked += min(took, maxBacklog/2) / time.Duration(e.room.running+1)
 	f.Key, f.Attempt, f.RunUs = a.task.Key, a.task.Attempt, max(1, took.Microseconds())
 	f.Log = a.log.stored()
 	if e.cfg.FinishAll == nil || !a.mayGather(f) {

@@ -82,28 +82,16 @@ func TestUrgentResultsDoNotGather(t *testing.T) {
 	}
 }
 
-// TestSlowBacklogGoesBack has tasks that were assigned as short ones, and take a little less than stuckAfter.
-func TestSlowBacklogGoesBack(t *testing.T) {
+// TestSlowBacklogStays has tasks that were assigned as short ones, and take a little less than stuckAfter. If they
+// went back to the queue, their first run would be attempt 2.
+func TestSlowBacklogStays(t *testing.T) {
 	testExecutor(t, 1, func(t *testing.T, h *harness) {
-		tasks, _ := h.sleepers(slices.Repeat([]string{"200ms"}, 100)...)
+		tasks, _ := h.sleepers(slices.Repeat([]string{"200ms"}, 40)...)
 		h.assign(tasks...)
-		time.Sleep(1900 * time.Millisecond)
-		h.requeueStuck()
-		h.wantReports(9, 0)
-		time.Sleep(400 * time.Millisecond)
-		h.requeueStuck()
-		h.wantReports(11, 88)
-	})
-}
-
-func TestEndOfLongTaskKeepsBacklog(t *testing.T) {
-	testExecutor(t, 2, func(t *testing.T, h *harness) {
-		tasks, _ := h.sleepers("8s", "10ms", "10ms", "10ms")
-		h.assign(tasks[0])
-		time.Sleep(8*time.Second - time.Millisecond)
-		h.assign(tasks[1:]...)
-		time.Sleep(5 * time.Millisecond)
-		h.requeueStuck()
-		h.wantReports(1, 0)
+		for range 9 * time.Second / checkEvery {
+			time.Sleep(checkEvery)
+			h.requeueStuck()
+		}
+		h.wantReports(40, 0)
 	})
 }

@@ -14,12 +14,11 @@ import (
 const drainGrace = 6 * time.Second
 
 // requeueStuck requeues the waiting attempts if none has started for stuckAfter because there is no
-// room for the first one, or if that has waited behind maxBacklog of work.
+// room for the first one.
 func (e *Executor) requeueStuck() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	isSlow := len(e.waiting) > 0 && e.worked-e.waiting[0].workedBefore > maxBacklog
-	if (isSlow || time.Since(e.lastStart) >= stuckAfter) && slices.ContainsFunc(e.waiting, e.canStart) {
+	if time.Since(e.lastStart) >= stuckAfter && slices.ContainsFunc(e.waiting, e.canStart) {
 		e.requeueWaiting()
 	}
 }
