@@ -327,6 +327,10 @@ def parse_options() -> argparse.Namespace:
     if not os.access(options.program, os.X_OK):
         parser.error(f"{options.program} is not a program")
     options.program = os.path.abspath(options.program)
+    try:
+        options.out.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        parser.error(f"cannot create the folder --out {options.out}: {error.strerror}")
     return options
 
 
@@ -335,7 +339,6 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))  # for the streams
-    options.out.mkdir(parents=True, exist_ok=True)
     results: dict[str, Rows] = {subject: {} for subject in options.subjects}
     missed, failures = [], []
     for subject, rows in results.items():

@@ -113,6 +113,10 @@ def parse_options() -> argparse.Namespace:
         name for name in NAMES if name in chosen and any(name in ROWS[key].systems for key in options.rows)]
     if not options.rows:
         parser.error("none of these systems takes part in these rows")
+    try:
+        options.out.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        parser.error(f"cannot create the folder --out {options.out}: {error.strerror}")
     return options
 
 
@@ -122,7 +126,6 @@ def main() -> int:
         sys.exit("The plot needs matplotlib. On Debian: apt-get install python3-matplotlib")
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)  # so that the servers are stopped
-    options.out.mkdir(parents=True, exist_ok=True)
     ready = {}
     for name in options.systems:
         log(f"preparing {name}")

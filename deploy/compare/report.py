@@ -69,6 +69,7 @@ def text(results: Results, setup: dict[str, str], failures: list[str]) -> str:
         lines += ["", f"{key}: {ROWS[key].title}", ""]
         lines += [form.format(*line) for line in head + cells(key, systems)]
     lines += ["", "The ratio is the median of pytasks divided by that of the system. CPU includes the clients."]
+    lines += ["pytasks is faster if the ratio of rates is above 1, or that of times below 1. A goal is such a ratio."]
     for key, systems in results.items():
         for name, samples in systems.items():
             foreign = max((sample.foreign_cores for sample in samples), default=0)
