@@ -262,7 +262,7 @@ func (i *Installer) Use(ctx context.Context, name, release string) (httpapi.Pack
 // far.
 func (i *Installer) viewCommitted(ctx context.Context, name, release string) (httpapi.PackView, error) {
 	if err := i.cfg.CatchUp(ctx); err != nil {
-		return httpapi.PackView{}, err
+		return httpapi.PackView{}, fsm.ErrUnknown // ErrNoLeader would say that nothing has changed
 	}
 	if v, ok := i.Release(name, release); ok {
 		return v, nil

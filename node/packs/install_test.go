@@ -2,6 +2,7 @@ package packs
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -146,5 +147,17 @@ func TestRemoveBusy(t *testing.T) {
 		if !errors.As(err, &coded) || coded.Code() != fsm.ErrPackBusy.Code() || !strings.Contains(err.Error(), want) {
 			t.Errorf("Remove = %v, want %q", err, want)
 		}
+	}
+}
+
+func TestLeaderLostAfterCommit(t *testing.T) {
+	h := newHarness(t)
+	h.cfg.CatchUp = func(context.Context) error { return fsm.ErrNoLeader }
+	_, err := h.Install(t.Context(), httpapi.PackSource{Archive: bytes.NewReader(archiveOf(t, "hello", "1.0", "a"))})
+	if !errors.Is(err, fsm.ErrUnknown) || len(h.proposed) != 1 {
+		t.Fatalf("install: got %v after %d commands, want %v after one", err, len(h.proposed), fsm.ErrUnknown)
+	}
+	if _, err := h.Use(t.Context(), "hello", h.proposed[0].Release); !errors.Is(err, fsm.ErrUnknown) {
+		t.Errorf("use: got %v, want %v", err, fsm.ErrUnknown)
 	}
 }

@@ -64,7 +64,10 @@ func (u *Upkeep) Rotate(ctx context.Context, text string) error {
 	if err != nil && !errors.Is(err, fsm.ErrConflict) {
 		return err
 	}
-	return u.cfg.Cluster.CatchUp(ctx)
+	if u.cfg.Cluster.CatchUp(ctx) != nil {
+		return fsm.ErrUnknown // ErrNoLeader would say that nothing has changed, and the caller would drop the secret
+	}
+	return nil
 }
 
 // advanceRotation starts the next phase of a secret rotation when every node is ready for it. First

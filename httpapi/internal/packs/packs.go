@@ -225,6 +225,9 @@ func isArchive(contentType string) bool {
 func (a *API) rollBackPack(c *rest.Call) (any, error) {
 	name, release := c.Param("name"), c.Query.Get("release")
 	p, err := a.Packs.Use(c.WriteContext(), name, release)
+	if release == "" && problem.InDoubt(err) {
+		return nil, problem.Unconfirmed("Ask GET /packs before you try again: a second rollback would undo the first.")
+	}
 	if err != nil {
 		return nil, a.failPack(err, name, release)
 	}

@@ -236,3 +236,12 @@ func TestProgress(t *testing.T) {
 		t.Errorf("got %s", body)
 	}
 }
+
+func TestUnconfirmedRollback(t *testing.T) {
+	for query, want := range map[string]string{"": "would undo the first", "?release=1.0%2Bab": "is safe"} {
+		w := packSetup(&apitest.FakePacks{Err: fsm.ErrUnknown}).Local("POST", "/packs/a/rollback"+query, "", "")
+		if w.Code != 503 || !strings.Contains(w.Body.String(), want) {
+			t.Errorf("%q: got %d, %s; want 503 and %q", query, w.Code, w.Body, want)
+		}
+	}
+}

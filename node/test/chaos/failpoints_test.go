@@ -249,6 +249,9 @@ func (r *run) crashInRotation(point string) {
 			r.crash(n, point, hit, func() {
 				body := fmt.Sprintf(`{"secret":%q}`, secret.New().Text())
 				a, err := other.send(30*time.Second, http.MethodPost, "/cluster/secret", body)
+				if err == nil && strings.Contains(string(a.body), `"code":"unknown"`) {
+					return // the election outlasted the request; the crash shows that the change has begun
+				}
 				check(r, statusError(a, err, http.StatusOK))
 			})
 			r.restart(n)
