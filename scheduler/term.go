@@ -206,6 +206,7 @@ func (t *term) proposeNext(ctx context.Context) {
 	requests := t.gather()
 	e := t.build(requests)
 	if len(e.cmds) == 0 {
+		t.flight.remove(e)
 		e.answer(nil, nil)
 		return
 	}

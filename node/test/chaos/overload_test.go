@@ -22,8 +22,8 @@ const (
 // that the queue is always full.
 func (r *run) overload() {
 	r.Helper()
-	const flooders, batch, sleepers = 24, 200, 5
-	// A cluster adds about as fast as it accepts. With the sleepers, its 48 slots finish at most 96 batches a second.
+	const flooders, batch, sleepers = 24, 200, 4
+	// A cluster adds about as fast as it accepts. With the sleepers, its 48 slots finish at most 120 batches/s.
 	tasks := strings.Repeat(`{"type":"test.main.add","args":{"x":1,"y":2}},`, batch-sleepers) +
 		strings.Repeat(`{"type":"test.main.sleep","args":{"seconds":0.1}},`, sleepers)
 	body := `{"tasks":[` + strings.TrimSuffix(tasks, ",") + `]}`
