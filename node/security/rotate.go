@@ -67,7 +67,10 @@ func (u *Upkeep) Rotate(ctx context.Context, text string) error {
 	if u.cfg.Cluster.CatchUp(ctx) != nil {
 		return fsm.ErrUnknown // ErrNoLeader would say that nothing has changed, and the caller would drop the secret
 	}
-	return nil
+	if err == nil || u.cfg.State.SecretRotation().GetTo() == to.ID() || ring.Current() == to {
+		return nil // a command that is sent twice conflicts with itself
+	}
+	return &httpapi.SecretError{Message: "another change of the secret has begun at the same time: try again later"}
 }
 
 // advanceRotation starts the next phase of a secret rotation when every node is ready for it. First
