@@ -42,6 +42,7 @@ type response struct {
 	retryAfter time.Duration // from the header of that name; 0 means there was none
 	body       []byte
 	notSent    bool // the request was never sent
+	repeated   bool // net/http has sent it again, so an earlier try may have had an effect
 }
 
 // do sends one request. Only the request's own timeout can end it, and not ctx. Otherwise the end
@@ -56,8 +57,13 @@ func (c *client) do(ctx context.Context, method, url string, body []byte, key st
 	if body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
+	repeated, getBody := false, req.GetBody
 	if key != "" {
 		req.Header.Set("Idempotency-Key", key)
+		req.GetBody = func() (io.ReadCloser, error) {
+			repeated = true
+			return getBody()
+		}
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
@@ -71,7 +77,7 @@ func (c *client) do(ctx context.Context, method, url string, body []byte, key st
 	if err != nil {
 		return response{code: "io"}
 	}
-	a := response{status: resp.StatusCode, body: text}
+	a := response{status: resp.StatusCode, body: text, repeated: repeated}
 	if a.status >= http.StatusBadRequest {
 		a.code = a.errorCode()
 	}
@@ -90,14 +96,14 @@ func (a *response) errorCode() string {
 }
 
 // outcome returns what the response to a write means. After a rejection nothing has changed. Any
-// other error may come from a write that still takes effect.
+// other error may come from a write that still takes effect. A 4xx must hold for all tries of a request.
 func (a *response) outcome() Outcome {
 	switch {
 	case a.notSent:
 		return Refused
 	case a.status == http.StatusOK || a.status == http.StatusAccepted:
 		return OK
-	case a.code == "no_leader" || a.status >= 400 && a.status < 500:
+	case a.code == "no_leader" && !a.repeated || a.status >= 400 && a.status < 500:
 		return Refused
 	}
 	return Unknown

@@ -18,9 +18,13 @@ type canned struct {
 	err    error  // instead of a response
 	cut    bool   // the body is incomplete
 	retry  string // the header Retry-After
+	again  bool   // the response is to a second try
 }
 
-func (c canned) RoundTrip(*http.Request) (*http.Response, error) {
+func (c canned) RoundTrip(r *http.Request) (*http.Response, error) {
+	if c.again {
+		_, _ = r.GetBody()
+	}
 	if c.err != nil {
 		return nil, c.err
 	}
@@ -53,6 +57,8 @@ func TestSubmitOutcome(t *testing.T) {
 		{"queued and not finished in time", canned{status: 202, body: `{"id":"a","status":"STARTED"}`}, "", OK, "",
 			"a"},
 		{"no leader", canned{status: 503, body: `{"code":"no_leader"}`}, "", Refused, "no_leader", ""},
+		{"no leader on the second try", canned{status: 503, body: `{"code":"no_leader"}`, again: true}, "k", Unknown,
+			"no_leader", ""},
 		{"queue full", canned{status: 429, body: `{"code":"queue_full"}`}, "", Refused, "queue_full", ""},
 		{"unknown", canned{status: 503, body: `{"code":"unknown","id":"a"}`}, "", Unknown, "unknown", "a"},
 		{"a server error", canned{status: 500, body: `{"code":"internal"}`}, "", Unknown, "internal", ""},
