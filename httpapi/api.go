@@ -76,6 +76,9 @@ type Options struct {
 	// CatchUpEnv waits until State has every change of a variable that was committed so far. nil means
 	// Cluster.CatchUp.
 	CatchUpEnv func(context.Context) error
+	// Started reports whether State has everything that was committed before this process started. Until then,
+	// changes wait for Cluster.CatchUp. nil means that it has.
+	Started func() bool
 	// Debug serves the paths below /debug/, for programs on this machine that may read everything.
 	// nil means that there are none.
 	Debug http.Handler
@@ -158,7 +161,7 @@ func New(o Options) http.Handler {
 		RateLimit: o.RateLimit, TrustedProxies: o.TrustedProxies, CORSOrigins: o.CORSOrigins,
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,
 		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now, Level: level,
-		Do: o.Do, Upstream: o.Upstream, Node: o.Node, OnStop: o.OnStop, MaxArgs: o.MaxArgs,
+		Do: o.Do, Upstream: o.Upstream, Node: o.Node, OnStop: o.OnStop, MaxArgs: o.MaxArgs, Started: o.Started,
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,

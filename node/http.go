@@ -128,7 +128,7 @@ func (n *Node) openAPI() error {
 	}
 	options := httpapi.Options{
 		Tasks: tasks, Workflows: workflowAPI{tasks}, State: n.state, Do: n.queue.Do,
-		CatchUpEnv: n.link.catchUpEnv,
+		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
 		Cluster: &clusterAPI{
 			reporter: n.reporter, cluster: n.cluster, link: n.link, state: n.state, queue: n.queue,
 			catalog: n.catalog, log: n.log, name: cfg.Name,

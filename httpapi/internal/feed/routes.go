@@ -27,7 +27,7 @@ type API struct {
 func (a *API) Routes() []rest.Route {
 	return []rest.Route{
 		{
-			Method: "GET", Pattern: "/task/:id/events", Needs: rest.TokenOrSubmit, Handle: a.taskEvents,
+			Method: "GET", Pattern: "/task/:id/events", Needs: rest.TokenOrSubmit, Handle: a.taskEvents, FollowsLog: true,
 			ID: "getTaskEvents", Summary: "Get the history of a task, then its changes until it is finished",
 			Doc:    eventsDoc,
 			Params: []openapi.Param{lastEventParam, afterParam, eventWaitParam},
@@ -35,7 +35,7 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 		{
-			Method: "GET", Pattern: "/events", Needs: rest.TokenOrRead, Handle: a.events,
+			Method: "GET", Pattern: "/events", Needs: rest.TokenOrRead, Handle: a.events, FollowsLog: true,
 			ID: "getEvents", Summary: "Follow the changes of tasks and workflows",
 			Doc: eventsDoc + " To continue after a break, send the id of your last event to any node. If the events after it " +
 				"are no longer kept, you get a 410 with the code `events_gone`.",

@@ -50,7 +50,6 @@ type Call struct {
 
 func (c *Call) handle(rt *Route) {
 	c.route = rt
-	c.readValuesHeader()
 	err := c.prepare(rt)
 	reads := rt.reads()
 	switch {
@@ -66,6 +65,10 @@ func (c *Call) handle(rt *Route) {
 
 // prepare does what all routes have in common before their handler.
 func (c *Call) prepare(rt *Route) error {
+	if p := c.awaitStart(rt); p != nil {
+		return p
+	}
+	c.readValuesHeader()
 	if p := c.Authorize(rt.Needs); p != nil {
 		return p
 	}

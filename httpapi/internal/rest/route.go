@@ -28,6 +28,8 @@ type Route struct {
 	// is visible on all others at once. Clients that poll can avoid the wait with
 	// ?consistency=stale.
 	CatchUp bool
+	// FollowsLog means that the route sends events from a position in the log; see Call.awaitStart.
+	FollowsLog bool
 	// NoLog means that a light node calls Handle itself, because that needs no tasks, or calls Call.PassOn when
 	// it does. Requests for other routes go to a node that holds the log.
 	NoLog bool

@@ -34,6 +34,7 @@ type Options struct {
 	}
 	Keys     interface{ Set() *auth.KeySet }
 	CatchUp  func(context.Context) error
+	Started  func() bool
 	Level    func() uint32 // returns the cluster level; nil means the highest
 	Do       func(context.Context, *fsm.Command) (*fsm.Outcome, error)
 	TaskOf   func(token string) (t *fsm.Task, ok bool)
@@ -82,6 +83,7 @@ type Server struct {
 	largeBodies *semaphore.Weighted // bytes of large bodies in memory
 	bodyFiles   atomic.Int64        // bytes of large bodies that are still arriving in files
 	shown       atomic.Uint64       // see Entrance.Shown
+	started     atomic.Bool         // see Call.awaitStart
 }
 
 // New returns a server without routes. It panics if the registry already has its metrics.
