@@ -69,8 +69,8 @@ func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDi
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
-	if b.Len() > 300<<10 {
-		t.Errorf("%s has %d bytes, want at most 300 KiB", archive, b.Len())
+	if b.Len() > 400<<10 {
+		t.Errorf("%s has %d bytes, want at most 400 KiB", archive, b.Len())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -43,6 +44,17 @@ type dataDirs struct {
 	Labels    map[string]string `json:"labels"`   // of n1
 	Drained   string            `json:"drained"`  // a node that is drained until it is resumed
 	Features  *features         `json:"features"` // nil before cluster level 2
+	Commit    string            `json:"commit"`   // of the release; "" before cluster level 3
+	Programs  *programs         `json:"programs"` // nil before cluster level 3
+	APIKeys   *apiKeys          `json:"api_keys"` // likewise
+}
+
+// flags returns the flags that nodes need for the data.
+func (held *dataDirs) flags(t *testing.T) []string {
+	if held.Programs == nil {
+		return nil
+	}
+	return withModules(t)
 }
 
 // largeArgs returns the arguments of the task Large. They compress well.
@@ -54,7 +66,7 @@ func largeArgs() string { return `{"value":"` + strings.Repeat("0123456789", 700
 func TestDataDirs(t *testing.T) {
 	harness.NeedPython(t)
 	if *writeDataDirs != "" {
-		saveDataDirs(t, release{commit: *writeDataDirs})
+		saveDataDirs(t, releaseOf(t, *writeDataDirs))
 	}
 	for _, r := range stableReleases() {
 		if _, err := os.Stat(savedFile(r.commit + ".tar.gz")); err != nil {
@@ -78,7 +90,7 @@ func testDataDirs(t *testing.T, archive string) {
 	held := readArchive(t, ps, archive)
 	for _, p := range ps {
 		p.Env = append(p.Env, "PYTASKS_SECRET="+held.Secret)
-		p.Flags = append(ps.JoinFlags(), p.Flags...)
+		p.Flags = slices.Concat(ps.JoinFlags(), p.Flags, held.flags(t))
 		p.Start()
 	}
 	ps.WaitReady()
@@ -101,14 +113,15 @@ func TestSnapshots(t *testing.T) {
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		held := readArchive(t, nil, savedFile(r.commit+".tar.gz"))
 		held.Features.restored()
-		checkHeld(t, restore(t, harness.Program(t), savedFile(r.commit+".snapshot"), held.Secret), held)
+		ps := restore(t, harness.Program(t), savedFile(r.commit+".snapshot"), held.Secret, held.flags(t)...)
+		checkHeld(t, ps, held)
 	})
 }
 
 // restore returns a cluster of one node that a program has restored from a snapshot.
-func restore(t *testing.T, program, snapshot, secret string) harness.Cluster {
+func restore(t *testing.T, program, snapshot, secret string, flags ...string) harness.Cluster {
 	t.Helper()
-	p := harness.NewProcess(t, "restored", keepAll...)
+	p := harness.NewProcess(t, "restored", slices.Concat(keepAll, flags)...)
 	p.Program, p.Env = program, []string{"PYTASKS_SECRET=" + secret}
 	p.CLI("snapshot", "restore", snapshot, "--data-dir", p.DataDir())
 	p.Start()
@@ -165,6 +178,10 @@ func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 			held.Features.checkUnchanged(session{p, admin})
 		}
 		held.Features.finish(session{ps[0], admin})
+	}
+	if held.Programs != nil {
+		held.APIKeys.finish(session{ps[0], admin})
+		held.Programs.finish(session{ps[0], admin}, releaseOf(t, held.Commit))
 	}
 }
 
@@ -240,7 +257,7 @@ func valueDifference(at string, got, want any) string {
 // saveDataDirs makes a cluster of a release do a bit of everything, saves a snapshot, kills the
 // cluster while it works, and saves its data directories.
 func saveDataDirs(t *testing.T, r release) {
-	ps := startProgram(t, r.program(t), append([]string{"--cpus", "1"}, keepAll...)...)
+	ps := startProgram(t, r.program(t), slices.Concat([]string{"--cpus", "1"}, keepAll, withModules(t))...)
 	ps.WaitAllRunTasks()
 	held := &dataDirs{Secret: harness.DefaultSecret().Text(), Passwords: map[string]string{"admin": ps.AdminPassword()}}
 	admin := harness.Bearer(ps[0].Login("admin", held.Passwords["admin"]))
@@ -274,6 +291,8 @@ func saveDataDirs(t *testing.T, r release) {
 			"/task/"+id+"?consistency=linearizable", "", admin...).Body)
 	}
 	held.Features = useFeatures(session{ps[0], admin}, "saved")
+	held.Commit, held.Programs = r.commit, usePrograms(session{ps[1], admin}, r)
+	held.APIKeys = useAPIKeys(session{ps[1], admin})
 	held.Users = ps[0].Request(http.StatusOK, http.MethodGet, "/users", "", admin...).Body
 	held.Labels, held.Drained = map[string]string{"zone": "eu", "gpu": "yes"}, "n3"
 	ps[1].CLI("node", "drain", held.Drained)

@@ -18,8 +18,8 @@
 // # At each release
 //
 // Add a line with its commit and cluster level to releases in releases_test.go. If it has new
-// features that store something, add them to useFeatures. Then save its data directories and a
-// snapshot in node/test/testdata/datadirs:
+// features that store something, add them to useFeatures, or to the programs in testdata/stored.
+// Then save its data directories and a snapshot in node/test/testdata/datadirs:
 //
 //	go test ./node/test/upgrade -run 'TestDataDirs$' -datadirs.write COMMIT
 //
@@ -30,4 +30,7 @@
 //
 // Every later program is tested with these files, so never change or remove one. The data
 // directories named 1 have the format of the first release.
+//
+// Saved pickles and scripts name private Python modules, such as pytasks._executor.envelope. If
+// you move one, its old name must still load.
 package upgrade

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 
@@ -22,11 +23,22 @@ type release struct {
 var releases = []release{
 	{"1fff70d", 1},
 	{"2257499", 2},
+	{"8f963944", 3},
 }
 
 // stableReleases returns the releases whose interfaces must keep working. Those of the first one
 // changed in the second; docs/operate/upgrades.md says how.
 func stableReleases() []release { return releases[1:] }
+
+// releaseOf returns the release with a commit.
+func releaseOf(t *testing.T, commit string) release {
+	t.Helper()
+	i := slices.IndexFunc(releases, func(r release) bool { return r.commit == commit })
+	if i < 0 {
+		t.Fatalf("add %s to releases", commit)
+	}
+	return releases[i]
+}
 
 // forEach runs a subtest for each of the releases.
 func forEach(t *testing.T, list []release, test func(*testing.T, release)) {

@@ -1,0 +1,112 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/node/test/harness"
+)
+
+// debianPython has the modules that the programs in testdata/stored need.
+const debianPython = "/usr/bin/python3"
+
+// withModules returns the flags with which a node can run those programs.
+func withModules(t *testing.T) []string {
+	t.Helper()
+	const find = `import importlib.util, sys; sys.exit(not all(map(importlib.util.find_spec, sys.argv[1:])))`
+	modules := []string{"celery", "cloudpickle", "IPython", "joblib", "numpy"}
+	if exec.Command(debianPython, append([]string{"-c", find}, modules...)...).Run() != nil {
+		t.Skipf("%s lacks one of the modules %v", debianPython, modules)
+	}
+	return []string{"--python", debianPython}
+}
+
+// programs is what usePrograms has left in a cluster. It is saved with the data directories of each
+// release, so its fields can only be added to.
+type programs struct {
+	Python   string              `json:"python"`   // the version that compiled the lambdas, such as 3.11
+	Finished map[string][]string `json:"finished"` // ids of tasks, by their case in testdata/stored/results.py
+	Waiting  map[string][]string `json:"waiting"`  // likewise; they wait for the label programs=open
+	Resuming string              `json:"resuming"` // id of a waiting task that has a checkpoint
+}
+
+// usePrograms runs the programs in testdata/stored with the Python client of a release: calls of
+// Executor, Pool and joblib, a notebook, Celery, and a task with a checkpoint. It needs level 3.
+func usePrograms(s session, r release) *programs {
+	t := s.T
+	t.Helper()
+	p := &programs{Finished: map[string][]string{}, Waiting: map[string][]string{}}
+	p.Python = strings.TrimSpace(output(t, ".", debianPython, "-c", `import sys; print("%d.%d" % sys.version_info[:2])`))
+	p.useCheckpoint(s)
+	s.CLI("pack", "install", filepath.Join("testdata", "stored", "shop"), "--addr", s.URL)
+	for _, program := range []string{"work.py", "cells.py", "messages.py"} {
+		path := filepath.Join(t.TempDir(), "ids.json")
+		runStored(s, r.source(t), program, "IDS="+path)
+		text, err := os.ReadFile(path)
+		must(t, err)
+		var cases map[string]struct{ Finished, Waiting []string }
+		must(t, json.Unmarshal(text, &cases))
+		for name, ids := range cases {
+			p.Finished[name], p.Waiting[name] = ids.Finished, ids.Waiting
+		}
+	}
+	p.checkResults(s, r.source(t), p.Finished)
+	return p
+}
+
+// useCheckpoint lets a task save a checkpoint, and then takes its node away.
+func (p *programs) useCheckpoint(s session) {
+	node := "/nodes/" + s.Name
+	s.CLI("pack", "install", filepath.Join("testdata", "stored", "trainer"), "--addr", s.URL)
+	s.do(http.MethodPost, node+"/labels", `{"programs":"open"}`)
+	p.Resuming = s.create("/task", `{"type":"trainer.main.train","args":{},"where":{"programs":"open"}}`)
+	s.await("/task/"+p.Resuming, `{"status":"STARTED","checkpoint":{}}`)
+	s.do(http.MethodPost, node+"/drain", "")
+	s.await("/task/"+p.Resuming, `{"status":"PENDING","checkpoint":{}}`)
+	s.do(http.MethodPost, node+"/labels", `{"programs":"closed"}`)
+	s.do(http.MethodDelete, node+"/drain", "")
+}
+
+// finish lets the waiting work run. Today's client must read all results, and the release's client
+// those that this program has computed: a caller may wait through an upgrade.
+func (p *programs) finish(s session, r release) {
+	t := s.T
+	t.Helper()
+	s.await("/task/"+p.Resuming, `{"status":"PENDING","checkpoint":{}}`)
+	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"programs":"open"}`)
+	s.awaitResult(p.Resuming, `"[1, 2] (3, 4) 2020 halfway"`)
+	p.checkResults(s, harness.Repository(t), p.Finished, p.Waiting)
+	p.checkResults(s, r.source(t), p.Waiting)
+}
+
+// checkResults reads results with the Python client in a copy of the repository.
+func (p *programs) checkResults(s session, repository string, groups ...map[string][]string) {
+	s.T.Helper()
+	text, err := json.Marshal(groups)
+	must(s.T, err)
+	runStored(s, repository, "results.py", "IDS="+string(text), "SAVED_PYTHON="+p.Python)
+}
+
+// runStored runs a program in testdata/stored with the Python client in a copy of the repository.
+func runStored(s session, repository, program string, env ...string) {
+	t := s.T
+	t.Helper()
+	dir := t.TempDir() // outside of our repository, which the client would take for the program's project
+	must(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", "stored"))))
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, debianPython, "-B", program)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+s.URL, "PYTASKS_TOKEN="+strings.TrimPrefix(s.admin[1], "Bearer "),
+		"IPYTHONDIR="+t.TempDir(), "XDG_CACHE_HOME="+t.TempDir(),
+		"PYTHONPATH="+filepath.Join(repository, "taskpacks", "python", "client")+":"+filepath.Join(dir, "shop"))
+	cmd.Env = append(cmd.Env, env...)
+	outputOf(t, cmd)
+}
