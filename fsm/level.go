@@ -20,12 +20,14 @@ const (
 	Level1 uint32 = 1
 	// Level2 is the level of release 2257499.
 	Level2 uint32 = 2
-	// Level3 adds everything that is new since then.
+	// Level3 is the level of release 0.3.0.
 	Level3 uint32 = 3
+	// Level4 adds everything that is new since then.
+	Level4 uint32 = 4
 
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
-	MaxLevel = Level3
+	MaxLevel = Level4
 )
 
 // unknownLevel is what RequiredLevel returns for a command that this build does not know.

@@ -105,7 +105,7 @@ func (c *calls) handlers() map[string]cluster.Handler {
 			}
 			// A state that is being rebuilt may show too low a level, and the tasks could then not save checkpoints
 			// or files. The log brings them when it has caught up.
-			if c.link.state.Level() == fsm.MaxLevel || c.report.registered() {
+			if c.link.state.Level() >= fsm.Level3 || c.report.registered() {
 				c.exec.AcceptNotice(n)
 			}
 			return nil, nil
