@@ -12,6 +12,7 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Opt
 
 from . import _cluster
 from ._http import VALUES
+from ._signature import signature
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
 PLAIN = {VALUES: "plain"}  # adapters have their own ways to write values that JSON lacks
@@ -91,7 +92,7 @@ def describe_call(function: Callable[..., Any], is_checked: bool = True, skip: i
     """Returns the parameters of a function, without the first skip. Decorators may pass other arguments than they get.
     Then, or without is_checked, the names still help a reader, but none is required, and any keyword is accepted."""
     try:
-        inner, outer = (inspect.signature(function, follow_wrapped=follow) for follow in (True, False))
+        inner, outer = (signature(function, follow) for follow in (True, False))
     except (TypeError, ValueError):
         return {"positional": [], "named": [], "required": [], "rest": None, "any": True}
     params = list(inner.parameters.values())[skip:]

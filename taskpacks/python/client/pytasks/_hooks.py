@@ -68,12 +68,14 @@ def around_task(hook: TaskHook) -> TaskHook:
 def check(hook: Any, decorator: str, count: int, arguments: str) -> None:
     import inspect
 
+    from ._signature import signature
+
     if not callable(hook):
         raise TypeError("@%s is for functions, not for %r" % (decorator, hook))
     if any(is_async(inspect.unwrap(hook)) for is_async in (inspect.iscoroutinefunction, inspect.isasyncgenfunction)):
         raise TypeError("@%s: %s must be a def, not an async def, also for async tasks" % (decorator, name_of(hook)))
     try:
-        inspect.signature(hook, follow_wrapped=False).bind(*[None] * count)
+        signature(hook, follow_wrapped=False).bind(*[None] * count)
     except TypeError:
         raise TypeError("@%s: %s must take %s" % (decorator, name_of(hook), arguments)) from None
     except ValueError:

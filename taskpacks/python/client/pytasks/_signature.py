@@ -32,6 +32,18 @@ def annotations_of(cls: type) -> Dict[str, Any]:
     return dict(vars(cls).get("__annotations__", {}))
 
 
+def sendable_annotations(fn: Any) -> Dict[str, Any]:
+    """Returns the annotations of a function for a pickle. If one cannot be evaluated, all of them are texts."""
+    try:
+        return dict(fn.__annotations__)
+    except Exception:
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format, get_annotations
+
+            return get_annotations(fn, format=Format.STRING)
+        raise
+
+
 def version_note(err: BaseException) -> str:
     """Returns advice if an import has failed at an annotation that a newer Python would accept, or ""."""
     is_new_syntax = "is not subscriptable" in str(err) or "unsupported operand type(s) for |" in str(err)

@@ -1,12 +1,15 @@
 """The client calls tasks whose annotations name what does not exist when the program runs."""
 
+import ast
 import linecache
 import sys
 import unittest
+from pathlib import Path
 
 from with_node import TestWithNode
 
-from pytasks import _script
+from pytasks import _adapter, _hooks, _script
+from pytasks._executor import by_value
 
 # Python 3.14 needs no import for that.
 FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
@@ -47,6 +50,36 @@ class Annotations(TestWithNode):
         exec(compile(cell, "<cell>", "exec"), scope)
         *definitions, _makes_it_a_task = _script.script_of_cells(scope["f"], (None, {})).source.decode().splitlines()
         self.assertEqual(definitions, cell.splitlines())
+
+
+class NoEvaluation(unittest.TestCase):
+    def test_functions_with_missing_names(self):
+        scope = {}
+        exec(FUTURE + "def f(call: Missing) -> sys.missing: yield", scope)
+        self.assertEqual(_adapter.describe_call(scope["f"])["required"], ["call"])
+        _hooks.check(scope["f"], "around_task", 1, "the call")
+        sent = by_value.state_of(scope["f"])[0]["__annotations__"]
+        self.assertEqual(sent, {"call": "Missing", "return": "sys.missing"})
+
+    def test_only_one_module_reads_annotations(self):
+        """Each of these evaluates annotations on Python 3.14. Use pytasks._signature instead."""
+        functions = {"signature", "getfullargspec", "getcallargs", "get_annotations", "get_type_hints"}
+        modules = {"inspect", "typing", "annotationlib"}
+
+        def evaluates(node):
+            if isinstance(node, ast.ImportFrom):
+                return node.module in modules and any(alias.name in functions for alias in node.names)
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("getattr", "hasattr"):
+                return getattr(node.args[1], "value", "") == "__annotations__"
+            return isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load) and (
+                node.attr in ("__annotations__", "from_callable")
+                or node.attr in functions and getattr(node.value, "id", "") in modules
+            )
+
+        top = Path(__file__).resolve().parents[2]
+        files = [*top.glob("client/pytasks/**/*.py"), *top.glob("runner/**/*.py")]
+        found = {file.name for file in files if any(map(evaluates, ast.walk(ast.parse(file.read_bytes()))))}
+        self.assertEqual(found, {"_signature.py"})
 
 
 if __name__ == "__main__":

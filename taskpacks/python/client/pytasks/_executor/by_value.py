@@ -12,11 +12,10 @@ import sys
 import types
 from typing import Any, Dict, Optional, Sequence, Tuple
 
+from .._signature import sendable_annotations
 from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Pickler, Recorder, find_cloudpickle, import_module
 
-ATTRIBUTES = (
-    "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__annotations__", "__dict__"
-)
+ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
 
 
 def dump(
@@ -73,7 +72,8 @@ def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, An
             cells[index] = cell.cell_contents
         except ValueError:
             pass  # the variable has no value yet
-    return {name: getattr(function, name) for name in ATTRIBUTES}, cells
+    attributes = {name: getattr(function, name) for name in ATTRIBUTES}
+    return dict(attributes, __annotations__=sendable_annotations(function)), cells
 
 
 def new_function(code: types.CodeType, module: str) -> Any:

@@ -14,7 +14,6 @@ The arguments have the names of the function's parameters. The one named $celery
 
 _attempt.py adds what a task keeps between its attempts. A call without an envelope is not from Celery."""
 
-import inspect
 import json
 from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
 
@@ -26,6 +25,7 @@ from kombu.utils import json as kombu_json
 
 from .. import _adapter
 from .._adapter import Call, bind
+from .._signature import signature
 from . import _payload
 from ._payload import JSON, KEY, Payload
 
@@ -155,7 +155,7 @@ def envelope_of_plain_call(app: Any, task: Any, call: Call, arguments: Mapping[s
     """Returns the envelope for a call from the command line, the API or a workflow."""
     queue, priority = route(app, task, {})
     envelope: Dict[str, Any] = {"plain": True}
-    parameters = inspect.signature(task.run).parameters.values() if call["positional"] else ()
+    parameters = signature(task.run).parameters.values() if call["positional"] else ()
     names = [p.name for p in parameters if p.kind == p.POSITIONAL_ONLY and p.name in arguments]
     if call["rest"] in arguments:
         names, envelope["rest"] = call["positional"], call["rest"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import bisect
 import dataclasses
-import inspect
 from datetime import datetime, timezone
 from typing import Any, Dict, List, Mapping, Optional
 
@@ -14,6 +13,7 @@ from django.tasks.base import TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import TaskException
 
 from .._adapter import Record, describe_call
+from .._signature import signature
 from ._task_values import KEY, decode, from_arguments
 
 # The lowest priority of Django for each of the cluster's priorities 1 to 9. So 0 becomes 5, the default of both.
@@ -81,7 +81,7 @@ def envelope_of(task: Any, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
     call = call_of(task)
     if call["rest"] in arguments:
         return {"positional": call["positional"], "rest": call["rest"]}
-    params = inspect.signature(task.func).parameters
+    params = signature(task.func).parameters
     return {"positional": [name for name in call["positional"] if params[name].kind == params[name].POSITIONAL_ONLY]}
 
 
