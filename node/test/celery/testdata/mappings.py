@@ -1,18 +1,23 @@
 """Checks what becomes of Celery's settings, without a cluster."""
 
 import datetime
+import importlib
+import pathlib
+import sys
+import tempfile
 import threading
 import time
 import types
 import unittest
+from unittest import mock
 
-from celery import Celery, bootsteps
-from celery.beat import BeatLazyFunc
+from celery import Celery, bootsteps, signals
+from celery.beat import BeatLazyFunc, Scheduler, SchedulingError
 from celery.exceptions import SoftTimeLimitExceeded
 from celery.schedules import crontab, schedule
 from kombu import Queue
 
-from pytasks.celery import _beat, _describe, _options, _soft_limit
+from pytasks.celery import _beat, _describe, _options, _redis_users, _soft_limit
 
 
 def job(*args, **kwargs):
@@ -79,6 +84,15 @@ class Tasks(unittest.TestCase):
             ({"task_acks_late": True}, {"concurrency": 8}, ["crash", "memory", "worker_lost"]),
         ):
             self.assertEqual(Application(settings, options).spec()["retry_on"], want, settings)
+
+    def test_separate_option_for_timeouts(self):
+        with mock.patch("celery.VERSION", (5, 7, 0)):
+            for options, want in (
+                ({"acks_on_failure_or_timeout": False}, True),
+                ({"acks_on_timeout": False}, True),
+                ({"acks_on_timeout": True, "acks_on_failure_or_timeout": False}, False),
+            ):
+                self.assertEqual("timeout" in Application(acks_late=True, **options).spec()["retry_on"], want, options)
 
     def test_concurrency(self):
         threads = {"worker_pool": "threads", "worker_concurrency": 50}
@@ -153,6 +167,37 @@ class Schedules(unittest.TestCase):
             self.assertNotIn("schedules", application.spec())
             self.assertEqual(len(application.spec(_beat.SENDER)["schedules"]), 1)
 
+    def test_hooks_of_beat_see_each_run(self):
+        apply_entry = Scheduler.apply_entry
+
+        def monitored(scheduler, entry):
+            entry.options.setdefault("headers", {})["monitor"] = entry.name
+            return apply_entry(scheduler, entry)
+
+        with mock.patch.object(Scheduler, "apply_entry", monitored):
+            application = periodic(60)
+            self.assertNotIn("schedules", application.spec())
+            send = application.app.tasks[_beat.SENDER]
+            with mock.patch.object(application.task, "apply_async") as apply_async:
+                self.assertIs(send("a b"), apply_async.return_value.id)
+                self.assertEqual(apply_async.call_args[1]["headers"], {"monitor": "a b"})
+                apply_async.side_effect = OSError("no node")
+                with self.assertLogs("celery.beat"):
+                    self.assertRaisesRegex(SchedulingError, "no node", send, "a b")
+
+    def test_hooks_that_come_with_the_start_of_beat(self):
+        signals.beat_init.connect(job)
+        self.addCleanup(signals.beat_init.disconnect, job)
+        self.assertEqual(len(periodic(60).spec(_beat.SENDER)["schedules"]), 1)
+
+    def test_name_of_the_entry_for_django_celery_beat(self):
+        def headers():
+            return periodic(60).spec()["schedules"][0]["args"]["$celery"]["options"]["headers"]
+
+        self.assertNotIn("periodic_task_name", headers())
+        with mock.patch.dict(sys.modules, {"django_celery_beat.models": types.ModuleType("models")}):
+            self.assertEqual(headers()["periodic_task_name"], "a b")
+
     def test_backend_whose_results_do_not_expire_gets_the_cleanup_of_beat(self):
         application = Application({"result_backend": "celery.backends.base:KeyValueStoreBackend"})
         self.assertEqual(application.spec("celery.backend_cleanup")["schedules"][0]["cron"], "0 4 * * *")
@@ -190,6 +235,27 @@ class Install(unittest.TestCase):
             got = Application(settings).warnings()
             self.assertRegex(got, want)
             self.assertNotIn("hunter2", got)
+
+    def test_code_that_takes_the_broker_for_redis(self):
+        add_on = 'Redis(app.conf.get("lock_url") or app.conf["BROKER_URL"])'
+        for code, settings, want in (
+            (add_on, {}, "locks takes broker_url for the URL of Redis.*set lock_url"),
+            (add_on, {"lock_url": "pytasks://"}, "set lock_url"),
+            (add_on, {"lock_url": "redis://cache"}, "^$"),
+            ("redis.Redis.from_url(settings.CELERY_RESULT_BACKEND)", {}, "locks takes result_backend"),
+            ("redis.from_url(settings.CACHE_URL), Celery(broker=settings.CELERY_BROKER_URL)", {}, "^$"),
+            ('app.conf.broker_url = get("redis_url")', {}, "^$"),
+        ):
+            for is_scheduler in False, True:
+                with tempfile.TemporaryDirectory() as folder, mock.patch("sys.path", [folder, *sys.path]):
+                    pathlib.Path(folder, "locks").mkdir()
+                    pathlib.Path(folder, "locks/__init__.py").write_text("def connect(): " + code)
+                    scheduler = {"beat_scheduler": "locks.Scheduler"} if is_scheduler else {}
+                    if not is_scheduler:
+                        importlib.import_module("locks")
+                    got = _redis_users.report(Application({**settings, **scheduler}).app)
+                    sys.modules.pop("locks", None)
+                self.assertRegex("\n".join(got), want, (code, settings, is_scheduler))
 
     def test_bootsteps(self):
         application = Application()

@@ -10,7 +10,7 @@ from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
 from celery import Task, schedules, signals
 
 from .._adapter import digest, shorten
-from . import _routing, _url
+from . import _internals, _routing, _url
 from ._options import for_message
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
@@ -58,14 +58,43 @@ def add_sender(app: Any) -> None:
 
     def send_periodic(name: str) -> Optional[str]:
         """Sends an entry of beat_schedule, as celery beat would, and returns the id of its task."""
-        from celery.beat import Scheduler
-
         for entry in entries(app):
             if str(entry.name) == name:
-                return getattr(Scheduler(app, lazy=True).apply_async(entry, advance=False), "id", None)
+                return getattr(send(app, entry), "id", None)
         raise LookupError("beat_schedule no longer has the entry %r" % name)
 
     app.task(send_periodic, name=SENDER, base=Task, shared=False, lazy=False, serializer=app.conf.task_serializer)
+
+
+def send(app: Any, entry: Any) -> Any:
+    """Sends an entry through apply_entry, where monitors such as Sentry Crons have their hooks. That method neither
+    returns the result nor raises the error, so this function does."""
+    from celery.beat import Scheduler
+
+    outcomes: List[Any] = [None]
+
+    class Sender(Scheduler):  # type: ignore[misc]
+        def apply_async(self, *args: Any, **options: Any) -> Any:
+            try:
+                outcomes.append(super().apply_async(*args, **options))
+            except Exception as err:
+                outcomes.append(err)
+                raise
+            return outcomes[-1]
+
+    entry.options = options_of(entry)
+    Sender(app, lazy=True).apply_entry(entry)
+    if isinstance(outcomes[-1], Exception):
+        raise outcomes[-1]
+    return outcomes[-1]
+
+
+def options_of(entry: Any) -> Dict[str, Any]:
+    """Returns a copy of the options of an entry, with the header that the scheduler of django_celery_beat adds."""
+    headers = dict(entry.options.get("headers") or {})
+    if "django_celery_beat.models" in sys.modules:
+        headers["periodic_task_name"] = str(entry.name)
+    return {**entry.options, "headers": headers} if headers else dict(entry.options)
 
 
 def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict[str, Any]]:
@@ -87,7 +116,7 @@ def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict
             schedule: Dict[str, Any] = {"name": names[name], **times_of(app, entry.schedule)}
         except Unsupported:
             continue
-        args, kwargs, options = (entry.args or (), entry.kwargs, entry.options) if is_direct else ((name,), {}, {})
+        args, kwargs, options = (entry.args or (), entry.kwargs, options_of(entry)) if is_direct else ((name,), {}, {})
         try:
             routed = _routing.route(app, task, options)
             schedule["args"] = arguments_for(app, task.name, args, kwargs, options)
@@ -117,6 +146,7 @@ def is_fixed(app: Any, entry: Any) -> bool:
         and _routing.has_fixed_routes(app)
         and not signals.before_task_publish.has_listeners(task.name)
         and not signals.after_task_publish.has_listeners(task.name)
+        and not _internals.has_beat_hooks()
     )
 
 
@@ -215,17 +245,30 @@ def leave_entries_to_cluster(scheduler: Any) -> None:
     due, so beat needs no restart after an install."""
     from ._client import types_for
 
-    apply_async = scheduler.apply_async
+    apply_async, apply_entry = scheduler.apply_async, scheduler.apply_entry
     skipped = scheduler.app.AsyncResult("skipped")
 
-    def apply_unless_installed(entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
+    def is_skipped(entry: Any) -> bool:
         types = types_for(scheduler.app, fresh=True)
         if any(digest(str(entry.name)) in types[name][1].get("beat", ()) for name in (entry.task, SENDER)
                if name in types):
             log.info("Scheduler: Not sending %s, because it is a schedule of the cluster", entry.name)
+            return True
+        return False
+
+    def apply_entry_unless_installed(entry: Any, producer: Any = None) -> None:
+        """Keeps monitors from announcing a run that never comes. Some schedulers call only apply_async."""
+        try:
+            if not is_skipped(entry):
+                apply_entry(entry, producer=producer)
+        except Exception:
+            log.exception("Scheduler: Cannot send %s", entry.name)
+
+    def apply_unless_installed(entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
+        if is_skipped(entry):
             if advance:
                 scheduler.reserve(entry)
             return skipped
         return apply_async(entry, producer=producer, advance=advance, **options)
 
-    scheduler.apply_async = apply_unless_installed
+    scheduler.apply_async, scheduler.apply_entry = apply_unless_installed, apply_entry_unless_installed

@@ -67,7 +67,8 @@ def retry_policy(task: Any, concurrency: int) -> Dict[str, Any]:
     # If tasks share a process, that process is what Celery calls the worker, and its messages return to the queue.
     if task.reject_on_worker_lost or concurrency > 1 or is_unlock:
         reasons += ["crash", "memory"]
-    if not task.acks_on_failure_or_timeout and celery.VERSION[:2] >= (5, 5):
+    acks_on_timeout = getattr(task, "acks_on_timeout", task.acks_on_failure_or_timeout)  # new in Celery 5.7
+    if not acks_on_timeout and celery.VERSION[:2] >= (5, 5):
         reasons.append("timeout")
     return {"retry_on": reasons + ["worker_lost"], "max_attempts": MAX_ATTEMPTS if reasons else 1}
 
@@ -107,6 +108,6 @@ def has_shared_pool(app: Any) -> bool:
 
 def warnings(app: Any, pack: Any) -> List[str]:
     """Returns what the install tells the user about the application."""
-    from . import _settings
+    from . import _redis_users, _settings
 
-    return _settings.report(app, pack.options, has_shared_pool(app)) + _beat.report(app)
+    return _settings.report(app, pack.options, has_shared_pool(app)) + _beat.report(app) + _redis_users.report(app)

@@ -73,6 +73,18 @@ def after_groups(notify: Callable[[Optional[str], Any], None]) -> None:
     celery.group.apply_async = apply_and_notify
 
 
+def has_beat_hooks() -> bool:
+    """Reports whether other code has replaced the methods with which beat sends, or may do so when a process starts.
+    Sentry's manual connects one function to beat_init and to the start of workers."""
+    from celery import beat, signals
+
+    methods = beat.Scheduler.apply_entry, beat.Scheduler.apply_async
+    return any(getattr(method, "__globals__", None) is not vars(beat) for method in methods) or any(
+        not str(getattr(receiver, "__module__", "")).startswith("pytasks.")
+        for receiver in signals.beat_init._live_receivers(None)
+    )
+
+
 def fail_chord(backend: Any, body: Any, error: Exception) -> None:
     """Fails the body of a chord, and calls its errbacks. Newer versions of Celery first revoke a body that is a group.
     It was never sent, so all that would do here is to hide the error from those that wait."""
