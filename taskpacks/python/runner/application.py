@@ -10,6 +10,7 @@ from pytasks import _application, _modules, _stdlib
 
 from .errors import PackError
 from .pack import Pack, Task
+from .project_copy import ProjectCopy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ class Application(Pack):
         self.modules = ProjectModules(folder, name)
         self.modules.roots = [os.path.normpath(os.path.join(folder, path)) for path in self.options["path"]]
         self.home = folder  # the working directory of the import; see link_files
+        self.copy = ""  # the top of the folder that link_files has made
         self.dotted: Dict[str, str] = {}  # by task type
         _application.running = _application.Project(name, folder, self.options)
 
@@ -62,13 +64,17 @@ class Application(Pack):
         if getattr(task, "is_adapter", False):
             os.chdir(self.home)
 
+    def watch_copy(self) -> ProjectCopy:
+        return ProjectCopy(self.copy, self.home, self.folder)
+
     def import_late_tasks(self) -> None:
         """Has nothing to do, because all modules with tasks are imported at the start."""
 
     def load(self, warn: bool = False) -> None:
         self.check_names()
         start = os.getcwd()
-        self.home = self.link_files(os.path.join(start, self.name))
+        self.copy = os.path.join(start, self.name)
+        self.home = self.link_files(self.copy)
         os.chdir(self.home)
         self.share_path()
         argv = sys.argv  # multiprocessing needs ours later

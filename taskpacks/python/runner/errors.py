@@ -43,6 +43,8 @@ def describe_error(pack, err, whose):
                 message += READ_ONLY_HINT
             elif pack.script and isinstance(err, FileNotFoundError):
                 message += INCLUDE_HINT
+        elif isinstance(err, OSError) and is_refused(err) and is_linked(pack, err.filename):
+            message += READ_ONLY_HINT
         elif isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
             message += SANDBOX_HINT
         elif isinstance(err, OSError) and pack.script:
@@ -122,6 +124,14 @@ def is_in_shared_folder(err):
         return False
     try:
         return os.path.realpath(os.fsdecode(err.filename)).startswith(os.getcwd() + os.sep)
+    except (OSError, TypeError, ValueError):
+        return False
+
+
+def is_linked(pack, path):
+    """Reports whether a path leads to the pack's files through a link, as relative ones do in an application."""
+    try:
+        return os.path.realpath(os.fsdecode(path)).startswith(os.path.realpath(pack.folder) + os.sep)
     except (OSError, TypeError, ValueError):
         return False
 

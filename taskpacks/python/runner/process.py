@@ -113,6 +113,10 @@ class ProcessState:
         tempfile = sys.modules.get("tempfile")
         # Each call has its own folder for temporary files, unless the pack has chosen another one.
         self.moves_tempdir = tempfile is None or tempfile.tempdir in (None, os.environ.get("TMPDIR"))
+        pack = self.worker.pack
+        self.project = pack.watch_copy() if hasattr(pack, "watch_copy") else None  # only applications have one
+        if self.project:
+            self.project.watch_source()
         self.restore()
 
     def start_call(self, request, workdir):
@@ -186,6 +190,8 @@ class ProcessState:
         if self.watcher:
             self.watcher.request = None
         self.written.log(self.files[2], self.lost_files)
+        if self.project:
+            self.project.log(self.files[2], self.written.returned_paths)
         try:
             stdin, stdout, stderr = self.streams
             if stdin.closed or stdout.closed or stderr.closed:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import contextvars
+import os
 import threading
 import time
 import types
@@ -47,6 +48,8 @@ class SharedCall(_runtime.Scope):
         self.asyncio_task: Any = None  # the one to cancel; only the main thread uses it
         self.watched: dict[str, Any] = {}  # see shared_process.CallWatcher
         self.output: Any = None  # a shared_children.ChildOutput; None until it starts a process
+        self.written: set[str] = set()  # see shared_written
+        self.returned: set[str] = set()  # the real paths of the files in its result
         self.helpers: set[ref[Any]] = set()  # the threads, processes, asyncio tasks and futures that it has started
 
         self.lock = threading.RLock()  # guards the following; __del__ may print while a thread holds it
@@ -79,8 +82,11 @@ class SharedCall(_runtime.Scope):
         request, values = self.request, self.request.pop("args") or {}
         self.worker.process.prepare(self, values.pop("$settings", None), task)
         # Large results need a folder that can be written to.
-        self.results = Results(dict(request, dir=request["tmp"]), is_exact(task), lambda path: None)
+        self.results = Results(dict(request, dir=request["tmp"]), is_exact(task), self.add_returned)
         return lambda: protocol.start_task(task, values, self.has_tags, self.results)
+
+    def add_returned(self, path: str) -> None:
+        self.returned.add(os.path.realpath(path))
 
     def run(self) -> Callable[[], None]:
         """Runs the call in this thread. Returns the function that sends the answer."""
@@ -138,6 +144,8 @@ class SharedCall(_runtime.Scope):
         self.results = None  # type: ignore[assignment]  # helpers may keep the call for long
         if self.output is not None:
             self.output.close()
+        if self.worker.process.writes is not None:
+            self.worker.process.writes.report(self)
         for shared, own in list(self.queues.items()):
             if own is not shared:
                 own.close()

@@ -27,6 +27,7 @@ class SharedProcess:
     def __init__(self, worker: Any) -> None:
         self.worker, self.pack = worker, worker.pack
         self.watcher: Watcher | None = None
+        self.writes: Any = None  # a shared_written.SharedWrites; only applications have one
         self.folder = self.temporary = ""  # the working directory and TMPDIR; "" before the first call
         self.initial = {name: os.environb.pop(name) for name in OWN_VARIABLES if name in os.environb}
         self.lock = threading.Lock()  # guards the following
@@ -63,6 +64,10 @@ class SharedProcess:
         else:
             os.chdir(self.folder)
         make_read_only(self.pack.workdir.root if self.pack.workdir else self.folder)
+        if hasattr(self.pack, "watch_copy"):
+            from .shared_written import SharedWrites
+
+            self.writes = SharedWrites(self.worker, self.pack.watch_copy())
         for stream in sys.stdout, sys.stderr:  # a buffer that the pack has added would mix the output of calls
             if isinstance(stream, io.TextIOWrapper) and not stream.closed:
                 stream.reconfigure(write_through=True)
@@ -83,6 +88,8 @@ class SharedProcess:
                     self.apply(call, settings, task)
                 elif call.call.type not in self.prepared:
                     self.use_secrets(task)
+                    if getattr(task, "is_adapter", False):  # it needs the project's folder, whichever task came first
+                        self.pack.prepare(None, task)
                 self.prepared.add(call.call.type)
         for variable, value in self.context.items():
             variable.set(value)

@@ -28,7 +28,7 @@ class WrittenFiles:
     def __init__(self) -> None:
         self._folder = ""
         self._workdir: Optional[WorkingDirectory] = None
-        self._returned: Set[str] = set()
+        self.returned_paths: Set[str] = set()
         self._empty_at = 0  # the folder is empty if it still has this change time
         self._changed_at = 0  # the last change time that _is_settled got
         self._seen_at = 0  # when it first got that time
@@ -38,11 +38,11 @@ class WrittenFiles:
         if folder != self._folder:
             self._folder, self._empty_at = folder, 0
         self._workdir = workdir
-        self._returned.clear()
+        self.returned_paths.clear()
 
     def returned(self, path: str) -> None:
         """Records that the caller gets this file."""
-        self._returned.add(os.path.realpath(path))
+        self.returned_paths.add(os.path.realpath(path))
 
     def names(self) -> List[str]:
         """Returns the sorted paths of the files, relative to where the call started. It stops after MAX_NAMES + 1."""
@@ -59,7 +59,7 @@ class WrittenFiles:
             return new
         names = []
         for path in files_in(new):
-            if os.path.realpath(path) not in self._returned:
+            if os.path.realpath(path) not in self.returned_paths:
                 names.append(os.path.relpath(path, start))
                 if len(names) > MAX_NAMES:
                     break

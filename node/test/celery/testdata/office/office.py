@@ -53,6 +53,13 @@ def scan():
 
 
 @app.task
+def export():
+    os.makedirs("media", exist_ok=True)
+    with open("media/report.csv", "w") as file:
+        file.write("1,2")
+
+
+@app.task
 def mail():
     return "sent"
 

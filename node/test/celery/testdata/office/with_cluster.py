@@ -8,6 +8,7 @@ import tempfile
 import time
 import unittest
 import uuid
+from unittest import mock
 
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
@@ -55,6 +56,11 @@ class Case(unittest.TestCase):
 
 
 class Options(Case):
+    def test_log_names_a_file_in_the_project(self):
+        result = office.export.delay()
+        result.get(PATIENCE)
+        self.assertRegex(cli("task", "logs", result.id), "private copy of the project.*: media/report.csv")
+
     def test_eta(self):
         eta = datetime.datetime(2099, 1, 2, 3, 4, 5, tzinfo=datetime.timezone(datetime.timedelta(hours=2)))
         found = record(self.later(countdown=None, eta=eta))
@@ -230,6 +236,7 @@ class Beat(Case):
 
         with tempfile.TemporaryDirectory() as folder:
             service = beat.Service(app, schedule_filename=os.path.join(folder, "beat"))
+            monitor = service.scheduler.apply_entry = mock.Mock(wraps=service.scheduler.apply_entry)
             signals.beat_init.send(sender=service)
             before = submitted()
             for entry in list(service.scheduler.schedule.values()):
@@ -237,6 +244,7 @@ class Beat(Case):
             service.sync()
         sent = submitted() - before
         self.assertEqual([app.AsyncResult(id).get(PATIENCE) for id in sent], ["beat"])
+        self.assertEqual([call[0][0].name for call in monitor.call_args_list], ["often"])
 
 
 class Sharing(Case):
