@@ -46,7 +46,7 @@ type Config struct {
 	// Addr is the host:port to bind for raft and calls. Port 0 picks a free port; see Addrs.
 	Addr string
 	// Advertise is the host that other nodes use to reach this one. "" means the host in Addr or,
-	// if Addr names none, the address that gossip detects.
+	// if Addr names none, the address that gossip detects. Gossip that is bound to one address uses that.
 	Advertise string
 	// Join lists gossip addresses (host:port) of other nodes. It may contain this node's own
 	// address. The node keeps trying until it has joined.

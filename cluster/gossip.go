@@ -54,13 +54,14 @@ func (c *Cluster) openGossip() error {
 	if err != nil {
 		return fmt.Errorf("gossip address %q: the port is not a number", c.cfg.GossipAddr)
 	}
-	bind, err := firstIP(host, "0.0.0.0")
+	machine := addresses{lookup: net.LookupIP, detect: ownIP, log: c.log}
+	clusterHost, _, _ := net.SplitHostPort(c.mux.listener.Addr().String())
+	bind, advertise, err := machine.forGossip(host, c.cfg.Advertise, net.ParseIP(clusterHost))
 	if err != nil {
-		return fmt.Errorf("gossip address: %w", err)
+		return err
 	}
-	advertise, err := firstIP(c.cfg.Advertise, "")
-	if err != nil {
-		return fmt.Errorf("advertise address: %w", err)
+	if net.ParseIP(c.cfg.Advertise).IsUnspecified() {
+		c.cfg.Advertise = "" // the cluster port must not advertise it either
 	}
 	conf := memberlist.DefaultLANConfig()
 	if net.ParseIP(bind).IsLoopback() {
@@ -113,22 +114,6 @@ func splitGossipName(name string) (id string, boot uint64, ok bool) {
 	}
 	boot, err := strconv.ParseUint(name[dot+1:], 10, 64)
 	return name[:dot], boot, err == nil
-}
-
-// firstIP resolves a host, because memberlist only accepts IP addresses. It returns unset if the
-// host is empty.
-func firstIP(host, unset string) (string, error) {
-	if host == "" {
-		return unset, nil
-	}
-	if net.ParseIP(host) != nil {
-		return host, nil
-	}
-	addrs, err := net.LookupHost(host)
-	if err != nil {
-		return "", fmt.Errorf("look up %q: %w", host, err)
-	}
-	return addrs[0], nil
 }
 
 // ownMeta returns the metadata that gossip carries about this node.
