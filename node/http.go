@@ -158,7 +158,7 @@ func (n *Node) openAPI() error {
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       time.Minute,
 		WriteTimeout:      writeTimeout,
-		IdleTimeout:       90 * time.Second,
+		IdleTimeout:       cfg.IdleTimeout(),
 	}
 	n.tunnelServer = light.NewServer(n.server, httpapi.ForLightNodes(api))
 	return nil

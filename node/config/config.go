@@ -179,6 +179,9 @@ type Config struct {
 	Anonymous string
 	// MaxConnections is how many HTTP connections can be open at once. Default: 4096.
 	MaxConnections int
+	// HTTPIdleTimeout is how long an HTTP connection without requests stays open. 0, the default, means
+	// 90s, or 11m with TrustedProxies.
+	HTTPIdleTimeout time.Duration
 	// RateLimit is how many requests per second each address on another machine may send. 0 means
 	// no limit. Default: 2000.
 	RateLimit int
@@ -301,4 +304,13 @@ func (c *Config) UploadQuota() (perUser, total int64) {
 	const files, users = 32, 4
 	perUser = cmp.Or(c.MaxUserUploadBytes, files*min(max(c.MaxFile, 1<<30), 1<<50))
 	return perUser, cmp.Or(c.MaxUploadBytes, users*min(perUser, 1<<60))
+}
+
+// IdleTimeout returns HTTPIdleTimeout or its default. A proxy must be the one that closes an idle connection, or
+// a request that it sends at that moment fails. Google's load balancers do so after 10 minutes.
+func (c *Config) IdleTimeout() time.Duration {
+	if len(c.TrustedProxies) > 0 {
+		return cmp.Or(c.HTTPIdleTimeout, 11*time.Minute)
+	}
+	return cmp.Or(c.HTTPIdleTimeout, 90*time.Second)
 }

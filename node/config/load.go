@@ -109,6 +109,8 @@ func Options(c *Config) []Option {
 		{"http-tls-key", "", "PEM file with the key of --http-tls-cert", &c.HTTPTLSKey},
 		{"anonymous", "", "what callers may do without a token: none, submit or read", &c.Anonymous},
 		{"max-connections", "", "how many HTTP connections can be open at once", &c.MaxConnections},
+		{"http-idle-timeout", "", "how long an idle HTTP connection stays open; 0 means 90s, or 11m with --trusted-proxies",
+			&c.HTTPIdleTimeout},
 		{"rate-limit", "", "requests per second from each address on other machines; 0 means no limit", &c.RateLimit},
 		{"trusted-proxies", "", "addresses or networks of proxies whose X-Forwarded-For header to trust",
 			&c.TrustedProxies},

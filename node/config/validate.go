@@ -123,7 +123,8 @@ func (c *Config) checkNumbers() error {
 		example string
 	}{{"--keep-finished", c.KeepFinished, "24h"}, {"--task-timeout", c.TaskTimeout, "1h"},
 		{"--worker-idle", c.WorkerIdle, "60s"}, {"--pack-timeout", c.PackTimeout, "10m"},
-		{"--token-ttl", c.TokenTTL, "1h"}, {"--keep-audit", c.KeepAudit, "2160h"}} {
+		{"--token-ttl", c.TokenTTL, "1h"}, {"--keep-audit", c.KeepAudit, "2160h"},
+		{"--http-idle-timeout", c.IdleTimeout(), "90s"}} {
 		if d.value <= 0 {
 			return fmt.Errorf("%s %s must be positive; use a duration such as %s", d.flag, d.value, d.example)
 		}
