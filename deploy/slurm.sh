@@ -21,16 +21,27 @@ pytasks=$(command -v "${PYTASKS:-pytasks}") || fail "cannot find ${PYTASKS:-pyta
 
 flags=(--name "${SLURMD_NODENAME:0:50}-$SLURM_JOB_ID" --cpus "$SLURM_CPUS_ON_NODE" --gpus "${SLURM_GPUS_ON_NODE:-0}")
 
-# In MiB. With 0, the job may use the whole machine.
-memory=$((${SLURM_MEM_PER_CPU:-0} * SLURM_CPUS_ON_NODE + ${SLURM_MEM_PER_GPU:-0} * ${SLURM_GPUS_ON_NODE:-0}))
-memory=${SLURM_MEM_PER_NODE:-$memory}
+# A job that another job has submitted inherits that one's variables, unless Slurm has a new value for them. So ask
+# Slurm about this job. The user's defaults for squeue could hide it, and the id of an array selects all of its jobs.
+unset "${!SQUEUE_@}"
+job=$SLURM_JOB_ID
+[[ ${SLURM_ARRAY_JOB_ID:-} != "$job" ]] || job+=_$SLURM_ARRAY_TASK_ID
+
+# In MiB. With 0, the job may use the whole machine. The smallest variable counts only if Slurm gives no answer.
+memory=0
+for size in "${SLURM_MEM_PER_NODE:-0}" $((${SLURM_MEM_PER_CPU:-0} * SLURM_CPUS_ON_NODE)) \
+	$((${SLURM_MEM_PER_GPU:-0} * ${SLURM_GPUS_ON_NODE:-0})); do
+	memory=$((size > 0 && (memory == 0 || size < memory) ? size : memory))
+done
+allocated=$(squeue --noheader --noconvert --jobs "$job" --Format tres-alloc:500)
+if ((memory > 0)) && [[ $allocated =~ (^|,)mem=([0-9]+)([MGT]) ]]; then
+	declare -A mib=([M]=1 [G]=1024 [T]=1048576)
+	memory=$((BASH_REMATCH[2] * ${mib[${BASH_REMATCH[3]}]}))
+fi
 if ((memory > 0)); then
 	flags+=(--memory "$((memory > 512 ? memory - 256 : memory / 2))MiB") # the rest is for the node itself
 fi
 
-# The user's defaults for squeue could hide the job. The id of one job of an array also selects all the others.
-unset "${!SQUEUE_@}"
-job=${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}${SLURM_ARRAY_TASK_ID:+_$SLURM_ARRAY_TASK_ID}
 left=$(squeue --noheader --jobs "$job" --format %L)
 if [[ $left =~ ^(([0-9]+)-)?(([0-9]+):)?([0-9]+):([0-9]+)$ ]]; then
 	days=10#0${BASH_REMATCH[2]} hours=10#0${BASH_REMATCH[4]} minutes=10#${BASH_REMATCH[5]} seconds=10#${BASH_REMATCH[6]}

@@ -129,8 +129,10 @@ func TestSlurm(t *testing.T) {
 	run("scancel --me --state=pending; scancel --batch --signal=TERM 1_1")
 	run("until grep -q 'node stopped' slurm-1_1.out; do sleep 0.1; done")
 	run(commands[1])
-	// This job needs the whole machine, so the others have ended. sbatch returns its exit status.
-	run("sbatch --wait -c 16 --mem-per-cpu 64M -o idle.out deploy/slurm.sh --join 192.0.2.1:7946 " +
+	// This job needs the whole machine, so the others have ended. sbatch returns its exit status. It has the
+	// variables of a job that has submitted it.
+	run("SLURM_MEM_PER_NODE=600 SLURM_ARRAY_JOB_ID=1 SLURM_ARRAY_TASK_ID=2 " +
+		"sbatch --wait -c 16 --mem-per-cpu 64M -o idle.out deploy/slurm.sh --join 192.0.2.1:7946 " +
 		"--secret-file cluster.secret --cpus 1 --idle-exit 2s")
 	harness.CheckContains(t, run("cat idle.out"), "--memory 768MiB\n", "node registered", "this node has no tasks")
 	for _, id := range ids {
