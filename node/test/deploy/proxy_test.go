@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -52,6 +53,10 @@ func newBackends(t *testing.T) *backends {
 				case <-time.After(10 * time.Second):
 				}
 			}
+			return
+		}
+		if size, err := io.Copy(io.Discard, r.Body); err == nil && size > 2 {
+			_, _ = io.Copy(w, io.LimitReader(zeros{}, size))
 			return
 		}
 		_, _ = io.WriteString(w, "ok")
@@ -168,6 +173,30 @@ func (p *backends) checkStreaming(t *testing.T, client *http.Client) {
 	}
 }
 
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
+
+// checkLargeFile uploads a file that is larger than any --max-body, with a long URL, and gets as much back.
+// Like our clients, it repeats the request after a 503, or the 502 of a node that did not read the body.
+func (p *backends) checkLargeFile(t *testing.T, client *http.Client) {
+	t.Helper()
+	const size = 129 << 20
+	patient := &http.Client{Transport: client.Transport}
+	harness.Eventually(t, time.Minute, "the file passes in both directions", func() error {
+		resp, err := patient.Post("https://"+p.host+"/files?name="+strings.Repeat("n", 10_000),
+			"application/octet-stream", io.LimitReader(zeros{}, size))
+		if err != nil {
+			return errors.Unwrap(err) // without the URL
+		}
+		defer resp.Body.Close()
+		if got, _ := io.Copy(io.Discard, resp.Body); got != size {
+			return fmt.Errorf("got the status %d with %d bytes, want %d", resp.StatusCode, got, size)
+		}
+		return nil
+	})
+}
+
 // nginxWith returns the command that runs nginx in dir. config is the content of its block "http".
 func nginxWith(t *testing.T, dir, config string) *exec.Cmd {
 	t.Helper()
@@ -266,12 +295,13 @@ func TestNginx(t *testing.T) {
 		t.Error("no request went to the busy node first, so this test proves nothing")
 	}
 	p.checkStreaming(t, client)
+	p.checkLargeFile(t, client)
 	if got := tooLarge(t, trust, p.host); got != http.StatusRequestEntityTooLarge {
-		t.Errorf("a body of 81 MiB: %d, want 413", got)
+		t.Errorf("a task of 129 MiB: %d, want 413", got)
 	}
 }
 
-// tooLarge announces a body of 81 MiB, sends its first byte, and returns the status.
+// tooLarge announces a body of 129 MiB, sends its first byte, and returns the status.
 func tooLarge(t *testing.T, trust *x509.CertPool, host string) int {
 	t.Helper()
 	conn, err := tls.Dial("tcp", host, &tls.Config{RootCAs: trust})
@@ -280,7 +310,7 @@ func tooLarge(t *testing.T, trust *x509.CertPool, host string) int {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-	fmt.Fprintf(conn, "POST /task HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n{", host, 81<<20)
+	fmt.Fprintf(conn, "POST /task HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n{", host, 129<<20)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -317,4 +347,5 @@ func TestCaddy(t *testing.T) {
 		return nil
 	})
 	p.checkStreaming(t, client)
+	p.checkLargeFile(t, client)
 }
