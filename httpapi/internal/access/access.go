@@ -103,5 +103,28 @@ func (s *Sender) MaySee(t *fsm.Task) bool {
 	return s.Caller.Owns(t.Owner) || s.Caller.May(auth.TasksRead) || s.Caller.Submits && t.CustomId == ""
 }
 
+// covers reports whether the caller's key or token leaves them what they may do as the owner of their tasks.
+// A key must pass the test. A token must pass it if its user does: otherwise it was made to allow less.
+func (s *Sender) covers(test func(auth.Principal) bool) bool {
+	rights := s.Caller.Rights // those of the key or the token, and those of its user
+	return len(rights) < 2 || test(auth.Principal{Rights: rights[:1]}) ||
+		s.APIKey == nil && !test(auth.Principal{Rights: rights[1:]})
+}
+
+// CoversSomeType reports whether CheckCovers accepts any task type.
+func (s *Sender) CoversSomeType() bool {
+	return s.covers(func(p auth.Principal) bool { return p.May(auth.TasksWrite) || len(p.Rights[0].Allowed) > 0 })
+}
+
+// CheckCovers returns a problem unless the caller's key or token may delete or change the tasks of a type, and the
+// workflows and schedules that have them. It may if it could have submitted them.
+func (s *Sender) CheckCovers(taskType string) *problem.Problem {
+	if s.covers(func(p auth.Principal) bool { return p.MaySubmit(taskType) }) {
+		return nil
+	}
+	return problem.Forbidden("This key or token does not allow " + taskType +
+		", so it can only read and cancel such tasks.")
+}
+
 // maxWarnings is how many warnings an answer has at most.
 const maxWarnings = 10

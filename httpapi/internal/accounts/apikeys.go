@@ -30,7 +30,7 @@ func (a *API) apiKeyRoutes() []rest.Route {
 			Body: newAPIKey{}, Answer: wire.APIKey{}, Errors: rest.Codes(changeErrors, "upgrade_needed"),
 		},
 		{
-			Method: "DELETE", Pattern: "/apikeys/:user/:name", Needs: rest.AnyToken, Handle: a.revokeAPIKey,
+			Method: "DELETE", Pattern: "/apikeys/:user/:name", Needs: rest.AnyToken, Handle: a.revokeAPIKey, Revokes: true,
 			ID: "revokeAPIKey", Summary: "Revoke an API key",
 			Doc:    "Tasks that it has submitted still run. For another user's key, you need the `users:write` scope.",
 			Answer: wire.Done{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
@@ -150,7 +150,7 @@ func (n *newAPIKey) record(u *fsm.User, now time.Time) (*fsm.ApiKey, *problem.Pr
 // revokeAPIKey is DELETE /apikeys/:user/:name.
 func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
 	ctx, user, name := c.Context(), c.Param("user"), c.Param("name")
-	isOwn := isOwnKey(c, user, name)
+	isOwn := isOwnKey(c, user, name) && (c.APIKey != nil || c.CoversSomeType())
 	if !isOwn && !c.Caller.May(auth.UsersWrite) {
 		return nil, access.LacksScope(auth.UsersWrite)
 	}

@@ -265,7 +265,7 @@ func (a *API) whoami(c *rest.Call) (any, error) {
 	v := wire.Whoami{
 		User: who.Sub, Anonymous: c.Claims == nil && who.Sub == "", Scopes: []string{}, AllowedTasks: allowedTasks(c),
 		Can: wire.Can{
-			SubmitAll: who.MaySubmit(""),
+			SubmitAll: who.MaySubmit("") && (c.APIKey == nil || c.CoversSomeType()),
 			Read:      who.May(auth.TasksRead), Cancel: who.May(auth.TasksWrite), Packs: who.May(auth.PacksWrite),
 			Nodes: who.May(auth.NodesWrite), Users: who.May(auth.UsersWrite), Audit: who.May(auth.AuditRead),
 			Admin: who.May(auth.Admin),

@@ -154,16 +154,32 @@ func (s *Submitter) StartPlan(
 	return s.NewTask(ctx, &r, f.Task)
 }
 
-// MayRunCodeOf returns nil unless a plan has tasks whose arguments are code, which the caller may not send.
-func (s *Submitter) MayRunCodeOf(plan *fsm.SchedulePlan) *problem.Problem {
-	requests := []Request{ReadTask(plan.Task)}
-	if len(plan.Workflow) > 0 {
-		definition, _ := workflow.Parse(plan.Workflow, fsm.MaxSteps) // it was valid when it was stored
-		for _, step := range definition.Steps {
-			requests = append(requests, stepRequest(step))
+// requestsOf returns the task of a stored plan, or the steps of its workflow.
+func requestsOf(plan *fsm.SchedulePlan) (requests []Request) {
+	if len(plan.Workflow) == 0 {
+		return []Request{ReadTask(plan.Task)}
+	}
+	definition, _ := workflow.Parse(plan.Workflow, fsm.MaxSteps) // it was valid when it was stored
+	for _, step := range definition.Steps {
+		requests = append(requests, stepRequest(step))
+	}
+	return requests
+}
+
+// CheckCoversPlan is Sender.CheckCovers for all tasks of a stored plan.
+func CheckCoversPlan(s *access.Sender, plan *fsm.SchedulePlan) *problem.Problem {
+	for _, r := range requestsOf(plan) {
+		name, _ := rawjson.Text(r.TaskType)
+		if p := s.CheckCovers(string(name)); p != nil {
+			return p
 		}
 	}
-	for _, r := range requests {
+	return nil
+}
+
+// MayRunCodeOf returns nil unless a plan has tasks whose arguments are code, which the caller may not send.
+func (s *Submitter) MayRunCodeOf(plan *fsm.SchedulePlan) *problem.Problem {
+	for _, r := range requestsOf(plan) {
 		name, _ := rawjson.Text(r.TaskType)
 		release, _ := rawjson.Text(r.Options[wire.OptionRelease])
 		if s.rules.runsCode(string(name), string(release)) {

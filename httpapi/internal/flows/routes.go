@@ -48,7 +48,8 @@ func (a *API) Routes() []rest.Route {
 		},
 		{
 			Method: "POST", Pattern: "/workflows/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelWorkflow,
-			ID: "cancelWorkflow", Summary: "Cancel the unfinished steps of a workflow", Answer: wire.Revoked{},
+			Cancels: true,
+			ID:      "cancelWorkflow", Summary: "Cancel the unfinished steps of a workflow", Answer: wire.Revoked{},
 			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeFinished, "upgrade_needed"),
 		},
 		{

@@ -160,8 +160,16 @@ func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Cons
 // finishedWorkflow is changeableWorkflow for a request that needs the latest state of a finished workflow.
 func (a *API) finishedWorkflow(c *rest.Call, how string) (*fsm.WorkflowState, error) {
 	w, err := a.changeableWorkflow(c, how, rest.Linearizable)
-	if err != nil || w.Status.Final() {
-		return w, err
+	if err != nil {
+		return nil, err
+	}
+	for _, step := range w.States {
+		if p := c.CheckCovers(step.Task.GetType()); p != nil && step.Task != nil {
+			return nil, p
+		}
+	}
+	if w.Status.Final() {
+		return w, nil
 	}
 	id := fsm.Key(w.Key).String()
 	return nil, problem.OfStatus(wire.CodeUnfinished, id, w.Status,

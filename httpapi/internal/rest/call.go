@@ -72,6 +72,9 @@ func (c *Call) prepare(rt *Route) error {
 	if p := c.Authorize(rt.Needs); p != nil {
 		return p
 	}
+	if p := c.checkChange(rt); p != nil {
+		return p
+	}
 	if p := c.readQuery(rt); p != nil {
 		return p
 	}

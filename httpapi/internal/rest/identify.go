@@ -93,6 +93,28 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 	return p
 }
 
+// checkChange limits keys and tokens on the routes that need no scope, where it is enough to own a record. Every
+// such route that does not say otherwise needs the right to submit tasks.
+func (c *Call) checkChange(rt *Route) *problem.Problem {
+	switch {
+	case rt.reads(), rt.Revokes, rt.Needs.isScope(), c.CoversSomeType(), rt.Cancels:
+		return nil
+	case rt.Needs == AnyToken && (c.APIKey == nil || c.Caller.May(auth.UsersWrite)): // passwords and login codes
+		return nil
+	case c.APIKey != nil:
+		return problem.Forbidden("This API key cannot do that: it has neither the `" + auth.TasksWrite +
+			"` scope nor allowed tasks. `pytasks apikey add` creates another key.")
+	case c.Caller.Submits: // tokens of the Python implementation list only protected tasks
+		return nil
+	}
+	p := access.LacksScope(auth.TasksWrite)
+	p.Detail = "Get a new token."
+	return p
+}
+
+// isScope reports whether a permission is a scope of package auth.
+func (needed Permission) isScope() bool { return slices.Contains(auth.Scopes(), string(needed)) }
+
 // NeedsToken is the answer to an anonymous caller who lacks a permission.
 func NeedsToken(needed Permission) *problem.Problem {
 	p := access.Unauthorized(auth.ErrMissing)

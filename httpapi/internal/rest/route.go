@@ -23,6 +23,10 @@ type Route struct {
 	Handle func(*Call) (any, error)
 	// Reads means that the route changes nothing, although its method is not GET.
 	Reads bool
+	// Cancels means that the route only cancels, which needs less than other changes: see Call.checkChange.
+	Cancels bool
+	// Revokes means that the route revokes an API key. Any key may do that to itself.
+	Revokes bool
 	// CatchUp makes the node catch up with the leader before it answers, which writes a log entry.
 	// Routes that show nodes, packs, users or keys need it, so that a change made through one node
 	// is visible on all others at once. Clients that poll can avoid the wait with

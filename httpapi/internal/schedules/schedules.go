@@ -133,6 +133,9 @@ func (a *API) scheduleToChange(c *rest.Call) (s *fsm.Schedule, err error) {
 		return nil, problem.Forbidden("This is another user's schedule. To change it, you need the `" +
 			auth.TasksWrite + "` scope.")
 	}
+	if p := admit.CheckCoversPlan(&c.Sender, s.Plan); p != nil {
+		return nil, p
+	}
 	return s, nil
 }
 
@@ -182,6 +185,9 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 		if !mayChangeSchedule(c, old) {
 			return nil, problem.New("conflict",
 				"Another user has a schedule with the name "+change.Name+". Choose another name.")
+		}
+		if p := admit.CheckCoversPlan(&c.Sender, old.Plan); p != nil {
+			return nil, p
 		}
 		put.Version, put.Paused = old.Version, old.Paused
 	} else if !c.Caller.May(auth.TasksWrite) && a.ownSchedules(c) >= maxOwnSchedules {

@@ -77,7 +77,7 @@ func (a *API) Routes() []rest.Route {
 				"upgrade_needed"),
 		},
 		{
-			Method: "POST", Pattern: "/task/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel,
+			Method: "POST", Pattern: "/task/:id/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel, Cancels: true,
 			ID: "cancelTask", Summary: "Cancel an unfinished task", Answer: wire.Revoked{},
 			Params: []openapi.Param{runningParam},
 			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeFinished, "upgrade_needed"),
@@ -173,7 +173,7 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(SubmitErrors, rest.ReadErrors, wire.CodeNotFound, "bad_cursor"),
 		},
 		{
-			Method: "POST", Pattern: "/tasks/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelMany,
+			Method: "POST", Pattern: "/tasks/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancelMany, Cancels: true,
 			ID: "cancelTasks", Summary: "Cancel all unfinished tasks that match a filter, newest first",
 			Doc: bulkDoc, Params: append(slices.Clip(bulkParams), runningParam), Answer: wire.Cancelled{},
 			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, wire.CodeNotFound, "bad_cursor", "upgrade_needed"),

@@ -161,6 +161,9 @@ func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
 	if c.Task != nil && (t.Owner != c.Task.Owner || fsm.PackOf(t.Type) != fsm.PackOf(c.Task.Type)) {
 		return onlyOwnPack(c, how)
 	}
+	if p := c.CheckCovers(t.Type); p != nil && how != "cancel" {
+		return p
+	}
 	if c.Caller.May(auth.TasksWrite) || c.Caller.Owns(t.Owner) {
 		return nil
 	}
