@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -33,6 +34,19 @@ func (u *User) KeyNamed(name string) *ApiKey {
 	return nil
 }
 
+// ID returns the number by which commands and records refer to the key: the beginning of its hash. It is 0 for nil.
+func (k *ApiKey) ID() uint64 {
+	if k == nil {
+		return 0
+	}
+	return binary.BigEndian.Uint64(k.Hash) | 1
+}
+
+// lacksKey reports whether id is that of an API key which the user does not have.
+func (u *User) lacksKey(id uint64) bool {
+	return id != 0 && !slices.ContainsFunc(u.GetApiKeys(), func(k *ApiKey) bool { return k.ID() == id })
+}
+
 // HadEpoch reports whether the user has this epoch now, or had it before a new password. That is not so for
 // the epochs from before they were removed and restored. It is false for a nil user.
 func (u *User) HadEpoch(epoch uint64) bool {
@@ -58,6 +72,7 @@ func (a *applier) apiKeyAdd(c *ApiKeyAdd) (*Outcome, error) {
 	u.ApiKeys = append(u.ApiKeys, &ApiKey{
 		Name: strings.Clone(k.Name), Hash: bytes.Clone(k.Hash), Scopes: cloneStrings(k.Scopes),
 		AllowedTasks: cloneStrings(k.AllowedTasks), ExpiresMs: k.ExpiresMs, CreatedMs: a.clock(),
+		ReadOnly: k.ReadOnly,
 	})
 	a.putUser(u.Name, u)
 	return &Outcome{}, nil
@@ -68,6 +83,8 @@ func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
 	if u.KeyWithHash(c.Hash) == nil {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
+	id := u.KeyWithHash(c.Hash).ID()
+	a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == id })
 	u = proto.CloneOf(u)
 	u.ApiKeys = slices.DeleteFunc(u.ApiKeys, func(k *ApiKey) bool { return bytes.Equal(k.Hash, c.Hash) })
 	a.putUser(u.Name, u)

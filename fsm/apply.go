@@ -143,6 +143,9 @@ func (a *applier) applyCommand(c *Command) (*Outcome, error) {
 	if row.apply == nil {
 		return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
 	}
+	if a.isRevoked() {
+		return a.refuseRevoked(c)
+	}
 	out, err := row.apply(a, c)
 	if err == nil {
 		err = a.continueWorkflows()

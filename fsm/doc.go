@@ -126,6 +126,10 @@
 // recorded twice. A command that the leader refused, because the queue was full, is not in the log
 // and so not recorded.
 //
+// The Actor also says with which key or token the request came, and which state of its user the node saw. Apply
+// refuses the command if that was revoked in between: see revoked.go. Revoking an API key pauses the schedules
+// and disables the webhooks whose Origin it is.
+//
 // Requests for tasks and workflows are a separate class of the audit log with its own size limit, so
 // that many tasks cannot push out the records of who changed permissions. All records that one log
 // entry adds to a class are stored and purged together.

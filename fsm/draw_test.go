@@ -24,6 +24,14 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 		nil, nil, nil, nil, {User: "ann", Addr: "10.0.0.1"}, {User: "ann", Addr: "10.0.0.1"}, {User: "bob"}, {Addr: "::1"},
 		{User: strings.Repeat("s", 65)},
 	}).Draw(rt, "actor")
+	if u := m.users[c.Actor.GetUser()]; u != nil && m.level >= Level4 { // as a node sees it, perhaps long ago
+		c.Actor = &Actor{
+			User: u.Name, ByPassword: rapid.Bool().Draw(rt, "by password"),
+			Epoch:      rapid.SampledFrom([]uint64{u.Epoch, u.Epoch, u.Epoch, u.FirstEpoch, 1}).Draw(rt, "epoch"),
+			Narrowed:   rapid.SampledFrom([]uint64{u.Narrowed, u.Narrowed, u.Narrowed, 0}).Draw(rt, "narrowed"),
+			SigningKey: rapid.SampledFrom([]string{"", "", "", "k"}).Draw(rt, "signing key"),
+		}
+	}
 	return c
 }
 

@@ -54,6 +54,8 @@ var (
 	// ErrUpgradeNeeded means that some node of the cluster may not support this yet: see State.Level.
 	ErrUpgradeNeeded = &Error{"upgrade_needed",
 		"the cluster cannot do this before its upgrade is complete; `pytasks cluster status` shows what is missing"}
+	// ErrRevoked means that Apply has refused the command because of its Actor.
+	ErrRevoked = &Error{"token_revoked", "the key or token of this request was revoked, or its user has lost rights"}
 
 	// ErrInvalid means that a command is invalid, or no longer possible in the current state.
 	ErrInvalid   = &Error{"misfit", "the command is invalid, or no longer possible"}
@@ -84,7 +86,7 @@ var codeErrors = map[Code]*Error{
 	Code_NAME_TAKEN: ErrNameTaken, Code_PACK_BUSY: ErrPackBusy, Code_NO_PACK: ErrNoPack,
 	Code_LAST_ADMIN: ErrLastAdmin, Code_CONFLICT: ErrConflict, Code_LAST_NODE: ErrLastNode,
 	Code_UPGRADE_NEEDED: ErrUpgradeNeeded, Code_UNFINISHED: ErrUnfinished,
-	Code_NAME_RESERVED: ErrNameReserved,
+	Code_NAME_RESERVED: ErrNameReserved, Code_ACTOR_REVOKED: ErrRevoked,
 }
 
 // Err returns the error of a code, nil for OK.

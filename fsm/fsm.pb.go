@@ -118,6 +118,7 @@ const (
 	Code_UPGRADE_NEEDED Code = 15 // some node of the cluster cannot apply the command
 	Code_UNFINISHED     Code = 16 // the task is not finished yet
 	Code_NAME_RESERVED  Code = 17 // a removed user had the name
+	Code_ACTOR_REVOKED  Code = 18 // the sender's key or token has ended, or their user has lost rights
 )
 
 // Enum value maps for Code.
@@ -141,6 +142,7 @@ var (
 		15: "UPGRADE_NEEDED",
 		16: "UNFINISHED",
 		17: "NAME_RESERVED",
+		18: "ACTOR_REVOKED",
 	}
 	Code_value = map[string]int32{
 		"OK":             0,
@@ -161,6 +163,7 @@ var (
 		"UPGRADE_NEEDED": 15,
 		"UNFINISHED":     16,
 		"NAME_RESERVED":  17,
+		"ACTOR_REVOKED":  18,
 	}
 )
 
@@ -1009,9 +1012,15 @@ func (*Command_Checkpoint) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // "" for a caller without a user account
-	Addr          string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"` // IP address, or "task ID" if a task sent the request
+	state protoimpl.MessageState `protogen:"open.v1"`
+	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // "" for a caller without a user account
+	Addr  string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"` // IP address, or "task ID" if a task sent the request
+	// The rest is what the node relied on when it accepted the request. Apply checks that it still holds.
+	Epoch         uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`                             // User.epoch; 0 if the caller's rights do not depend on a user
+	Narrowed      uint64 `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"`                       // User.narrowed
+	ByPassword    bool   `protobuf:"varint,5,opt,name=by_password,json=byPassword,proto3" json:"by_password,omitempty"` // the token ends with the epoch
+	ApiKey        uint64 `protobuf:"fixed64,6,opt,name=api_key,json=apiKey,proto3" json:"api_key,omitempty"`            // see ApiKey.ID; 0 if the caller sent none
+	SigningKey    string `protobuf:"bytes,7,opt,name=signing_key,json=signingKey,proto3" json:"signing_key,omitempty"`  // the beginning of SigningKey.id; "" if none of them has signed the token
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1060,6 +1069,86 @@ func (x *Actor) GetAddr() string {
 	return ""
 }
 
+func (x *Actor) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Actor) GetNarrowed() uint64 {
+	if x != nil {
+		return x.Narrowed
+	}
+	return 0
+}
+
+func (x *Actor) GetByPassword() bool {
+	if x != nil {
+		return x.ByPassword
+	}
+	return false
+}
+
+func (x *Actor) GetApiKey() uint64 {
+	if x != nil {
+		return x.ApiKey
+	}
+	return 0
+}
+
+func (x *Actor) GetSigningKey() string {
+	if x != nil {
+		return x.SigningKey
+	}
+	return ""
+}
+
+// Origin says how a schedule or a webhook was last set. It is absent if that was below level 4.
+type Origin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ApiKey        uint64                 `protobuf:"fixed64,1,opt,name=api_key,json=apiKey,proto3" json:"api_key,omitempty"` // as in Actor
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Origin) Reset() {
+	*x = Origin{}
+	mi := &file_fsm_fsm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Origin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Origin) ProtoMessage() {}
+
+func (x *Origin) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Origin.ProtoReflect.Descriptor instead.
+func (*Origin) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Origin) GetApiKey() uint64 {
+	if x != nil {
+		return x.ApiKey
+	}
+	return 0
+}
+
 // Submit queues tasks, all or none.
 type Submit struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1073,7 +1162,7 @@ type Submit struct {
 
 func (x *Submit) Reset() {
 	*x = Submit{}
-	mi := &file_fsm_fsm_proto_msgTypes[3]
+	mi := &file_fsm_fsm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1085,7 +1174,7 @@ func (x *Submit) String() string {
 func (*Submit) ProtoMessage() {}
 
 func (x *Submit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[3]
+	mi := &file_fsm_fsm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1098,7 +1187,7 @@ func (x *Submit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Submit.ProtoReflect.Descriptor instead.
 func (*Submit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{3}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Submit) GetTasks() []*NewTask {
@@ -1175,7 +1264,7 @@ type NewTask struct {
 
 func (x *NewTask) Reset() {
 	*x = NewTask{}
-	mi := &file_fsm_fsm_proto_msgTypes[4]
+	mi := &file_fsm_fsm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1276,7 @@ func (x *NewTask) String() string {
 func (*NewTask) ProtoMessage() {}
 
 func (x *NewTask) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[4]
+	mi := &file_fsm_fsm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1289,7 @@ func (x *NewTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewTask.ProtoReflect.Descriptor instead.
 func (*NewTask) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{4}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NewTask) GetKey() []byte {
@@ -1425,7 +1514,7 @@ type Trace struct {
 
 func (x *Trace) Reset() {
 	*x = Trace{}
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1437,7 +1526,7 @@ func (x *Trace) String() string {
 func (*Trace) ProtoMessage() {}
 
 func (x *Trace) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1450,7 +1539,7 @@ func (x *Trace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trace.ProtoReflect.Descriptor instead.
 func (*Trace) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Trace) GetTraceparent() string {
@@ -1492,7 +1581,7 @@ type OnAbort struct {
 
 func (x *OnAbort) Reset() {
 	*x = OnAbort{}
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1593,7 @@ func (x *OnAbort) String() string {
 func (*OnAbort) ProtoMessage() {}
 
 func (x *OnAbort) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1606,7 @@ func (x *OnAbort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnAbort.ProtoReflect.Descriptor instead.
 func (*OnAbort) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *OnAbort) GetType() string {
@@ -1590,7 +1679,7 @@ type Cache struct {
 
 func (x *Cache) Reset() {
 	*x = Cache{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1691,7 @@ func (x *Cache) String() string {
 func (*Cache) ProtoMessage() {}
 
 func (x *Cache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1704,7 @@ func (x *Cache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cache.ProtoReflect.Descriptor instead.
 func (*Cache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Cache) GetKey() []byte {
@@ -1659,7 +1748,7 @@ type StepCache struct {
 
 func (x *StepCache) Reset() {
 	*x = StepCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1760,7 @@ func (x *StepCache) String() string {
 func (*StepCache) ProtoMessage() {}
 
 func (x *StepCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1773,7 @@ func (x *StepCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCache.ProtoReflect.Descriptor instead.
 func (*StepCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StepCache) GetOptions() *Cache {
@@ -1722,7 +1811,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +1823,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +1836,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Moment) GetAfterMs() int64 {
@@ -1784,7 +1873,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1885,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1898,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Limit) GetKey() string {
@@ -1844,7 +1933,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1945,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1958,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Rate) GetTasks() uint32 {
@@ -1903,7 +1992,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2004,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2017,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Resources) GetCpuMilli() uint32 {
@@ -1978,7 +2067,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2079,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2092,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -2032,7 +2121,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2133,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2146,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *File) GetBlob() *Blob {
@@ -2097,7 +2186,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2198,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2211,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Retry) GetMaxAttempts() uint32 {
@@ -2178,7 +2267,7 @@ type RetryOn struct {
 
 func (x *RetryOn) Reset() {
 	*x = RetryOn{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2190,7 +2279,7 @@ func (x *RetryOn) String() string {
 func (*RetryOn) ProtoMessage() {}
 
 func (x *RetryOn) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2203,7 +2292,7 @@ func (x *RetryOn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryOn.ProtoReflect.Descriptor instead.
 func (*RetryOn) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RetryOn) GetFailures() []string {
@@ -2224,7 +2313,7 @@ type NodeBoot struct {
 
 func (x *NodeBoot) Reset() {
 	*x = NodeBoot{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2325,7 @@ func (x *NodeBoot) String() string {
 func (*NodeBoot) ProtoMessage() {}
 
 func (x *NodeBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2338,7 @@ func (x *NodeBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeBoot.ProtoReflect.Descriptor instead.
 func (*NodeBoot) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NodeBoot) GetNode() uint32 {
@@ -2283,7 +2372,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2384,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2397,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assign) GetKey() []byte {
@@ -2358,7 +2447,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2459,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2472,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Begin) GetKey() []byte {
@@ -2419,7 +2508,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2520,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2533,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Checkpoint) GetKey() []byte {
@@ -2484,7 +2573,7 @@ type Saved struct {
 
 func (x *Saved) Reset() {
 	*x = Saved{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2585,7 @@ func (x *Saved) String() string {
 func (*Saved) ProtoMessage() {}
 
 func (x *Saved) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2598,7 @@ func (x *Saved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saved.ProtoReflect.Descriptor instead.
 func (*Saved) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Saved) GetNumber() uint64 {
@@ -2585,7 +2674,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2686,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2699,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2736,7 +2825,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2837,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2850,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -2840,7 +2929,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2852,7 +2941,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2865,7 +2954,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Failure) GetType() string {
@@ -2908,7 +2997,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2920,7 +3009,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2933,7 +3022,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -2969,7 +3058,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2981,7 +3070,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2994,7 +3083,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Cancel) GetId() string {
@@ -3022,7 +3111,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3034,7 +3123,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3047,7 +3136,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -3067,7 +3156,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3168,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3181,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -3128,7 +3217,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3140,7 +3229,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3153,7 +3242,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -3253,7 +3342,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3265,7 +3354,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3278,7 +3367,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NodeUp) GetId() string {
@@ -3369,7 +3458,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3470,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3483,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -3423,7 +3512,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3435,7 +3524,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3448,7 +3537,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Label) GetKey() string {
@@ -3484,7 +3573,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3496,7 +3585,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3509,7 +3598,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -3548,7 +3637,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3560,7 +3649,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3573,7 +3662,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -3624,7 +3713,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3725,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3738,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -3692,7 +3781,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3704,7 +3793,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3717,7 +3806,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PackPut) GetName() string {
@@ -3796,7 +3885,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +3897,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +3910,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PackUse) GetName() string {
@@ -3854,7 +3943,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3955,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3968,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PackRemove) GetName() string {
@@ -3928,7 +4017,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4029,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4042,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -3987,7 +4076,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4088,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4101,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UserPut) GetName() string {
@@ -4074,7 +4163,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4175,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4188,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UserRemove) GetName() string {
@@ -4120,7 +4209,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +4221,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +4234,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -4174,7 +4263,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4186,7 +4275,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4199,7 +4288,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -4235,7 +4324,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4247,7 +4336,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4260,7 +4349,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -4293,14 +4382,15 @@ type ApiKey struct {
 	AllowedTasks  []string               `protobuf:"bytes,4,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for never
 	CreatedMs     int64                  `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	UsedMs        int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"` // 0 if it was never used
+	UsedMs        int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`       // 0 if it was never used
+	ReadOnly      bool                   `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // the key cannot even cancel
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4402,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4415,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ApiKey) GetName() string {
@@ -4377,6 +4467,13 @@ func (x *ApiKey) GetUsedMs() int64 {
 	return 0
 }
 
+func (x *ApiKey) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 // SigningKeysPut replaces the keys that sign tokens.
 type SigningKeysPut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4388,7 +4485,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4497,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4510,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -4441,7 +4538,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4550,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4563,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -4494,7 +4591,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4506,7 +4603,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4519,7 +4616,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -4546,7 +4643,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4558,7 +4655,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4571,7 +4668,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *EnvPut) GetName() string {
@@ -4620,7 +4717,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +4729,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +4742,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4679,7 +4776,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4788,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4801,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4766,7 +4863,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +4875,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +4888,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -4813,7 +4910,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4825,7 +4922,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4838,7 +4935,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -4883,7 +4980,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +4992,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +5005,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -5000,7 +5097,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5109,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5122,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -5098,7 +5195,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5207,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5220,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -5172,7 +5269,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5184,7 +5281,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5197,7 +5294,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -5279,7 +5376,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5291,7 +5388,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5304,7 +5401,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -5360,7 +5457,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5372,7 +5469,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5385,7 +5482,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -5421,7 +5518,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5433,7 +5530,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5446,7 +5543,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -5529,7 +5626,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +5638,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +5651,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LimitPut) GetType() string {
@@ -5616,7 +5713,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5725,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5738,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5662,7 +5759,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5674,7 +5771,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5687,7 +5784,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5713,7 +5810,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5822,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5835,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -5794,7 +5891,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5806,7 +5903,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5819,7 +5916,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -5858,7 +5955,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5870,7 +5967,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5883,7 +5980,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -5965,7 +6062,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6074,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6087,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -6054,7 +6151,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6163,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6176,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -6113,7 +6210,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6125,7 +6222,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6138,7 +6235,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -6160,7 +6257,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6172,7 +6269,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6185,7 +6282,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -6224,7 +6321,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6236,7 +6333,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6249,7 +6346,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -6307,7 +6404,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6319,7 +6416,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6332,7 +6429,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -6376,7 +6473,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6388,7 +6485,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6401,7 +6498,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -6463,7 +6560,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6475,7 +6572,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6488,7 +6585,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -6508,7 +6605,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6520,7 +6617,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6533,7 +6630,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -6609,7 +6706,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6718,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6731,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Task) GetKey() []byte {
@@ -7049,7 +7146,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7061,7 +7158,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7074,7 +7171,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -7116,7 +7213,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7128,7 +7225,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7141,7 +7238,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -7177,7 +7274,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7189,7 +7286,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7202,7 +7299,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -7294,7 +7391,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7306,7 +7403,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7319,7 +7416,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Step) GetName() string {
@@ -7391,7 +7488,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7403,7 +7500,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7416,7 +7513,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -7461,7 +7558,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7473,7 +7570,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7486,7 +7583,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -7536,7 +7633,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7548,7 +7645,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7561,7 +7658,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -7597,7 +7694,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7609,7 +7706,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7622,7 +7719,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Explanation) GetReason() string {
@@ -7657,7 +7754,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7669,7 +7766,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7682,7 +7779,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7715,7 +7812,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7727,7 +7824,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7740,7 +7837,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -7820,7 +7917,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7832,7 +7929,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7845,7 +7942,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -7985,7 +8082,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7997,7 +8094,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8010,7 +8107,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -8043,7 +8140,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8055,7 +8152,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8068,7 +8165,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Pack) GetName() string {
@@ -8124,7 +8221,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8136,7 +8233,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8149,7 +8246,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -8190,7 +8287,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8202,7 +8299,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8215,7 +8312,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -8322,13 +8419,14 @@ type Schedule struct {
 	PlannedMs     int64                  `protobuf:"varint,8,opt,name=planned_ms,json=plannedMs,proto3" json:"planned_ms,omitempty"`               // when next_ms was set
 	ChangedMs     int64                  `protobuf:"varint,9,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
 	Runs          []*ScheduleRun         `protobuf:"bytes,10,rep,name=runs,proto3" json:"runs,omitempty"` // the latest ticks, oldest first
+	Origin        *Origin                `protobuf:"bytes,11,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8340,7 +8438,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8353,7 +8451,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Schedule) GetName() string {
@@ -8426,6 +8524,13 @@ func (x *Schedule) GetRuns() []*ScheduleRun {
 	return nil
 }
 
+func (x *Schedule) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
 // ScheduleRun is what happened at a tick of a schedule.
 type ScheduleRun struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8441,7 +8546,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8453,7 +8558,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8466,7 +8571,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -8526,13 +8631,14 @@ type User struct {
 	Removed       bool      `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`
 	ApiKeys       []*ApiKey `protobuf:"bytes,9,rep,name=api_keys,json=apiKeys,proto3" json:"api_keys,omitempty"`            // oldest first
 	FirstEpoch    uint64    `protobuf:"varint,10,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"` // the epoch before the first new password at level 3 or above; 0 if there was none
+	Narrowed      uint64    `protobuf:"varint,11,opt,name=narrowed,proto3" json:"narrowed,omitempty"`                       // log index at which a scope or a pattern was last removed, at level 4 or above
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8544,7 +8650,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8557,7 +8663,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *User) GetName() string {
@@ -8630,6 +8736,13 @@ func (x *User) GetFirstEpoch() uint64 {
 	return 0
 }
 
+func (x *User) GetNarrowed() uint64 {
+	if x != nil {
+		return x.Narrowed
+	}
+	return 0
+}
+
 // SigningKeys are the keys that sign and verify tokens.
 type SigningKeys struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8641,7 +8754,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8653,7 +8766,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8666,7 +8779,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -8699,7 +8812,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8711,7 +8824,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8724,7 +8837,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SigningKey) GetId() string {
@@ -8791,7 +8904,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8803,7 +8916,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8816,7 +8929,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -8877,7 +8990,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8889,7 +9002,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8902,7 +9015,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -8966,13 +9079,14 @@ type Webhook struct {
 	ChangedMs     int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
 	ChangedBy     string                 `protobuf:"bytes,8,opt,name=changed_by,json=changedBy,proto3" json:"changed_by,omitempty"` // as in EnvVariable
 	Progress      *WebhookProgress       `protobuf:"bytes,9,opt,name=progress,proto3" json:"progress,omitempty"`
+	Origin        *Origin                `protobuf:"bytes,10,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8984,7 +9098,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8997,7 +9111,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Webhook) GetName() string {
@@ -9063,6 +9177,13 @@ func (x *Webhook) GetProgress() *WebhookProgress {
 	return nil
 }
 
+func (x *Webhook) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
 // TypeLimit is the limit of a task type. The first fields are those of LimitPut.
 type TypeLimit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9078,7 +9199,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9090,7 +9211,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9103,7 +9224,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -9159,7 +9280,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9171,7 +9292,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9184,7 +9305,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -9218,7 +9339,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9230,7 +9351,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9243,7 +9364,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Audit) GetUser() string {
@@ -9314,7 +9435,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9326,7 +9447,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9339,7 +9460,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -9376,7 +9497,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9388,7 +9509,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9401,7 +9522,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -9448,7 +9569,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9460,7 +9581,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9473,7 +9594,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -9572,7 +9693,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9584,7 +9705,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9597,7 +9718,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -9634,7 +9755,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9646,7 +9767,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9659,7 +9780,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -9778,10 +9899,19 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"checkpoint\x18, \x01(\v2\x17.pytasks.fsm.CheckpointH\x00R\n" +
 	"checkpoint\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
-	"\x04kind\"/\n" +
+	"\x04kind\"\xda\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x9a\x01\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
+	"\x05epoch\x18\x03 \x01(\x04B\x04\xc0\x8b$\x04R\x05epoch\x12 \n" +
+	"\bnarrowed\x18\x04 \x01(\x04B\x04\xc0\x8b$\x04R\bnarrowed\x12%\n" +
+	"\vby_password\x18\x05 \x01(\bB\x04\xc0\x8b$\x04R\n" +
+	"byPassword\x12\x1d\n" +
+	"\aapi_key\x18\x06 \x01(\x06B\x04\xc0\x8b$\x04R\x06apiKey\x12%\n" +
+	"\vsigning_key\x18\a \x01(\tB\x04\xc0\x8b$\x04R\n" +
+	"signingKey\"!\n" +
+	"\x06Origin\x12\x17\n" +
+	"\aapi_key\x18\x01 \x01(\x06R\x06apiKey\"\x9a\x01\n" +
 	"\x06Submit\x12*\n" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
@@ -10048,7 +10178,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tApiKeyUse\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x17\n" +
-	"\aused_ms\x18\x03 \x01(\x03R\x06usedMs\"\xc4\x01\n" +
+	"\aused_ms\x18\x03 \x01(\x03R\x06usedMs\"\xe7\x01\n" +
 	"\x06ApiKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
@@ -10058,7 +10188,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x17\n" +
-	"\aused_ms\x18\a \x01(\x03R\x06usedMs\"W\n" +
+	"\aused_ms\x18\a \x01(\x03R\x06usedMs\x12!\n" +
+	"\tread_only\x18\b \x01(\bB\x04\xc0\x8b$\x04R\breadOnly\"W\n" +
 	"\x0eSigningKeysPut\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.pytasks.fsm.SigningKeyR\x04keys\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"a\n" +
@@ -10405,7 +10536,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	" \x01(\bR\x06script\x12\x17\n" +
 	"\aused_ms\x18\v \x01(\x03R\x06usedMs\x12\x14\n" +
 	"\x05users\x18\f \x03(\tR\x05users\x12\x1a\n" +
-	"\bunlisted\x18\r \x01(\bR\bunlisted\"\xc2\x02\n" +
+	"\bunlisted\x18\r \x01(\bR\bunlisted\"\xef\x02\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
 	"\x04plan\x18\x02 \x01(\v2\x19.pytasks.fsm.SchedulePlanR\x04plan\x12\x14\n" +
@@ -10419,14 +10550,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"changed_ms\x18\t \x01(\x03R\tchangedMs\x12,\n" +
 	"\x04runs\x18\n" +
-	" \x03(\v2\x18.pytasks.fsm.ScheduleRunR\x04runs\"\x9f\x01\n" +
+	" \x03(\v2\x18.pytasks.fsm.ScheduleRunR\x04runs\x12+\n" +
+	"\x06origin\x18\v \x01(\v2\x13.pytasks.fsm.OriginR\x06origin\"\x9f\x01\n" +
 	"\vScheduleRun\x12\x17\n" +
 	"\atick_ms\x18\x01 \x01(\x03R\x06tickMs\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x12\n" +
 	"\x04task\x18\x03 \x01(\fR\x04task\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
-	"\bworkflow\x18\x06 \x01(\fR\bworkflow\"\xbb\x02\n" +
+	"\bworkflow\x18\x06 \x01(\fR\bworkflow\"\xd7\x02\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rpassword_hash\x18\x02 \x01(\tR\fpasswordHash\x12#\n" +
@@ -10441,7 +10573,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bapi_keys\x18\t \x03(\v2\x13.pytasks.fsm.ApiKeyR\aapiKeys\x12\x1f\n" +
 	"\vfirst_epoch\x18\n" +
 	" \x01(\x04R\n" +
-	"firstEpoch\"T\n" +
+	"firstEpoch\x12\x1a\n" +
+	"\bnarrowed\x18\v \x01(\x04R\bnarrowed\"T\n" +
 	"\vSigningKeys\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.pytasks.fsm.SigningKeyR\x04keys\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd5\x01\n" +
@@ -10473,7 +10606,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"changed_ms\x18\x06 \x01(\x03R\tchangedMs\x12\x1d\n" +
 	"\n" +
-	"changed_by\x18\a \x01(\tR\tchangedBy\"\x8e\x02\n" +
+	"changed_by\x18\a \x01(\tR\tchangedBy\"\xbb\x02\n" +
 	"\aWebhook\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
@@ -10485,7 +10618,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"changed_ms\x18\a \x01(\x03R\tchangedMs\x12\x1d\n" +
 	"\n" +
 	"changed_by\x18\b \x01(\tR\tchangedBy\x128\n" +
-	"\bprogress\x18\t \x01(\v2\x1c.pytasks.fsm.WebhookProgressR\bprogress\"\xb6\x01\n" +
+	"\bprogress\x18\t \x01(\v2\x1c.pytasks.fsm.WebhookProgressR\bprogress\x12+\n" +
+	"\x06origin\x18\n" +
+	" \x01(\v2\x13.pytasks.fsm.OriginR\x06origin\"\xb6\x01\n" +
 	"\tTypeLimit\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\rR\arunning\x12%\n" +
@@ -10550,7 +10685,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05RETRY\x10\x04\x12\v\n" +
 	"\aSUCCESS\x10\x05\x12\v\n" +
 	"\aFAILURE\x10\x06\x12\v\n" +
-	"\aREVOKED\x10\a*\x90\x02\n" +
+	"\aREVOKED\x10\a*\xa3\x02\n" +
 	"\x04Code\x12\x06\n" +
 	"\x02OK\x10\x00\x12\t\n" +
 	"\x05STALE\x10\x01\x12\r\n" +
@@ -10575,7 +10710,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eUPGRADE_NEEDED\x10\x0f\x12\x0e\n" +
 	"\n" +
 	"UNFINISHED\x10\x10\x12\x11\n" +
-	"\rNAME_RESERVED\x10\x11:5\n" +
+	"\rNAME_RESERVED\x10\x11\x12\x11\n" +
+	"\rACTOR_REVOKED\x10\x12:5\n" +
 	"\x05level\x12\x1d.google.protobuf.FieldOptions\x18\xb8\xc1\x04 \x01(\rR\x05levelB\rZ\vpytasks/fsmb\x06proto3"
 
 var (
@@ -10591,283 +10727,286 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
 	(*Entry)(nil),                     // 2: pytasks.fsm.Entry
 	(*Command)(nil),                   // 3: pytasks.fsm.Command
 	(*Actor)(nil),                     // 4: pytasks.fsm.Actor
-	(*Submit)(nil),                    // 5: pytasks.fsm.Submit
-	(*NewTask)(nil),                   // 6: pytasks.fsm.NewTask
-	(*Trace)(nil),                     // 7: pytasks.fsm.Trace
-	(*OnAbort)(nil),                   // 8: pytasks.fsm.OnAbort
-	(*Cache)(nil),                     // 9: pytasks.fsm.Cache
-	(*StepCache)(nil),                 // 10: pytasks.fsm.StepCache
-	(*Moment)(nil),                    // 11: pytasks.fsm.Moment
-	(*Limit)(nil),                     // 12: pytasks.fsm.Limit
-	(*Rate)(nil),                      // 13: pytasks.fsm.Rate
-	(*Resources)(nil),                 // 14: pytasks.fsm.Resources
-	(*Blob)(nil),                      // 15: pytasks.fsm.Blob
-	(*File)(nil),                      // 16: pytasks.fsm.File
-	(*Retry)(nil),                     // 17: pytasks.fsm.Retry
-	(*RetryOn)(nil),                   // 18: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),                  // 19: pytasks.fsm.NodeBoot
-	(*Assign)(nil),                    // 20: pytasks.fsm.Assign
-	(*Begin)(nil),                     // 21: pytasks.fsm.Begin
-	(*Checkpoint)(nil),                // 22: pytasks.fsm.Checkpoint
-	(*Saved)(nil),                     // 23: pytasks.fsm.Saved
-	(*Finish)(nil),                    // 24: pytasks.fsm.Finish
-	(*Again)(nil),                     // 25: pytasks.fsm.Again
-	(*Failure)(nil),                   // 26: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 27: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 28: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 29: pytasks.fsm.TaskDelete
-	(*Tick)(nil),                      // 30: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 31: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 32: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 33: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 34: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 35: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 36: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 37: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 38: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 39: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 40: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 41: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 42: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 43: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 44: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 45: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 46: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 47: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 48: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 49: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 50: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 51: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 52: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 53: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 54: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 55: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 56: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 57: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 58: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 59: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 60: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 61: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 62: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 63: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 64: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 65: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 66: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 67: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 68: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 69: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 70: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 71: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 72: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 73: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 74: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 75: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 76: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 77: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 78: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 79: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 80: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 81: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 82: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 83: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 84: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 85: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 86: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 87: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 88: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 89: pytasks.fsm.Node
-	(*Drain)(nil),                     // 90: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 91: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 92: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 93: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 94: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 95: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 96: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 97: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 98: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 99: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 100: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 101: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 102: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 103: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 104: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 105: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 106: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 107: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 108: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 109: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 110: google.protobuf.FieldOptions
+	(*Origin)(nil),                    // 5: pytasks.fsm.Origin
+	(*Submit)(nil),                    // 6: pytasks.fsm.Submit
+	(*NewTask)(nil),                   // 7: pytasks.fsm.NewTask
+	(*Trace)(nil),                     // 8: pytasks.fsm.Trace
+	(*OnAbort)(nil),                   // 9: pytasks.fsm.OnAbort
+	(*Cache)(nil),                     // 10: pytasks.fsm.Cache
+	(*StepCache)(nil),                 // 11: pytasks.fsm.StepCache
+	(*Moment)(nil),                    // 12: pytasks.fsm.Moment
+	(*Limit)(nil),                     // 13: pytasks.fsm.Limit
+	(*Rate)(nil),                      // 14: pytasks.fsm.Rate
+	(*Resources)(nil),                 // 15: pytasks.fsm.Resources
+	(*Blob)(nil),                      // 16: pytasks.fsm.Blob
+	(*File)(nil),                      // 17: pytasks.fsm.File
+	(*Retry)(nil),                     // 18: pytasks.fsm.Retry
+	(*RetryOn)(nil),                   // 19: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),                  // 20: pytasks.fsm.NodeBoot
+	(*Assign)(nil),                    // 21: pytasks.fsm.Assign
+	(*Begin)(nil),                     // 22: pytasks.fsm.Begin
+	(*Checkpoint)(nil),                // 23: pytasks.fsm.Checkpoint
+	(*Saved)(nil),                     // 24: pytasks.fsm.Saved
+	(*Finish)(nil),                    // 25: pytasks.fsm.Finish
+	(*Again)(nil),                     // 26: pytasks.fsm.Again
+	(*Failure)(nil),                   // 27: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 28: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 29: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 30: pytasks.fsm.TaskDelete
+	(*Tick)(nil),                      // 31: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 32: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 33: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 34: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 35: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 36: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 37: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 38: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 39: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 40: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 41: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 42: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 43: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 44: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 45: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 46: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 47: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 48: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 49: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 50: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 51: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 52: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 53: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 54: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 55: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 56: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 57: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 58: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 59: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 60: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 61: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 62: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 63: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 64: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 65: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 66: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 67: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 68: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 69: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 70: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 71: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 72: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 73: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 74: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 75: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 76: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 77: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 78: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 79: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 80: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 81: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 82: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 83: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 84: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 85: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 86: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 87: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 88: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 89: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 90: pytasks.fsm.Node
+	(*Drain)(nil),                     // 91: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 92: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 93: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 94: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 95: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 96: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 97: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 98: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 99: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 100: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 101: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 102: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 103: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 104: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 105: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 106: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 107: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 108: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 109: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 110: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 111: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
-	5,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
-	20,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	24,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	27,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	28,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	30,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	31,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	32,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	35,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	36,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	38,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	39,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	40,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	41,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	42,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	43,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	48,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	49,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	37,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	65,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	50,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	51,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	52,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	58,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	66,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	68,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	70,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	71,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	72,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	60,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	61,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	62,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	63,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	64,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	29,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	53,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	54,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	55,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	74,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	44,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	45,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	46,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
-	21,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
-	22,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
+	6,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
+	21,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
+	25,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	28,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	29,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	31,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	32,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	33,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	36,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	37,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	39,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	40,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	41,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	42,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	43,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	44,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	49,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	50,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	38,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	66,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	51,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	52,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	53,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	59,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	67,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	69,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	71,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	72,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	73,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	61,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	62,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	63,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	64,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	65,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	30,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	54,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	55,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	56,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	75,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	45,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	46,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	47,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	22,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
+	23,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
 	4,   // 45: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	6,   // 46: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	17,  // 47: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	19,  // 48: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 49: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	14,  // 50: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	16,  // 51: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	12,  // 52: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	11,  // 53: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	11,  // 54: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	9,   // 55: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	7,   // 56: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	8,   // 57: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	17,  // 58: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	14,  // 59: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	9,   // 60: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	13,  // 61: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	15,  // 62: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	18,  // 63: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	19,  // 64: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	23,  // 65: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
-	15,  // 66: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
-	16,  // 67: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	26,  // 68: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	15,  // 69: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	16,  // 70: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	25,  // 71: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	15,  // 72: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	34,  // 73: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	33,  // 74: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 75: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	19,  // 76: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 77: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	19,  // 78: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	34,  // 79: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	19,  // 80: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	47,  // 81: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	98,  // 82: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	99,  // 83: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	56,  // 84: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	57,  // 85: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	15,  // 86: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	59,  // 87: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	6,   // 88: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	66,  // 89: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	13,  // 90: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	67,  // 91: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	82,  // 92: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	6,   // 93: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	69,  // 94: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	19,  // 95: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	9,   // 96: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	19,  // 97: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 98: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 99: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	9,   // 100: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	26,  // 101: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	73,  // 102: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	10,  // 103: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	7,   // 46: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	18,  // 47: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	20,  // 48: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 49: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 50: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	17,  // 51: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	13,  // 52: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	12,  // 53: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	12,  // 54: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	10,  // 55: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	8,   // 56: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	9,   // 57: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	18,  // 58: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	15,  // 59: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	10,  // 60: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	14,  // 61: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	16,  // 62: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	19,  // 63: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	20,  // 64: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 65: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	16,  // 66: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	17,  // 67: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	27,  // 68: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	16,  // 69: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	17,  // 70: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	26,  // 71: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	16,  // 72: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	35,  // 73: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	34,  // 74: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 75: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	20,  // 76: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 77: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 78: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	35,  // 79: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	20,  // 80: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	48,  // 81: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	99,  // 82: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	100, // 83: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	57,  // 84: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	58,  // 85: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	16,  // 86: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	60,  // 87: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 88: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	67,  // 89: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	14,  // 90: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	68,  // 91: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	83,  // 92: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 93: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	70,  // 94: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	20,  // 95: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	10,  // 96: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	20,  // 97: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 98: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	17,  // 99: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	10,  // 100: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	27,  // 101: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	74,  // 102: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	11,  // 103: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
 	1,   // 104: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
 	0,   // 105: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
 	3,   // 106: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	75,  // 107: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	76,  // 107: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
 	0,   // 108: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	17,  // 109: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	19,  // 110: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	26,  // 111: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	88,  // 112: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	85,  // 113: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	15,  // 114: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 115: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	14,  // 116: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	16,  // 117: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	16,  // 118: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	12,  // 119: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	11,  // 120: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	11,  // 121: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	79,  // 122: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	86,  // 123: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	80,  // 124: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	83,  // 125: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	84,  // 126: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	7,   // 127: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	8,   // 128: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	23,  // 129: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	9,   // 130: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	82,  // 131: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	18,  // 109: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	20,  // 110: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	27,  // 111: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	89,  // 112: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	86,  // 113: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	16,  // 114: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 115: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	15,  // 116: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	17,  // 117: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	17,  // 118: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	13,  // 119: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	12,  // 120: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	12,  // 121: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	80,  // 122: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	87,  // 123: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	81,  // 124: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	84,  // 125: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	85,  // 126: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	8,   // 127: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	9,   // 128: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	24,  // 129: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	10,  // 130: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	83,  // 131: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
 	0,   // 132: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	10,  // 133: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	87,  // 134: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	90,  // 135: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	34,  // 136: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	34,  // 137: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	33,  // 138: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	14,  // 139: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	93,  // 140: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	92,  // 141: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	59,  // 142: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	95,  // 143: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	47,  // 144: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	98,  // 145: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	56,  // 146: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	13,  // 147: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	104, // 148: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 149: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	78,  // 150: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	19,  // 151: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	109, // 152: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	14,  // 153: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	108, // 154: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	14,  // 155: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	110, // 156: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	157, // [157:157] is the sub-list for method output_type
-	157, // [157:157] is the sub-list for method input_type
-	157, // [157:157] is the sub-list for extension type_name
-	156, // [156:157] is the sub-list for extension extendee
-	0,   // [0:156] is the sub-list for field type_name
+	11,  // 133: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	88,  // 134: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	91,  // 135: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	35,  // 136: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	35,  // 137: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	34,  // 138: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 139: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	94,  // 140: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	93,  // 141: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	60,  // 142: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	96,  // 143: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 144: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	48,  // 145: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	99,  // 146: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	57,  // 147: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 148: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	14,  // 149: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	105, // 150: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 151: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	79,  // 152: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	20,  // 153: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	110, // 154: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	15,  // 155: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	109, // 156: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	15,  // 157: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	111, // 158: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	159, // [159:159] is the sub-list for method output_type
+	159, // [159:159] is the sub-list for method input_type
+	159, // [159:159] is the sub-list for extension type_name
+	158, // [158:159] is the sub-list for extension extendee
+	0,   // [0:158] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -10921,14 +11060,14 @@ func file_fsm_fsm_proto_init() {
 		(*Command_Begin)(nil),
 		(*Command_Checkpoint)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[105].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[106].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   108,
+			NumMessages:   109,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

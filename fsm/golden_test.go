@@ -21,6 +21,7 @@ func goldenCommands() []*Command {
 	key, rangeKey := Key{0x01, 0x92, 0x3b, 15: 0xff}, Key{0x01, 0x92, 0x3c}
 	at := &NodeBoot{Node: 3, Boot: 1700000000001}
 	root := &Actor{User: "root", Addr: "192.0.2.7"}
+	checked := &Actor{User: "root", Addr: "192.0.2.7", Epoch: 3, Narrowed: 5, ByPassword: true, ApiKey: 7, SigningKey: "k1"}
 	plot := &File{Blob: &Blob{Digest: bytes.Repeat([]byte{0xf1}, 32), Size: 123}, Name: "plot.png", Type: "image/png"}
 	task := &NewTask{
 		Key: key[:], CustomId: "nightly", Type: "test.add", Args: []byte(`{"a":1,"b":2}`), Priority: 7,
@@ -91,9 +92,9 @@ func goldenCommands() []*Command {
 			Scopes: []string{"tasks:write", "admin"}, Create: true, KeepRights: true, Restore: true,
 		}}},
 		{Actor: root, Kind: &Command_UserRemove{&UserRemove{Name: "ann"}}},
-		{Actor: root, Kind: &Command_ApiKeyAdd{&ApiKeyAdd{User: "ann", Key: &ApiKey{
+		{Actor: checked, Kind: &Command_ApiKeyAdd{&ApiKeyAdd{User: "ann", Key: &ApiKey{
 			Name: "web", Hash: keyHash("1"), Scopes: []string{"tasks:read"}, AllowedTasks: []string{"p.*"},
-			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2,
+			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2, ReadOnly: true,
 		}}}},
 		apiKeyRevoke("ann", "1"),
 		apiKeyUse("ann", "1", 1700000000000),
@@ -175,7 +176,7 @@ func TestGoldenCommands(t *testing.T) {
 		covered[kind.Name()] = true
 		t.Run(string(kind.Name()), func(t *testing.T) {
 			wantAllSet(t, c.ProtoReflect().Get(kind).Message())
-			if c.Actor != nil {
+			if c.GetApiKeyAdd() != nil { // the other actors are those of level 1
 				wantAllSet(t, c.Actor.ProtoReflect())
 			}
 			e := &Entry{NowMs: 1700000000123, Commands: []*Command{c}}
@@ -218,6 +219,9 @@ func TestGoldenBefore(t *testing.T) {
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
+		"api_key_add": func(c *Command) {
+			c.Actor, c.GetApiKeyAdd().Key.ReadOnly = &Actor{User: c.Actor.User, Addr: c.Actor.Addr}, false
+		},
 		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]

@@ -89,12 +89,16 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 // build does not know the command or one of its fields, RequiredLevel returns a level that this
 // build cannot apply.
 func RequiredLevel(c *Command) uint32 {
-	if c.Kind == nil || len(c.unknownFields) > 0 || c.Actor != nil && len(c.Actor.unknownFields) > 0 {
+	if c.Kind == nil || len(c.unknownFields) > 0 {
 		return unknownLevel
 	}
 	number := c.number()
-	return max(commands[number].level, commandLayouts()[number].level(reflect.ValueOf(c.Kind).Elem().Field(0)))
+	return max(commands[number].level, commandLayouts()[number].level(reflect.ValueOf(c.Kind).Elem().Field(0)),
+		actorLayout().level(reflect.ValueOf(c.Actor)))
 }
+
+// actorLayout returns the layout of Command.Actor.
+var actorLayout = sync.OnceValue(func() *layout { return layoutOf(reflect.TypeFor[Actor]()) })
 
 // layout says where RequiredLevel must look in the Go struct of a message. The leader checks every command, and
 // protoreflect takes several times as long.

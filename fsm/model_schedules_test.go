@@ -15,13 +15,15 @@ func (m *model) schedulePut(c *SchedulePut) *Outcome {
 	case c.Name == "" || c.Plan == nil:
 		return &Outcome{Code: Code_INVALID}
 	case old != nil && old.Owner == c.Owner && old.Paused == c.Paused && proto.Equal(old.Plan, c.Plan):
+		m.schedules[c.Name] = proto.CloneOf(old)
+		m.schedules[c.Name].Origin = m.origin(old.Origin)
 		return &Outcome{}
 	case c.Version != old.GetVersion():
 		return &Outcome{Code: Code_CONFLICT}
 	}
 	s := &Schedule{
 		Name: c.Name, Plan: c.Plan, Owner: c.Owner, Paused: c.Paused, Version: m.index, ChangedMs: m.clock(), Runs: old.GetRuns(),
-		NextMs: c.NextMs, ClockOffsetMs: m.ahead, PlannedMs: m.clock(),
+		NextMs: c.NextMs, ClockOffsetMs: m.ahead, PlannedMs: m.clock(), Origin: m.origin(old.GetOrigin()),
 	}
 	if old != nil && !old.Paused && old.Plan.Cron == c.Plan.Cron {
 		s.NextMs, s.ClockOffsetMs, s.PlannedMs = old.NextMs, old.ClockOffsetMs, old.PlannedMs

@@ -79,7 +79,9 @@ func (m *model) clock() int64 { return m.now - m.ahead }
 func (m *model) command(c *Command) *Outcome {
 	m.sub, m.what, m.current = c.Actor.GetUser(), "", c
 	out := &Outcome{Code: Code_INVALID}
-	if len(m.sub) <= 64 {
+	if m.isRevoked(c.Actor) {
+		out = m.refuseRevoked(c)
+	} else if len(m.sub) <= 64 {
 		out = m.obey(c)
 		m.settle()
 	}

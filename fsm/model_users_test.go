@@ -53,6 +53,11 @@ func (m *model) userPut(c *UserPut) *Outcome {
 	if !c.KeepRights && (!slices.Equal(c.Scopes, old.Scopes) || !slices.Equal(c.AllowedTasks, old.AllowedTasks)) {
 		what = append(what, "rights"+m.rightsText(c))
 		u.Scopes, u.AllowedTasks = c.Scopes, c.AllowedTasks
+		for _, right := range slices.Concat(old.Scopes, old.AllowedTasks) {
+			if m.level >= Level4 && !slices.Contains(slices.Concat(c.Scopes, c.AllowedTasks), right) {
+				u.Narrowed = m.index
+			}
+		}
 	}
 	m.what = strings.Join(what, ", ")
 	switch {
@@ -66,6 +71,45 @@ func (m *model) userPut(c *UserPut) *Outcome {
 	u.ChangedMs = m.clock()
 	m.users[c.Name] = u
 	return &Outcome{}
+}
+
+// isRevoked reports whether an actor relies on something that has ended. The model has no API keys: see TestRevoked.
+func (m *model) isRevoked(a *Actor) bool {
+	signed := a.GetSigningKey() == ""
+	for _, k := range m.signing.GetKeys() {
+		signed = signed || strings.HasPrefix(k.Id, a.SigningKey)
+	}
+	switch u := m.users[a.GetUser()]; {
+	case !signed || a.GetEpoch() == 0:
+		return !signed
+	case u == nil || u.Narrowed != a.Narrowed:
+		return true
+	case a.ByPassword || u.FirstEpoch == 0:
+		return a.Epoch != u.Epoch
+	default:
+		return a.Epoch < u.FirstEpoch || a.Epoch > u.Epoch
+	}
+}
+
+func (m *model) refuseRevoked(c *Command) *Outcome {
+	tasks := c.GetSubmit().GetTasks()
+	if len(tasks) == 0 || m.tasks[keyOf(tasks[0].Key)] == nil {
+		return &Outcome{Code: Code_ACTOR_REVOKED}
+	}
+	out := &Outcome{}
+	for _, n := range tasks {
+		out.Ids = append(out.Ids, cmp.Or(n.CustomId, Key(n.Key).String()))
+	}
+	out.Status = m.byID(out.Ids[0]).GetStatus()
+	return out
+}
+
+// origin returns the Origin of a record that the current command sets.
+func (m *model) origin(old *Origin) *Origin {
+	if m.level >= Level4 && m.current.Actor != nil {
+		return &Origin{}
+	}
+	return old
 }
 
 // admins returns the names of the administrators.

@@ -18,7 +18,7 @@ func (m *model) webhookPut(c *WebhookPut, byCluster bool) *Outcome {
 	}
 	w := &Webhook{
 		Name: c.Name, Url: c.Url, Filter: c.Filter, Sealed: c.Sealed, SealedBy: c.SealedBy, Version: m.index, ChangedMs: m.clock(), ChangedBy: m.sub,
-		Progress: &WebhookProgress{Index: m.index + 1},
+		Progress: &WebhookProgress{Index: m.index + 1}, Origin: m.origin(old.GetOrigin()),
 	}
 	if old != nil {
 		w.Progress = proto.CloneOf(old.Progress)
@@ -28,7 +28,7 @@ func (m *model) webhookPut(c *WebhookPut, byCluster bool) *Outcome {
 		again := c.Enable && old.Progress.Disabled
 		setter := m.users[old.ChangedBy]
 		abandoned := m.removed[old.ChangedBy] || setter != nil && !slices.Contains(setter.Scopes, ScopeAdmin)
-		takenOver := m.level >= Level3 && !byCluster && m.sub != old.ChangedBy && abandoned
+		takenOver := m.level >= Level3 && !byCluster && m.sub != old.ChangedBy && abandoned || w.Origin != nil && old.Origin == nil
 		if !again && !takenOver && w.Url == old.Url && bytes.Equal(w.Filter, old.Filter) && bytes.Equal(w.Sealed, old.Sealed) {
 			return &Outcome{}
 		}

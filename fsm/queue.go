@@ -142,6 +142,9 @@ func (q *Queue) send(ctx context.Context, batch []*request) {
 				if r.tries > 1 && r.outs[0].Code == Code_NOT_FOUND && commands[r.cmds[0].number()].removes {
 					r.outs[0] = &Outcome{} // an earlier try has removed it
 				}
+				if r.tries > 1 && r.outs[0].Code == Code_ACTOR_REVOKED && r.cmds[0].GetSubmit() == nil {
+					r.err = ErrUnknown // an earlier try may have come before the revocation, or caused it
+				}
 				close(r.done)
 			}
 			return

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -84,11 +86,12 @@ func (s *Schedule) clone() *Schedule {
 	return &Schedule{
 		Name: s.Name, Plan: s.Plan, Owner: s.Owner, Paused: s.Paused, Version: s.Version, NextMs: s.NextMs,
 		ClockOffsetMs: s.ClockOffsetMs, PlannedMs: s.PlannedMs, ChangedMs: s.ChangedMs, Runs: s.Runs,
+		Origin: s.Origin,
 	}
 }
 
 // schedulePut creates or replaces a schedule. A command that changes nothing succeeds, so it can be
-// applied twice.
+// applied twice. Its sender still takes the schedule over, which then outlasts the API key that it was set with.
 func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	old := a.schedules[c.Name]
 	if !c.valid() || old == nil && len(a.schedules) >= MaxSchedules {
@@ -98,8 +101,14 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	if err != nil {
 		return nil, err
 	}
+	origin := a.origin(old.GetOrigin())
 	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused {
 		if same, err := old.Plan.MarshalVT(); err != nil || bytes.Equal(same, val) {
+			if !proto.Equal(origin, old.Origin) {
+				s := old.clone()
+				s.Origin = origin
+				a.putSchedule(s.Name, s)
+			}
 			return &Outcome{}, err
 		}
 	}
@@ -112,7 +121,7 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	}
 	s := &Schedule{
 		Name: strings.Clone(c.Name), Plan: plan, Owner: strings.Clone(c.Owner), Paused: c.Paused,
-		Version: a.changes.Index, ChangedMs: a.clock(), Runs: old.GetRuns(),
+		Version: a.changes.Index, ChangedMs: a.clock(), Runs: old.GetRuns(), Origin: origin,
 	}
 	if old != nil && plan.hasTimesOf(old.Plan) && (!old.Paused || plan.AtMs != 0) {
 		// Keep the next tick. Otherwise, frequent changes could delay an interval for ever, and a
@@ -125,11 +134,10 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	return &Outcome{}, nil
 }
 
-// pauseSchedulesOf pauses the schedules of a user who is removed. Otherwise, they would start again
-// without notice if the user is restored. The schedules of packs do not depend on who installed them.
-func (a *applier) pauseSchedulesOf(user string) {
+// pauseSchedules pauses the schedules that match.
+func (a *applier) pauseSchedules(match func(*Schedule) bool) {
 	for _, old := range a.schedules {
-		if old.Owner != user || old.Plan.Pack != "" || old.Paused {
+		if old.Paused || !match(old) {
 			continue
 		}
 		s := old.clone()

@@ -113,7 +113,7 @@ func (a *applier) updatedUser(old *User, c *UserPut) *User {
 	if old != nil {
 		u.Name, u.PasswordHash, u.Epoch, u.CreatedMs = old.Name, old.PasswordHash, old.Epoch, old.CreatedMs
 		u.AllowedTasks, u.Scopes = old.AllowedTasks, old.Scopes
-		u.ApiKeys, u.FirstEpoch = old.ApiKeys, old.FirstEpoch
+		u.ApiKeys, u.FirstEpoch, u.Narrowed = old.ApiKeys, old.FirstEpoch, old.Narrowed
 	}
 	if c.PasswordHash != "" && c.PasswordHash != u.PasswordHash {
 		if a.Level() >= Level3 {
@@ -123,6 +123,9 @@ func (a *applier) updatedUser(old *User, c *UserPut) *User {
 	}
 	if !c.KeepRights {
 		u.AllowedTasks, u.Scopes = cloneStrings(c.AllowedTasks), cloneStrings(c.Scopes)
+	}
+	if a.Level() >= Level4 && !(includes(u.Scopes, old.GetScopes()) && includes(u.AllowedTasks, old.GetAllowedTasks())) {
+		u.Narrowed = a.changes.Index
 	}
 	return u
 }
@@ -168,7 +171,9 @@ func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 	} else {
 		a.putUser(u.Name, nil)
 	}
-	a.pauseSchedulesOf(u.Name)
+	// Otherwise, they would start again without notice if the user is restored. The schedules of packs do not depend
+	// on who installed them.
+	a.pauseSchedules(func(s *Schedule) bool { return s.Owner == u.Name && s.Plan.Pack == "" })
 	return &Outcome{}, nil
 }
 

@@ -3,6 +3,8 @@ package fsm
 import (
 	"bytes"
 	"slices"
+
+	"google.golang.org/protobuf/proto"
 )
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
@@ -36,7 +38,7 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	}
 	next := &Webhook{
 		Name: c.Name, Url: c.Url, Filter: c.Filter, Sealed: c.Sealed, SealedBy: c.SealedBy, Version: a.changes.Index,
-		ChangedMs: a.clock(), ChangedBy: a.actor.GetUser(), Progress: old.GetProgress(),
+		ChangedMs: a.clock(), ChangedBy: a.actor.GetUser(), Progress: old.GetProgress(), Origin: a.origin(old.GetOrigin()),
 	}
 	if len(c.Sealed) == 0 {
 		next.Sealed, next.SealedBy = old.Sealed, old.SealedBy
@@ -45,7 +47,8 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	switch {
 	case old == nil:
 		next.Progress = &WebhookProgress{Index: a.changes.Index + 1}
-	case a.Level() >= Level3 && a.actor != nil && a.actor.User != old.ChangedBy && isAbandoned(old, a.users):
+	case a.Level() >= Level3 && a.actor != nil && a.actor.User != old.ChangedBy && isAbandoned(old, a.users),
+		!proto.Equal(next.Origin, old.Origin):
 		// The actor takes it over.
 	case !enable && old.Url == next.Url && bytes.Equal(old.Filter, next.Filter) && bytes.Equal(old.Sealed, next.Sealed):
 		return &Outcome{}, nil
@@ -115,7 +118,7 @@ func (a *applier) webhookAck(c *WebhookAck) (*Outcome, error) {
 	}
 	return &Outcome{}, a.putWebhook(&Webhook{
 		Name: old.Name, Url: old.Url, Filter: old.Filter, Sealed: old.Sealed, SealedBy: old.SealedBy,
-		Version: old.Version, ChangedMs: old.ChangedMs, ChangedBy: old.ChangedBy, Progress: c.Progress,
+		Version: old.Version, ChangedMs: old.ChangedMs, ChangedBy: old.ChangedBy, Progress: c.Progress, Origin: old.Origin,
 	})
 }
 
@@ -133,8 +136,9 @@ func (s *State) Webhooks() []*Webhook {
 	return sortedByName(s.visible().auth.webhooks)
 }
 
-// IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more.
-// Such a webhook gets no events, because it would go on showing that user the results of all tasks.
+// IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more,
+// or the API key that they used was revoked. Such a webhook gets no events, because it would go on showing
+// them the results of all tasks.
 func (s *State) IsAbandoned(w *Webhook) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -147,7 +151,8 @@ const localUser = "admin"
 
 func isAbandoned(w *Webhook, users map[string]*User) bool {
 	u := users[w.ChangedBy] // nil if the token came from another program
-	return u != nil && !u.isAdmin() && (u.Name != localUser || u.ChangedMs >= w.ChangedMs)
+	return u != nil && !u.isAdmin() && (u.Name != localUser || u.ChangedMs >= w.ChangedMs) ||
+		u.lacksKey(w.Origin.GetApiKey())
 }
 
 // UncountedEvents returns the first log entry whose events the leader has not yet counted for every

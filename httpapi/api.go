@@ -177,7 +177,10 @@ func New(o Options) http.Handler {
 		&schedules.API{API: w, Schedules: o.Schedules, Planner: o.Planner},
 		&feed.API{Events: o.Events, Webhooks: o.Webhooks, Tasks: o.Tasks, Streams: s.Metrics.EventStreams},
 		&packs.API{Packs: o.Packs, Env: o.Env, MaxPack: o.MaxPack, Planner: o.Planner},
-		&accounts.API{Users: o.Users, Keys: o.Keys, Secrets: o.Secrets, Audit: o.Audit, Cluster: o.Cluster},
+		&accounts.API{
+			Users: o.Users, Keys: o.Keys, Secrets: o.Secrets, Audit: o.Audit, Cluster: o.Cluster,
+			Schedules: o.Schedules, Webhooks: o.Webhooks,
+		},
 		&nodes.API{
 			Cluster: o.Cluster, Snapshots: o.Snapshots, Stats: o.Stats, Tasks: o.Tasks, Schedules: o.Schedules,
 			Webhooks: o.Webhooks, Registry: o.Registry,

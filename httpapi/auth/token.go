@@ -90,6 +90,15 @@ func (s *KeySet) RenewUntil(c *Claims) time.Time {
 	return c.LoggedIn.Add(maxSession)
 }
 
+// KeyOf returns the id of the cluster's key that has signed a verified token. It returns "" for the operator's
+// key, and for claims that are not from such a token.
+func (s *KeySet) KeyOf(c *Claims) string {
+	if s.rules.External {
+		return ""
+	}
+	return c.key
+}
+
 // header is the part of a token that says how to verify it.
 type header struct {
 	algorithm string

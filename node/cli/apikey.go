@@ -28,14 +28,17 @@ func (c *cli) apiKeyAddCommand() *cobra.Command {
 		Long: `Create an API key and print it. You cannot read it again. Programs send it like a token, for example
 from PYTASKS_TOKEN.
 
-The key acts as its user, with the rights that the user has now. --scopes and --allow give it fewer.`,
+The key acts as its user, with the rights that the user has now. --scopes and --allow give it fewer.
+A key with any right to tasks can cancel those of its user, unless it is --read-only.`,
 		Example: `  pytasks apikey add production --for web --allow 'shop.*'
+  pytasks apikey add viewer --read-only
   pytasks apikey add prometheus --scopes metrics:read --expires 365d`,
 		Args: exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&key.User, "for", "", "the user as whom the key acts (default: you)")
 	cmd.Flags().StringSliceVar(&key.Scopes, "scopes", nil, "scopes of the key, separated by commas")
 	cmd.Flags().StringSliceVar(&key.AllowedTasks, "allow", nil, "tasks that the key may run, separated by commas")
+	cmd.Flags().BoolVar(&key.ReadOnly, "read-only", false, "the key can read tasks, but change nothing")
 	cmd.Flags().StringVar(&expires, "expires", "", "how long the key works, such as 90d (default: until you revoke it)")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
 		key.Name = args[0]
@@ -63,6 +66,9 @@ func (c *cli) apiKeyListCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the API keys, with their last use", Args: exactly()})
 	heading := []string{"NAME", "USER", "SCOPES", "TASKS", "EXPIRES", "LAST USED"}
 	cmd.RunE = listRun(c, (*client.Client).APIKeys, heading, func(k wire.APIKey) []string {
+		if k.ReadOnly {
+			k.Scopes = append(k.Scopes, "read-only")
+		}
 		return []string{
 			k.Name, k.User, strings.Join(k.Scopes, ","), strings.Join(k.AllowedTasks, ","),
 			cmp.Or(localTime(k.ExpiresAt), "never"), cmp.Or(localTime(k.LastUsedAt), "never"),
@@ -74,16 +80,24 @@ func (c *cli) apiKeyListCommand() *cobra.Command {
 func (c *cli) apiKeyRemoveCommand() *cobra.Command {
 	var user string
 	cmd := c.clientFlags(&cobra.Command{
-		Use:     "rm NAME",
-		Short:   "Revoke an API key",
-		Long:    `Revoke an API key. Its open requests end within a second. Tasks that it has submitted still run.`,
+		Use:   "rm NAME",
+		Short: "Revoke an API key",
+		Long: `Revoke an API key. Its open requests end within a second, and the schedules and webhooks that were
+set with it stop. Tasks that it has submitted still run.`,
 		Example: `  pytasks apikey rm production --for web`,
 		Args:    exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&user, "for", "", "the user of the key, if several have one with this name")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		revoke := func(user string) error {
+			revoked, raw, err := api.RevokeAPIKeyWithReport(ctx, user, args[0])
+			if err != nil {
+				return err
+			}
+			return c.printEither(raw, "%s", revoked.Message)
+		}
 		if user != "" {
-			return api.RevokeAPIKey(ctx, user, args[0])
+			return revoke(user)
 		}
 		keys, _, err := api.APIKeys(ctx)
 		if err != nil {
@@ -93,7 +107,7 @@ func (c *cli) apiKeyRemoveCommand() *cobra.Command {
 		case 0:
 			return fmt.Errorf(`there is no API key %q; "pytasks apikey ls" lists the keys`, args[0])
 		case 1:
-			return api.RevokeAPIKey(ctx, keys[0].User, args[0])
+			return revoke(keys[0].User)
 		}
 		return fmt.Errorf("%d users have an API key %q; choose one, as in --for %s", len(keys), args[0], keys[0].User)
 	})

@@ -22,6 +22,14 @@ func (c *Client) AddAPIKey(ctx context.Context, key wire.NewAPIKey) (*wire.APIKe
 
 // RevokeAPIKey revokes the API key of a user.
 func (c *Client) RevokeAPIKey(ctx context.Context, user, name string) error {
+	_, _, err := c.RevokeAPIKeyWithReport(ctx, user, name)
+	return err
+}
+
+// RevokeAPIKeyWithReport is RevokeAPIKey, and also says which schedules and webhooks have stopped with the key.
+func (c *Client) RevokeAPIKeyWithReport(
+	ctx context.Context, user, name string,
+) (*wire.RevokedAPIKey, json.RawMessage, error) {
 	path := "/apikeys/" + url.PathEscape(user) + "/" + url.PathEscape(name)
-	return c.exec(ctx, request{method: http.MethodDelete, path: path})
+	return call[wire.RevokedAPIKey](ctx, c, request{method: http.MethodDelete, path: path})
 }

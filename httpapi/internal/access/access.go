@@ -49,6 +49,14 @@ func LacksScope(scope string) *problem.Problem {
 
 func RightsOf(u *fsm.User) auth.Rights { return auth.Rights{Scopes: u.Scopes, Allowed: u.AllowedTasks} }
 
+// ReachesTasks reports whether an API key can read the tasks of its user. It cannot if it is only for other things,
+// like that of a monitoring system.
+func ReachesTasks(key *fsm.ApiKey) bool {
+	has := auth.Principal{Rights: []auth.Rights{{Scopes: key.Scopes}}}
+	return len(key.AllowedTasks) > 0 || key.ReadOnly && len(key.Scopes) == 0 ||
+		has.May(auth.TasksRead) || has.May(auth.TasksWrite) || has.May(auth.PacksWrite)
+}
+
 const howToGetToken = "If you run this node on your own machine, get a token with " +
 	"`export PYTASKS_TOKEN=$(pytasks token)`. Otherwise, add --user NAME, or send a user and a password to " +
 	"POST /token. Then send the header `Authorization: Bearer $PYTASKS_TOKEN`."
@@ -81,6 +89,7 @@ type Sender struct {
 	TokenProblem *problem.Problem // why the caller's token was ignored; nil if it was not
 	Task         *fsm.Task        // the running task that sent the request with its own token, or nil
 	APIKey       *fsm.ApiKey      // the key that the caller has sent, or nil
+	User         *fsm.User        // the record that limits the caller's rights; nil if there is none
 	// OwnerSendsCode means that the owner of Task has the scope packs:write.
 	OwnerSendsCode bool
 	// SendsTags means that the values in the request may contain tags; see wire.ValuesHeader.

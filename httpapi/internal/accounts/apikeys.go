@@ -3,6 +3,7 @@ package accounts
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -32,8 +33,9 @@ func (a *API) apiKeyRoutes() []rest.Route {
 		{
 			Method: "DELETE", Pattern: "/apikeys/:user/:name", Needs: rest.AnyToken, Handle: a.revokeAPIKey, Revokes: true,
 			ID: "revokeAPIKey", Summary: "Revoke an API key",
-			Doc:    "Tasks that it has submitted still run. For another user's key, you need the `users:write` scope.",
-			Answer: wire.Done{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
+			Doc: "The schedules and webhooks that were set with it stop. Tasks that it has submitted still run. " +
+				"For another user's key, you need the `users:write` scope.",
+			Answer: wire.RevokedAPIKey{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
 		},
 	}
 }
@@ -47,7 +49,7 @@ func viewAPIKey(user string, k *fsm.ApiKey) wire.APIKey {
 	}
 	return wire.APIKey{
 		Name: k.Name, User: user, Scopes: rest.NotNil(k.Scopes), AllowedTasks: rest.NotNil(k.AllowedTasks),
-		CreatedAt: text(k.CreatedMs), ExpiresAt: text(k.ExpiresMs), LastUsedAt: text(k.UsedMs),
+		CreatedAt: text(k.CreatedMs), ExpiresAt: text(k.ExpiresMs), LastUsedAt: text(k.UsedMs), ReadOnly: k.ReadOnly,
 	}
 }
 
@@ -111,10 +113,15 @@ func (a *API) addAPIKey(c *rest.Call) (any, error) {
 func (n *newAPIKey) record(u *fsm.User, now time.Time) (*fsm.ApiKey, *problem.Problem) {
 	key := &fsm.ApiKey{
 		Name: n.Name, Scopes: withoutDuplicates(n.Scopes), AllowedTasks: withoutDuplicates(n.AllowedTasks),
-		CreatedMs: now.UnixMilli(),
+		CreatedMs: now.UnixMilli(), ReadOnly: n.ReadOnly,
 	}
-	if n.Scopes == nil && n.AllowedTasks == nil {
+	owner := auth.Principal{Rights: []auth.Rights{access.RightsOf(u)}}
+	switch {
+	case n.Scopes != nil || n.AllowedTasks != nil:
+	case !n.ReadOnly:
 		key.Scopes, key.AllowedTasks = u.Scopes, u.AllowedTasks
+	case owner.May(auth.TasksRead):
+		key.Scopes = []string{auth.TasksRead}
 	}
 	invalid := func(text string) (*fsm.ApiKey, *problem.Problem) { return nil, problem.New(wire.CodeInvalid, text) }
 	if !fsm.ValidUserName(n.Name) || strings.Trim(n.Name, ".") == "" { // a URL cannot have the part ".."
@@ -130,7 +137,10 @@ func (n *newAPIKey) record(u *fsm.User, now time.Time) (*fsm.ApiKey, *problem.Pr
 		}
 		key.ExpiresMs = now.Add(lifetime).UnixMilli()
 	}
-	owner := auth.Principal{Rights: []auth.Rights{access.RightsOf(u)}}
+	writes := func(scope string) bool { return !strings.HasSuffix(scope, ":read") }
+	if n.ReadOnly && (len(key.AllowedTasks) > 0 || slices.ContainsFunc(key.Scopes, writes)) {
+		return invalid("A read-only key can have only scopes that end in :read, and no allowed tasks.")
+	}
 	patterns := key.AllowedTasks
 	if owner.May(auth.TasksWrite) { // the key can then submit those that are not protected
 		patterns = nil
@@ -170,5 +180,43 @@ func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
 	if _, err := c.Server.Do(c.WithActor(ctx), &fsm.Command{Kind: revoke}); err != nil {
 		return nil, problem.OfChange(err, "Ask GET /apikeys, or try again.")
 	}
-	return wire.Done{Name: name, Status: "revoked"}, nil
+	return a.viewRevoked(user, key), nil
+}
+
+// viewRevoked says what has stopped with a key, and what keeps running although the key may have set it.
+func (a *API) viewRevoked(user string, key *fsm.ApiKey) wire.RevokedAPIKey {
+	v := wire.RevokedAPIKey{Name: key.Name, Status: "revoked"}
+	had := auth.Principal{Rights: []auth.Rights{{Scopes: key.Scopes}}}
+	for _, s := range a.Schedules.Schedules() {
+		mayBeOfKey := s.Origin == nil && access.ReachesTasks(key) && !key.ReadOnly
+		if s.Plan.Pack != "" {
+			mayBeOfKey = had.May(auth.PacksWrite)
+		}
+		if s.Origin.GetApiKey() == key.ID() {
+			v.PausedSchedules = append(v.PausedSchedules, s.Name)
+		} else if mayBeOfKey && s.Owner == user && !s.Paused && s.NextMs != 0 {
+			v.RunningSchedules = append(v.RunningSchedules, s.Name)
+		}
+	}
+	for _, w := range a.Webhooks.Webhooks() {
+		if w.Origin.GetApiKey() == key.ID() {
+			v.DisabledWebhooks = append(v.DisabledWebhooks, w.Name)
+		} else if w.Origin == nil && w.ChangedBy == user && had.May(auth.Admin) {
+			v.RunningWebhooks = append(v.RunningWebhooks, w.Name)
+		}
+	}
+	say := func(names []string, what, command string) {
+		if len(names) > 0 {
+			v.Message += fmt.Sprintf("%s %s. %s\n", what, strings.Trim(fmt.Sprintf("%q", names), "[]"), command)
+		}
+	}
+	say(v.PausedSchedules, "Paused the schedules that were set with this key:",
+		"To continue one, run `pytasks schedule resume NAME`.")
+	say(v.DisabledWebhooks, "Disabled the webhooks that were set with this key:",
+		"To continue one, run `pytasks webhook set NAME URL --new-secret`.")
+	say(v.RunningSchedules, "These schedules of "+user+" may come from this key, and keep running:",
+		"To stop one, run `pytasks schedule pause NAME`.")
+	say(v.RunningWebhooks, "These webhooks of "+user+" may come from this key, and keep running:",
+		"To stop one, run `pytasks webhook rm NAME`.")
+	return v
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/openapi"
@@ -13,11 +14,13 @@ import (
 
 // API serves users, tokens, keys and the audit log.
 type API struct {
-	Users   Users
-	Keys    Keys
-	Secrets Secrets
-	Audit   Audit
-	Cluster interface{ Status() wire.ClusterStatus }
+	Users     Users
+	Keys      Keys
+	Secrets   Secrets
+	Audit     Audit
+	Cluster   interface{ Status() wire.ClusterStatus }
+	Schedules interface{ Schedules() []*fsm.Schedule }
+	Webhooks  interface{ Webhooks() []*fsm.Webhook }
 
 	codes loginCodes
 }

@@ -59,6 +59,9 @@ func FailingMs(hooks Webhooks, w *fsm.Webhook) int64 {
 
 // WhyAbandoned is the error of an abandoned webhook.
 func WhyAbandoned(w *fsm.Webhook) string {
+	if w.Origin.GetApiKey() != 0 {
+		return "it was set with an API key of " + w.ChangedBy + ", and the key was revoked or its user is no administrator any more"
+	}
 	return "it was set by " + w.ChangedBy + ", who was removed or is no administrator any more"
 }
 

@@ -37,7 +37,7 @@ func (c *Call) verifyAPIKey(name string, hash []byte) (*auth.Claims, *auth.Princ
 	if key == nil {
 		return nil, nil, auth.ErrAPIKey
 	}
-	c.APIKey = key
+	c.APIKey, c.User = key, u
 	c.noteUse(u.Name, key)
 	claims := &auth.Claims{Sub: u.Name, Scopes: key.Scopes, Allowed: key.AllowedTasks}
 	if key.ExpiresMs != 0 {
@@ -53,16 +53,6 @@ func (a *Server) validKey(u *fsm.User, hash []byte) *fsm.ApiKey {
 		return nil
 	}
 	return key
-}
-
-// keyIsForOtherThings reports whether the caller has sent an API key without any right to tasks or packs. Such a
-// key, for example that of a monitoring system, does not reach the tasks of its user.
-func (c *Call) keyIsForOtherThings() bool {
-	if c.APIKey == nil || len(c.APIKey.AllowedTasks) > 0 {
-		return false
-	}
-	key := auth.Principal{Rights: c.Caller.Rights[:1]}
-	return !key.May(auth.TasksRead) && !key.May(auth.TasksWrite) && !key.May(auth.PacksWrite)
 }
 
 // noteUse stores the time of this request as the last use of a key, unless the stored one is recent.

@@ -85,7 +85,7 @@ func (c *Call) prepare(rt *Route) error {
 	if rt.CatchUp && !c.passes && c.Consistency != Stale {
 		c.CatchUp()
 	}
-	return nil
+	return c.confirmCaller(rt)
 }
 
 // respond calls the handler of a route, and sends what it returns.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"strconv"
 
 	"pytasks/fsm"
@@ -31,6 +32,9 @@ func (c *Call) Refuse(err error) {
 	p, ok := err.(*problem.Problem)
 	if !ok {
 		p = &problem.Problem{Err: err}
+	}
+	if errors.Is(p.Err, fsm.ErrRevoked) {
+		p = c.explainRevoked()
 	}
 	body := wire.Error{Message: p.Message, Code: p.Code, Detail: p.Detail, Status: p.Status}
 	if p.Err != nil {

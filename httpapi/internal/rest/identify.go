@@ -39,7 +39,7 @@ const (
 
 // Authorize identifies the caller and checks that they have a permission.
 func (c *Call) Authorize(needed Permission) *problem.Problem {
-	c.Caller, c.Claims, c.TokenProblem, c.Task, c.APIKey = access.Nobody, nil, nil, nil, nil
+	c.Caller, c.Claims, c.TokenProblem, c.Task, c.APIKey, c.User = access.Nobody, nil, nil, nil, nil, nil
 	if needed == Public {
 		return nil
 	}
@@ -57,7 +57,7 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 		c.Caller, c.TokenProblem = c.anonymous(), p
 		c.Warn("ignored the token, so the task has no owner: " + p.Message)
 	}
-	if (needed == TokenOrSubmit || needed == TokenOrRead) && c.keyIsForOtherThings() {
+	if (needed == TokenOrSubmit || needed == TokenOrRead) && c.APIKey != nil && !access.ReachesTasks(c.APIKey) {
 		return problem.Forbidden("This API key has no rights to tasks.")
 	}
 	allowed := false
@@ -97,7 +97,11 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 // such route that does not say otherwise needs the right to submit tasks.
 func (c *Call) checkChange(rt *Route) *problem.Problem {
 	switch {
-	case rt.reads(), rt.Revokes, rt.Needs.isScope(), c.CoversSomeType(), rt.Cancels:
+	case rt.reads(), rt.Revokes:
+		return nil
+	case c.APIKey.GetReadOnly():
+		return problem.Forbidden("This API key can only read.")
+	case c.CoversSomeType(), rt.Cancels, rt.Needs.isScope():
 		return nil
 	case rt.Needs == AnyToken && (c.APIKey == nil || c.Caller.May(auth.UsersWrite)): // passwords and login codes
 		return nil
@@ -194,14 +198,14 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	u := c.Server.Users.User(claims.Sub)
 	if !claims.FromCluster() && (u == nil || claims.Epoch == 0) { // other programs do not know about epochs
 		if u != nil {
-			who.Rights = append(who.Rights, access.RightsOf(u))
+			c.User, who.Rights = u, append(who.Rights, access.RightsOf(u))
 		}
 		return claims, who, nil
 	}
 	if u, err = c.currentUser(claims.Sub, func(u *fsm.User) bool { return u.Epoch == claims.Epoch }); err != nil {
 		return nil, nil, err
 	}
-	who.Rights = append(who.Rights, access.RightsOf(u))
+	c.User, who.Rights = u, append(who.Rights, access.RightsOf(u))
 	return claims, who, nil
 }
 
@@ -217,6 +221,7 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 		return nil, nil, err
 	}
 	c.Task, c.OwnerSendsCode = t, principal(c.anonymous(), u.Name, access.RightsOf(u)).May(auth.PacksWrite)
+	c.User = u
 	claims := &auth.Claims{Sub: u.Name, Allowed: []string{"*"}}
 	return claims, principal(c.anonymous(), u.Name, claims.Rights(), access.RightsOf(u)), nil
 }
@@ -253,7 +258,9 @@ func (c *Call) WithActor(ctx context.Context) context.Context {
 	} else if c.APIKey != nil {
 		from += " key " + c.APIKey.Name
 	}
-	return fsm.WithActor(ctx, &fsm.Actor{User: c.Caller.Sub, Addr: from})
+	actor := &fsm.Actor{User: c.Caller.Sub, Addr: from}
+	c.addCredential(actor)
+	return fsm.WithActor(ctx, actor)
 }
 
 // Allows reports whether anonymous callers have a permission.

@@ -72,7 +72,9 @@ func (m *testState) Apply(c *fsm.Command) *fsm.Outcome {
 
 // do applies a command of the API.
 func (m *testState) do(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-	c.Actor = fsm.ActorFrom(ctx)
+	if a := fsm.ActorFrom(ctx); a != nil { // the state does not know the fake users, so it cannot check them
+		c.Actor = &fsm.Actor{User: a.User, Addr: a.Addr}
+	}
 	m.Commands = append(m.Commands, c)
 	out := m.Apply(c)
 	return out, out.Code.Err()

@@ -73,15 +73,24 @@ const keyTable = (keys, act) => card("API keys", {}, h("div", { class: "table" }
   h("tbody", {}, keys.map((k) => h("tr", { key: k.user + "/" + k.name },
     h("td", {}, h("strong", {}, k.name)),
     h("td", {}, k.user),
-    h("td", {}, permissions(k)),
+    h("td", {}, k.read_only ? ["only reads", ...k.scopes].join(", ") : permissions(k)),
     [k.expires_at, k.last_used_at].map((at) => h("td", {}, at ? time(at) : "never")),
     h("td", {}, h("button", { class: "quiet", "aria-label": "Revoke " + k.name, onclick: () => revokeKey(k, act) },
       "Revoke"))))))));
 
 async function revokeKey({ user, name }, act) {
-  const content = h("p", {}, "It stops working at once. Tasks that it has submitted still run.");
+  const content = h("p", {},
+    "It stops working at once, with its schedules and webhooks. Tasks that it has submitted still run.");
   if (await confirm(`Revoke the key ${name} of ${user}?`, "Revoke the key", { danger: true, content })) {
-    await act(`${name} was revoked.`, () => remove(`apikeys/${encodeURIComponent(user)}/${encodeURIComponent(name)}`));
+    let message;
+    await act(`${name} was revoked.`, async () => {
+      ({ message } = await remove(`apikeys/${encodeURIComponent(user)}/${encodeURIComponent(name)}`));
+    });
+    if (message) {
+      await dialog(`${name} was revoked`, (close) => [
+        message.trim().split("\n").map((line) => h("p", {}, line)), dialogButtons(close, "Close"),
+      ]);
+    }
   }
 }
 

@@ -1,0 +1,48 @@
+package fsm
+
+import (
+	"slices"
+	"strings"
+)
+
+// isRevoked reports whether the key or the token of the current command's sender has ended since a node accepted
+// it, or their user has lost rights. That node may have been stalled, or the request may have taken long.
+func (a *applier) isRevoked() bool {
+	actor := a.actor
+	signed := func(k *SigningKey) bool { return strings.HasPrefix(k.Id, actor.SigningKey) }
+	if actor.GetSigningKey() != "" && !slices.ContainsFunc(a.auth.keys.GetKeys(), signed) {
+		return true
+	}
+	if actor.GetEpoch() == 0 {
+		return false
+	}
+	u := a.users[actor.User]
+	return !u.HadEpoch(actor.Epoch) || u.Narrowed != actor.Narrowed || actor.ByPassword && u.Epoch != actor.Epoch ||
+		u.lacksKey(actor.ApiKey)
+}
+
+// refuseRevoked returns the outcome of a command for which isRevoked is true. A Submit that was applied before the
+// revocation keeps its outcome. For other commands, see Queue.send.
+func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
+	if tasks := c.GetSubmit().GetTasks(); len(tasks) > 0 && len(tasks[0].Key) == len(Key{}) {
+		if old, err := a.task(Key(tasks[0].Key)); err != nil {
+			return nil, err
+		} else if old != nil {
+			return a.alreadyApplied(c.GetSubmit())
+		}
+	}
+	return &Outcome{Code: Code_ACTOR_REVOKED}, nil
+}
+
+// origin returns the Origin of a record that the current command sets. The cluster's own commands keep the old one.
+func (a *applier) origin(old *Origin) *Origin {
+	if a.actor == nil || a.Level() < Level4 {
+		return old
+	}
+	return &Origin{ApiKey: a.actor.ApiKey}
+}
+
+// includes reports whether list has every text of part.
+func includes(list, part []string) bool {
+	return !slices.ContainsFunc(part, func(s string) bool { return !slices.Contains(list, s) })
+}
