@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ import (
 // Pack leaves out files that belong to the author's machine: .git, .venv, __pycache__, *.pyc, .DS_Store and virtual
 // environments with links. It returns an error for links and anything else that is not a file or folder, and for
 // everything that Unpack would refuse or unpack to another place.
-func Pack(w io.Writer, dir string) error { return pack(w, dir, nil) }
+func Pack(w io.Writer, dir string) error { return pack(w, dir, &ignoreRules{}) }
 
 // PackWithout is Pack, but also leaves out what the IgnoreFile in dir lists.
 func PackWithout(w io.Writer, dir string) error {
@@ -29,7 +30,7 @@ func PackWithout(w io.Writer, dir string) error {
 	return pack(w, dir, rules)
 }
 
-func pack(w io.Writer, dir string, rules ignoreRules) error {
+func pack(w io.Writer, dir string, rules *ignoreRules) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("pack: %w", err)
@@ -54,7 +55,7 @@ func pack(w io.Writer, dir string, rules ignoreRules) error {
 }
 
 // planOf lists and checks the files to pack.
-func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
+func planOf(files fs.FS, rules *ignoreRules) (*plan, error) {
 	limits := Limits{}.withDefaults()
 	plan := newPlan(limits, limits.Bytes)
 	err := fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
@@ -75,7 +76,7 @@ func planOf(files fs.FS, rules ignoreRules) (*plan, error) {
 		}
 		return plan.add(newHeader(name, info.Mode(), info.Size()))
 	})
-	if err != nil {
+	if err = cmp.Or(rules.budget.Err(), err); err != nil {
 		return nil, err
 	}
 	if !plan.hasFile() {
