@@ -195,6 +195,9 @@ func (i *Installer) openNew(ctx context.Context, u *upload) (*release, *taskpack
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
 	}
+	if err := packdir.CheckLimits(u.dir, m); err != nil {
+		return nil, nil, err
+	}
 	if m.Calls && i.cfg.Level() < fsm.Level3 {
 		return nil, nil, errCallsNeedUpgrade
 	}

@@ -3,6 +3,7 @@
 package packdir
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,6 +94,15 @@ func (r *Runtime) Open(ctx context.Context, dir, name string, packages []string)
 		return nil, errors.Join(err, opened.Close())
 	}
 	return opened, nil
+}
+
+// CheckLimits returns an error if a file that Open parses is too large or too complex. Call it before Open for a
+// pack that is new. Open does not, so that installed packs always load.
+func CheckLimits(dir string, m *taskpacks.Manifest) error {
+	if m.Kind != taskpacks.PackPython {
+		return nil
+	}
+	return cmp.Or(project.CheckLimits(dir), python.CheckLimits(dir, m))
 }
 
 // checkSchedules returns an error if a task of the pack cannot run by itself, although it should.

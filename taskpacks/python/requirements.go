@@ -36,17 +36,26 @@ type packRequirements struct {
 
 // readRequirements reads the requirements of the pack in dir, which are in file. It may have none.
 func readRequirements(dir, file string) (packRequirements, error) {
+	return readRequirementsWith(dir, file, func(path string) ([]byte, []pep508.Line, error) {
+		data, err := os.ReadFile(path)
+		return data, pep508.SplitFile(data), err
+	})
+}
+
+func readRequirementsWith(dir, file string, read func(string) ([]byte, []pep508.Line, error)) (packRequirements, error) {
 	p := packRequirements{cleaned: map[string]string{}}
 	files := []string{file}
 	for i := 0; i < len(files); i++ {
-		data, err := os.ReadFile(filepath.Join(dir, files[i]))
+		data, lines, err := read(filepath.Join(dir, files[i]))
+		if errors.Is(err, textfile.ErrLimit) {
+			return p, fmt.Errorf("%s: %w", files[i], err)
+		}
 		if errors.Is(err, fs.ErrNotExist) || err != nil && i > 0 { // the installer reports an included file
 			continue
 		}
 		if err != nil {
 			return p, fmt.Errorf("read the requirements: %w", err)
 		}
-		lines := pep508.SplitFile(data)
 		if others := p.add(files[i], data, lines); i == 0 {
 			p.others = others
 		}
@@ -161,6 +170,9 @@ func readMetadata(file string) (m metadata, err error) {
 }
 
 func parseMetadata(source string) (m metadata, err error) {
+	if !strings.Contains(source, headerStart) {
+		return m, nil
+	}
 	source = lineEnds.Replace(strings.ToValidUTF8(source, "?"))
 	lines, found := strings.Split(source, "\n"), false
 	for start := 0; start < len(lines); start++ {
@@ -186,7 +198,7 @@ func parseMetadata(source string) (m metadata, err error) {
 func readBlock(lines []string, start int) (block *metadata, end int, problem error) {
 	var text strings.Builder
 	ends := 0
-	for end = start + 1; end < len(lines) && (lines[end] == "#" || strings.HasPrefix(lines[end], "# ")); end++ {
+	for end = start + 1; end < len(lines) && isHeaderLine(lines[end]); end++ {
 		// A string of several lines may contain what looks like the end.
 		if strings.TrimRight(lines[end], " \t") == headerEnd && ends < maxHeaderEnds {
 			block, ends = new(metadata), ends+1
@@ -200,6 +212,8 @@ func readBlock(lines []string, start int) (block *metadata, end int, problem err
 	}
 	return nil, end - 1, problem
 }
+
+func isHeaderLine(line string) bool { return line == "#" || strings.HasPrefix(line, "# ") }
 
 // tomlLine matches the line number at the start of the library's errors.
 var tomlLine = regexp.MustCompile(`^toml: line (\d+):? ?`)

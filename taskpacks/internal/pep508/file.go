@@ -1,6 +1,7 @@
 package pep508
 
 import (
+	"bytes"
 	"regexp"
 	"strings"
 
@@ -22,6 +23,54 @@ var (
 		`^(?:-[rc]\s*|--(?:requirement|constraint)s?(?:\s*=\s*|\s+))(?:"([^"]+)"|'([^']+)'|(.+))$`)
 )
 
+// Limits of all requirements files of a pack together.
+const (
+	MaxSize         = 16 << 20 // bytes
+	MaxRequirements = 10_000
+	maxFiles        = 100      // which also limits how deep files include each other
+	maxLines        = 500_000  // each hash has its own
+	maxNesting      = 100      // of the parentheses in a marker
+	maxRequirement  = 64 << 10 // bytes of one requirement, without its hashes
+)
+
+// Budget counts the requirements files of a pack. The zero value is ready.
+type Budget struct{ files, size, lines, requirements int }
+
+// Split is SplitFile, but returns an error that wraps textfile.ErrLimit if the files so far are beyond a limit.
+func (b *Budget) Split(data []byte) ([]Line, error) {
+	b.files, b.size = b.files+1, b.size+len(data)
+	b.lines += max(bytes.Count(data, []byte("\n")), bytes.Count(data, []byte("\r")))
+	switch {
+	case b.files > maxFiles:
+		return nil, textfile.Limitf("the pack has more than %d requirements files", maxFiles)
+	case b.size > MaxSize || b.lines > maxLines:
+		return nil, textfile.Limitf("the requirements have more than %d MiB or %d lines", MaxSize>>20, maxLines)
+	}
+	lines := SplitFile(data)
+	if b.requirements += len(lines); b.requirements > MaxRequirements {
+		return nil, textfile.Limitf("the pack has more than %d requirements", MaxRequirements)
+	}
+	for _, line := range lines {
+		if err := CheckSize(line.Text); err != nil {
+			return nil, &textfile.Error{Line: line.Number, Cause: err}
+		}
+	}
+	return lines, nil
+}
+
+// CheckSize returns an error that wraps textfile.ErrLimit if a requirement is too long or too deep.
+func CheckSize(requirement string) error {
+	text, _, _ := strings.Cut(requirement, "--hash")
+	depth := 0
+	for i := 0; i < len(text) && depth <= maxNesting; i++ {
+		depth += strings.Count(text[i:i+1], "(") - strings.Count(text[i:i+1], ")")
+	}
+	if len(text) > maxRequirement || depth > maxNesting {
+		return textfile.Limitf("a requirement has more than %d KiB or %d levels of parentheses", maxRequirement>>10, maxNesting)
+	}
+	return nil
+}
+
 // SplitFile splits a requirements file into lines as pip does.
 func SplitFile(data []byte) (lines []Line) {
 	physical := strings.Split(lineEnds.Replace(string(textfile.DecodeASCII(data))), "\n")
@@ -37,11 +86,18 @@ func SplitFile(data []byte) (lines []Line) {
 		if !isComment(physical[i]) {
 			joined.WriteString(strings.TrimRight(physical[i], `\`))
 		}
-		if line.Text = strings.TrimSpace(commentPattern.ReplaceAllString(joined.String(), "")); line.Text != "" {
+		if line.Text = strings.TrimSpace(withoutComment(joined.String())); line.Text != "" {
 			lines = append(lines, line)
 		}
 	}
 	return lines
+}
+
+func withoutComment(line string) string {
+	if !strings.Contains(line, "#") { // saves the search in long lists of hashes
+		return line
+	}
+	return commentPattern.ReplaceAllString(line, "")
 }
 
 func isComment(line string) bool { return strings.HasPrefix(strings.TrimSpace(line), "#") }

@@ -1,6 +1,7 @@
 package project
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -33,10 +34,9 @@ func IsApplication(dir string) (is, declared bool, err error) {
 	if otherKind.Match(readManifest(dir)) {
 		return false, false, nil
 	}
-	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
-	file, err := parsePyproject(text)
+	file, text, err := readPyproject(dir)
 	if err != nil {
-		if isPlainPack(dir) && !declares.Match(text) {
+		if !errors.Is(err, textfile.ErrLimit) && isPlainPack(dir) && !declares.Match(text) {
 			return false, false, nil
 		}
 		return false, false, err
@@ -55,10 +55,17 @@ func readManifest(dir string) []byte {
 	return textfile.DecodeASCII(text)
 }
 
+// CheckLimits returns an error if the pyproject.toml in a folder is beyond a limit.
+func CheckLimits(dir string) error {
+	if _, _, err := readPyproject(dir); errors.Is(err, textfile.ErrLimit) {
+		return err
+	}
+	return nil
+}
+
 // IgnoredOptions returns warnings about what has no effect in the pyproject.toml of a pack that is no application.
 func IgnoredOptions(dir string) (warnings []string) {
-	text, _ := readRegular(filepath.Join(dir, pyprojectFile))
-	file, err := parsePyproject(text)
+	file, _, err := readPyproject(dir)
 	if err != nil || file.Tool.Pytasks["application"] == false {
 		return nil
 	}

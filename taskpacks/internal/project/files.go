@@ -12,12 +12,16 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/internal/ignore"
+	"pytasks/taskpacks/textfile"
 )
 
 const (
 	gitignoreFile = ".gitignore"
 	maxRead       = 16 << 20 // bytes of a file that is read to find out about the project
-	maxNamed      = 5        // files in a message
+	maxBytes      = 1 << 30  // of all files, as archive.Limits has it
+	maxLinked     = 10 * archive.MaxApplicationFiles
+	maxNamed      = 5 // files in a message
 )
 
 // tree is the files of a project that go into its archive.
@@ -27,7 +31,11 @@ type tree struct {
 	index   map[string]int // of files, by archive.Fold of the path
 	options *Options
 	tracked map[string]bool
-	own     rules // of archive.IgnoreFile; they win over git's
+	own     *ignore.List // of archive.IgnoreFile; it wins over git's rules
+
+	patterns ignore.Budget
+	size     int64 // of files, in bytes
+	linked   int   // the entries of folders that were reached through links
 
 	warnings []string
 	leftOut  [len(reasons)][]string // paths, by reason
@@ -68,30 +76,35 @@ func readTree(dir string, o *Options) (*tree, error) {
 	t := &tree{root: root, index: map[string]int{}, options: o}
 	top := folder{path: ".", real: root}
 	if o.Local {
-		top.git, t.tracked = outerRules(root), trackedPaths(root)
+		t.tracked = trackedPaths(root)
+		if top.git, err = t.outerRules(); err != nil {
+			return nil, err
+		}
 	}
-	if t.own, err = t.addRules(nil, root, archive.IgnoreFile, root); err != nil {
-		return nil, err
-	}
-	return t, t.addFolder(top)
-}
-
-// addRules returns more rules, from a file in the folder real. Like git, it does not follow a link.
-func (t *tree) addRules(all rules, real, name, base string) (rules, error) {
-	text, err := readRegular(filepath.Join(real, name))
+	text, err := readRegular(filepath.Join(root, archive.IgnoreFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	return all.with(text, base), nil
+	if t.own, err = t.patterns.Own(text); err != nil {
+		return nil, fmt.Errorf("%s: %w", archive.IgnoreFile, err)
+	}
+	return t, t.addFolder(top)
 }
 
 func (t *tree) addFolder(f folder) error {
 	entries, err := os.ReadDir(f.real)
 	if err == nil && !t.options.Tracked {
-		f.git, err = t.addRules(f.git, f.real, gitignoreFile, path.Join(t.root, f.path))
+		f.git, err = t.addRules(f.git, filepath.Join(f.real, gitignoreFile), path.Join(t.root, f.path))
 	}
-	if err != nil {
+	if errors.Is(err, textfile.ErrLimit) {
+		return fmt.Errorf("in the folder %s: %w", f.path, err)
+	} else if err != nil {
 		return fmt.Errorf("%w; to leave it out, list it in %s", err, archive.IgnoreFile)
+	}
+	if f.real != filepath.Join(t.root, f.path) {
+		if t.linked += len(entries); t.linked > maxLinked {
+			return textfile.Limitf("the links of the project lead to more than %d files and folders", maxLinked)
+		}
 	}
 	f.above = append(slices.Clip(f.above), f.real)
 	for _, e := range entries {
@@ -107,10 +120,11 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 	if isForeign(real) || name == taskpacks.ApplicationDir {
 		return nil
 	}
-	ignored, _ := f.git.match(path.Join(t.root, name), e.IsDir())
-	ignored = ignored || f.ignored
-	unwanted, isListed := t.own.match(path.Join(t.root, name), e.IsDir())
+	ignored := f.ignored || f.git.ignores(path.Join(t.root, name), e.IsDir())
+	unwanted, isListed := t.own.Match(name, e.IsDir())
 	switch {
+	case t.patterns.Err() != nil:
+		return t.patterns.Err()
 	case unwanted:
 		return nil
 	case isListed:
@@ -146,6 +160,10 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 	if len(t.files) >= archive.MaxApplicationFiles {
 		return fmt.Errorf("the project has more than %d files and folders; list those that tasks do not need in %s",
 			archive.MaxApplicationFiles, archive.IgnoreFile)
+	}
+	if t.size += info.Size(); t.size > maxBytes { // before anything reads the copies that links make
+		return fmt.Errorf("the project has more than %d MiB; list the files that tasks do not need in %s",
+			maxBytes>>20, archive.IgnoreFile)
 	}
 	t.add(archive.File{Path: name, Mode: info.Mode(), Size: info.Size(), Source: real})
 	if info.IsDir() {
@@ -229,10 +247,8 @@ func readRegular(file string) ([]byte, error) {
 		return nil, err
 	case !info.Mode().IsRegular():
 		return nil, fs.ErrNotExist
-	case info.Size() > maxRead:
-		return nil, fmt.Errorf("%s has %d bytes, but the limit is %d", filepath.Base(file), info.Size(), maxRead)
 	}
-	return os.ReadFile(file)
+	return textfile.ReadAtMost(file, maxRead)
 }
 
 func (t *tree) leaveOut(reason int, name string) { t.leftOut[reason] = append(t.leftOut[reason], name) }

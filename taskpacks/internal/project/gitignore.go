@@ -2,128 +2,71 @@ package project
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
-	"pytasks/taskpacks/textfile"
+	"pytasks/taskpacks/internal/ignore"
 )
 
-// rule is a line of a .gitignore.
-type rule struct {
-	paths   *regexp.Regexp // matches paths relative to base
-	base    string         // the folder of the file, as an absolute path that ends with /
-	keep    bool           // the line begins with !
-	dirOnly bool           // the line ends with /
+// ruleFile is a .gitignore.
+type ruleFile struct {
+	*ignore.List
+	base string // its folder, as an absolute path that ends with /
 }
 
-// rules are in the order of their files, from the outside in.
-type rules []rule
+// rules are in the order of their folders, from the outside in.
+type rules []ruleFile
 
-// match returns what the last matching rule says about an absolute path. ok is false if none matches.
-func (all rules) match(name string, isDir bool) (ignored, ok bool) {
+// ignores returns what the last matching pattern says about an absolute path.
+func (all rules) ignores(name string, isDir bool) bool {
 	for _, r := range slices.Backward(all) {
-		if (isDir || !r.dirOnly) && r.paths.MatchString(strings.TrimPrefix(name, r.base)) {
-			return !r.keep, true
+		if ignored, ok := r.Match(strings.TrimPrefix(name, r.base), isDir); ok {
+			return ignored
 		}
 	}
-	return false, false
+	return false
 }
 
-// with returns the rules and those of a file, which apply to the folder base. Like git, it skips patterns that are not
-// valid.
-func (all rules) with(data []byte, base string) rules {
-	all = slices.Clip(all)
-	for _, line := range strings.FieldsFunc(string(textfile.DecodeASCII(data)), isLineEnd) {
-		pattern := strings.TrimRight(line, " ")
-		if strings.HasSuffix(pattern, `\`) && pattern != line {
-			pattern += " "
-		}
-		if pattern == "" || pattern[0] == '#' {
-			continue
-		}
-		r := rule{base: strings.TrimSuffix(base, "/") + "/"}
-		pattern, r.keep = strings.CutPrefix(pattern, "!")
-		pattern, r.dirOnly = strings.CutSuffix(pattern, "/")
-		start := "(?s)^"
-		if !strings.Contains(pattern, "/") {
-			start = "(?s)(^|/)"
-		}
-		var err error
-		if r.paths, err = regexp.Compile(start + expressionOf(strings.TrimPrefix(pattern, "/")) + "$"); err == nil {
-			all = append(all, r)
-		}
+// addRules returns the rules and those of a file, which apply to the folder base. Like git, it does not follow a link.
+func (t *tree) addRules(all rules, file, base string) (rules, error) {
+	text, err := readRegular(file)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) { // in a worktree, .git is a file
+		return all, nil
 	}
-	return all
-}
-
-func isLineEnd(r rune) bool { return r == '\n' || r == '\r' }
-
-// patternPart matches the parts of a name in a pattern: stars, a class, an escaped character, or any other one.
-var patternPart = regexp.MustCompile(`(?s)\*+|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]|\\.|.`)
-
-// expressionOf returns the regular expression for a pattern. It is not valid if the pattern is not.
-func expressionOf(pattern string) string {
-	var text strings.Builder
-	names := strings.Split(pattern, "/")
-	for i, name := range names {
-		isLast := i == len(names)-1
-		switch isAny := len(name) > 1 && strings.Trim(name, "*") == ""; {
-		case isAny && isLast:
-			text.WriteString(".+")
-		case isAny:
-			text.WriteString("(.*/)?")
-		case isLast:
-			text.WriteString(patternPart.ReplaceAllStringFunc(name, expressionOfPart))
-		default:
-			text.WriteString(patternPart.ReplaceAllStringFunc(name, expressionOfPart) + "/")
-		}
+	if err != nil {
+		return nil, err
 	}
-	return text.String()
-}
-
-func expressionOfPart(part string) string {
-	switch {
-	case part[0] == '*':
-		return "[^/]*"
-	case part == "?":
-		return "[^/]"
-	case part == "[" || part == `\`:
-		return "(" // not valid
-	case strings.HasPrefix(part, "[!") || strings.HasPrefix(part, "[^"):
-		return "[^" + strings.TrimSuffix(strings.Replace(part[2:], "-]", `\-]`, 1), "]") + "/]"
-	case part[0] == '[':
-		return part
-	}
-	return regexp.QuoteMeta(strings.TrimPrefix(part, `\`))
+	list, err := t.patterns.Git(text)
+	return append(slices.Clip(all), ruleFile{list, strings.TrimSuffix(base, "/") + "/"}), err
 }
 
 // outerRules returns the rules of the repository around a folder, apart from the folder's own .gitignore. There are
 // none if the repository ignores the whole folder, as a home directory under git may.
-func outerRules(dir string) (all rules) {
-	folders := []string{dir} // from the top of the repository down
+func (t *tree) outerRules() (rules, error) {
+	folders := []string{t.root} // from the top of the repository down
 	for !exists(filepath.Join(folders[0], ".git")) {
 		above := filepath.Dir(folders[0])
 		if above == folders[0] {
-			return nil
+			return nil, nil
 		}
 		folders = slices.Insert(folders, 0, above)
 	}
-	text, _ := readRegular(filepath.Join(folders[0], ".git", "info", "exclude"))
-	all = all.with(text, folders[0])
-	for i, folder := range folders[:len(folders)-1] {
-		text, _ := readRegular(filepath.Join(folder, gitignoreFile))
-		all = all.with(text, folder)
-		if ignored, _ := all.match(folders[i+1], true); ignored {
-			return nil
+	all, err := t.addRules(nil, filepath.Join(folders[0], ".git", "info", "exclude"), folders[0])
+	for i := 0; err == nil && i < len(folders)-1; i++ {
+		all, err = t.addRules(all, filepath.Join(folders[i], gitignoreFile), folders[i])
+		if err == nil && all.ignores(folders[i+1], true) {
+			return nil, nil
 		}
 	}
-	return all
+	return all, err
 }
 
 // trackedPaths returns the files below a folder that git tracks, and their folders. Git never ignores these. Without

@@ -11,9 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/BurntSushi/toml"
-
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/tomlfile"
 	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
@@ -46,23 +45,21 @@ type projectTable struct {
 	Dynamic        []string            `toml:"dynamic"`
 }
 
+// readPyproject reads the pyproject.toml in a folder, which may have none.
+func readPyproject(dir string) (file *pyproject, text []byte, err error) {
+	if text, err = readRegular(filepath.Join(dir, pyprojectFile)); errors.Is(err, textfile.ErrLimit) {
+		return nil, nil, err
+	}
+	file, err = parsePyproject(text)
+	return file, text, err
+}
+
 func parsePyproject(data []byte) (*pyproject, error) {
 	file := &pyproject{}
-	if err := decodeTOML(data, file); err != nil {
+	if err := tomlfile.Decode(data, file); err != nil {
 		return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
 	return file, nil
-}
-
-func decodeTOML(data []byte, into any) error {
-	text, err := textfile.Decode(data)
-	if err != nil {
-		return err
-	}
-	if err := toml.Unmarshal(text, into); err != nil {
-		return errors.New(strings.TrimPrefix(err.Error(), "toml: "))
-	}
-	return nil
 }
 
 // about returns [project], completed from [tool.poetry].

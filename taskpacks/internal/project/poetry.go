@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"pytasks/taskpacks/internal/pep508"
+	"pytasks/taskpacks/internal/tomlfile"
 )
 
 // This file reads the dependencies of Poetry, and lock files.
@@ -131,7 +132,7 @@ func (d *dependencies) addLock() error {
 	}
 	data, err := d.readOptional(names[i])
 	if err == nil {
-		err = decodeTOML(data, &lock)
+		err = tomlfile.Decode(data, &lock)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w; to ignore it, set lock = false under [tool.pytasks]", names[i], err)
