@@ -99,10 +99,13 @@ func (r *Runtime) Open(ctx context.Context, dir, name string, packages []string)
 // CheckLimits returns an error if a file that Open parses is too large or too complex. Call it before Open for a
 // pack that is new. Open does not, so that installed packs always load.
 func CheckLimits(dir string, m *taskpacks.Manifest) error {
-	if m.Kind != taskpacks.PackPython {
-		return nil
+	switch m.Kind {
+	case taskpacks.PackPython:
+		return cmp.Or(project.CheckLimits(dir), python.CheckLimits(dir, m))
+	case taskpacks.PackWASM:
+		return wasm.CheckLimits(dir, m)
 	}
-	return cmp.Or(project.CheckLimits(dir), python.CheckLimits(dir, m))
+	return nil
 }
 
 // checkSchedules returns an error if a task of the pack cannot run by itself, although it should.
