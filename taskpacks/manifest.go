@@ -77,6 +77,8 @@ type Manifest struct {
 	// See CheckInstall.
 	rewritten bool
 	garbled   error
+
+	hasNPMValues bool // see NeedsLevel4
 }
 
 // CheckInstall returns an error if a cluster should not accept a new pack with this manifest. Each node
@@ -185,6 +187,7 @@ func (m *Manifest) read(file []byte) error {
 	}
 	text = normalManifest(text)
 	m.rewritten = !bytes.Equal(text, file)
+	text = m.withoutNPM(text)
 	if err := json.Unmarshal(text, m); err != nil {
 		return jsonError(text, err)
 	}

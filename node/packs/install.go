@@ -138,7 +138,7 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 		}
 	}
 	if isPackedApplication(u.dir) {
-		i.awaitLevel3(ctx)
+		i.awaitLevel(ctx, fsm.Level3)
 	}
 	r, info, err := i.openNew(ctx, u)
 	if err != nil {
@@ -194,6 +194,10 @@ func (i *Installer) openNew(ctx context.Context, u *upload) (*release, *taskpack
 	}
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
+	}
+	if m.NeedsLevel4() && !i.awaitLevel(ctx, fsm.Level4) {
+		return nil, nil, errors.New("older nodes cannot read npm's package.json; finish the upgrade of the cluster, or " +
+			"list the file in " + archive.IgnoreFile)
 	}
 	if err := packdir.CheckLimits(u.dir, m); err != nil {
 		return nil, nil, err

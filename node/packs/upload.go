@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"pytasks/cluster/blob"
-	"pytasks/fsm"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
@@ -62,14 +61,15 @@ func (i *Installer) isInstalledPlain(u *unpacked, name string) bool {
 	return ok && v.Kind == taskpacks.PackPython && !v.Script && !v.Application
 }
 
-// awaitLevel3 gives a new cluster a moment to reach its level, which it does shortly after it starts to answer.
-func (i *Installer) awaitLevel3(ctx context.Context) {
+// awaitLevel gives a new cluster a moment to reach a level, which it does shortly after it starts to answer.
+func (i *Installer) awaitLevel(ctx context.Context, level uint32) (reached bool) {
 	const patience, pause = 3 * time.Second, 20 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	for i.cfg.Level() < fsm.Level3 && ctx.Err() == nil {
+	for i.cfg.Level() < level && ctx.Err() == nil {
 		time.Sleep(pause)
 	}
+	return i.cfg.Level() >= level
 }
 
 // repack returns nil and no error if the archive has no application.
