@@ -10,54 +10,72 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/internal/pep508"
+	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
-const requirementsFile = "requirements.txt"
+const (
+	requirementsFile = "requirements.txt"
+	pipfileName      = "Pipfile"
+)
 
 // dependencies collects the lines of one requirements file for the whole project. Nodes can then share an environment
 // between releases, and check whether their Python has everything.
 type dependencies struct {
 	*project
+	name      string   // of the project, normalized
+	self, top *library // the project, and the top of its workspace, which may be the same
+	pipfile   map[string]any
+	extras    map[string]any   // by normalized name: the requirements, or for Poetry the names of packages
+	allGroups map[string][]any // see groups
+
 	lines, constraints []string
-	done               map[string]bool // the files and extras that have been added
+	hasHashes          bool
+	isListed           map[listed]bool
+	lineOf             map[string][]int     // the indexes in lines, by package
+	roots              []pep508.Requirement // what lines ask for, and the folders among them
+	located, private   map[string]bool      // the packages with a URL or a path, and those from an index of the project
+	indexes            map[string]string    // URLs by name
+	hasOwnIndex        bool                 // any package may come from another index than PyPI
+	members            map[string]string    // the folders of the workspace, by name
+
+	done                                  map[string]bool // the files, extras, groups and libraries that have been added
+	budget                                pep508.Budget
+	libraryBytes, lineBytes, declarations int
 }
 
-// addDependencies adds the requirements and constraints to the archive. Without the option requirements, both
-// pyproject.toml and requirements.txt count, because either may be the one with all packages or the exact versions.
+// listed is a line in one of the two lists.
+type listed struct {
+	in   *[]string
+	line string
+}
+
+// addDependencies adds the requirements and constraints to the archive.
 func (p *project) addDependencies() error {
-	d := &dependencies{project: p, done: map[string]bool{}}
-	files, isChosen := p.settings.requirements, p.settings.requirements != nil
-	if !isChosen && p.has(requirementsFile) {
-		files = []string{requirementsFile}
-	} else if nested := path.Join(p.app.Path[0], requirementsFile); !isChosen && p.has(nested) { // beside manage.py
-		files = []string{nested}
+	d := &dependencies{
+		project: p, name: pep508.Normalize(p.file.about().Name), self: newLibrary(p.file, "."),
+		isListed: map[listed]bool{}, lineOf: map[string][]int{}, located: map[string]bool{}, private: map[string]bool{},
+		indexes: map[string]string{}, done: map[string]bool{},
 	}
-	for _, file := range files {
-		if err := d.addFile(path.Clean(file), "the option requirements", &d.lines); err != nil {
-			return err
-		}
+	if err := d.findWorkspace(); err != nil {
+		return err
 	}
-	// Installers refuse packages without a hash next to those with one.
-	hasHashes := slices.ContainsFunc(d.lines, func(line string) bool { return strings.Contains(line, "--hash") })
-	if !isChosen && !hasHashes || p.settings.extras != nil {
-		if err := d.addProject(p.settings.extras); err != nil {
-			return err
-		}
+	if _, err := d.readBeside(".", pipfileName, &d.pipfile); err != nil {
+		return err
 	}
-	for _, group := range p.settings.groups {
-		if err := d.addGroup(pep508.Normalize(group)); err != nil {
-			return fmt.Errorf("%s: %w", pyprojectFile, err)
-		}
+	if err := d.readIndexes(); err != nil {
+		return err
 	}
-	if len(files) == 0 && len(d.lines) > 0 {
-		d.reportIndexes()
-		if err := d.addLock(); err != nil {
-			return err
-		}
+	pins, err := d.addLines()
+	if err == nil && len(d.lines) > 0 {
+		err = d.followTool(pins)
 	}
-	if !isChosen && len(d.lines) == 0 {
+	if err != nil {
+		return err
+	}
+	if p.settings.requirements == nil && len(d.lines) == 0 {
 		d.reportUnread()
 	}
 	p.addGenerated(taskpacks.ApplicationRequirements, strings.Join(d.lines, "\n"))
@@ -65,54 +83,164 @@ func (p *project) addDependencies() error {
 	return nil
 }
 
+// addLines adds what the project asks for, and returns the exact versions in its requirements files. Without the
+// option requirements, both pyproject.toml and requirements.txt count, because either may be the one with all
+// packages or the exact versions.
+func (d *dependencies) addLines() (pins map[string]string, err error) {
+	files, isChosen := d.settings.requirements, d.settings.requirements != nil
+	if !isChosen && d.has(requirementsFile) {
+		files = []string{requirementsFile}
+	} else if nested := path.Join(d.app.Path[0], requirementsFile); !isChosen && d.has(nested) { // beside manage.py
+		files = []string{nested}
+	}
+	for _, file := range files {
+		if err := d.addFile(path.Clean(file), "the option requirements", &d.lines); err != nil {
+			return nil, err
+		}
+	}
+	pins = map[string]string{}
+	for _, r := range d.roots {
+		if version, ok := strings.CutPrefix(r.Versions, "=="); ok {
+			pins[r.Name] = strings.TrimSpace(version)
+		}
+	}
+	// Installers refuse packages without a hash next to those with one.
+	d.hasHashes = slices.ContainsFunc(d.lines, func(line string) bool { return strings.Contains(line, "--hash") })
+	if !isChosen && !d.hasHashes || d.settings.extras != nil {
+		if err := d.addProject(d.settings.extras); err != nil {
+			return nil, err
+		}
+	}
+	if !isChosen && len(d.lines) == 0 {
+		if err := d.addTable(normalized(d.pipfile["packages"]), nil); err != nil {
+			return nil, fmt.Errorf("%s: %w", pipfileName, err)
+		}
+	}
+	for _, group := range d.settings.groups {
+		if err := d.addGroup(pep508.Normalize(group)); err != nil {
+			return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
+		}
+	}
+	return pins, nil
+}
+
+// followTool makes nodes choose the packages that the project's own tool would, or returns an error. Requirements
+// files that the user has named, or that contradict the lock file, decide the versions instead.
+func (d *dependencies) followTool(pins map[string]string) (err error) {
+	l := &lock{}
+	if !d.settings.noLock {
+		if l, err = d.readLock(); err != nil {
+			return err
+		}
+	}
+	needed, ofGit := l.needed(d.roots)
+	var differ []string
+	for _, name := range needed {
+		all := l.packages[name]
+		if !d.located[name] && slices.ContainsFunc(all, func(p locked) bool { return p.isPrivate }) {
+			d.private[name] = true
+		}
+		if !d.located[name] && d.lineOf[name] != nil { // an exported file lacks the index of a package
+			d.notePrivate(name, d.self.sources[name], d.top.sources[name], d.self.poetry[name])
+		}
+		if all != nil && pins[name] != "" && !slices.ContainsFunc(all, func(p locked) bool { return p.version == pins[name] }) {
+			differ = append(differ, name)
+		}
+	}
+	isLocked := d.covers(l)
+	switch {
+	case len(d.settings.requirements) > 0:
+	case differ != nil:
+		d.warn("nodes follow %s, although %s has other versions of %s; export it again, or list it in %s",
+			requirementsFile, l.file, someOf(differ), archive.IgnoreFile)
+	case !d.hasHashes:
+		err = cmp.Or(d.addLock(l, needed, ofGit), d.applyResolverSettings(isLocked || len(pins) > 0))
+	}
+	return cmp.Or(d.checkIndexes(isLocked && l.file != "pdm.lock"), err) // PDM does not note the index
+}
+
+// count is called for each requirement and each source that is looked at, because entries can refer to each other.
+func (d *dependencies) count() error {
+	if d.declarations++; d.declarations > 3*pep508.MaxRequirements {
+		return textfile.Limitf("the project has more than %d requirements", pep508.MaxRequirements)
+	}
+	return nil
+}
+
+// begin reports whether a file, an extra, a group or a library is new, and notes it.
+func (d *dependencies) begin(key string) (isNew bool, err error) {
+	if d.done[key] {
+		return false, nil
+	}
+	if d.done[key] = true; len(d.done) > maxListed {
+		return false, textfile.Limitf("the project needs more than %d extras, groups and libraries", maxListed)
+	}
+	return true, nil
+}
+
 // reportUnread warns about files that may list the dependencies of a project that seems to have none.
 func (d *dependencies) reportUnread() {
-	if d.file.Groups != nil && d.file.about().Dependencies == nil {
+	if groups := d.groups(); len(groups) > 0 && d.file.about().Dependencies == nil && len(d.self.poetry) == 0 {
 		d.warn("no packages are installed, because %s has only dependency groups (%s); name those that tasks need "+
-			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(d.file.Groups))))
+			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(groups))))
 	}
 	var found []string
 	for _, f := range d.files {
 		isList := path.Ext(f.Path) == ".txt" && strings.HasPrefix(f.Path, "requirements")
 		if isList && f.Path != requirementsFile ||
-			slices.Contains([]string{"Pipfile", "setup.py", "setup.cfg", "environment.yml"}, f.Path) {
+			slices.Contains([]string{pipenvLock, "setup.py", "setup.cfg", "environment.yml"}, f.Path) {
 			found = append(found, f.Path)
 		}
 	}
-	if found != nil {
+	if found != nil && d.pipfile["packages"] == nil {
 		d.warn("no packages are installed, because pytasks has not read %s; name a requirements file with "+
 			"--requirements, or list the dependencies in pyproject.toml", someOf(found))
 	}
 }
 
-// reportIndexes warns if the project's own tool takes packages from an index that nodes may not know.
-func (d *dependencies) reportIndexes() {
-	uv := d.file.Tool.UV
-	isUsed := func(index any) bool {
-		return !at[bool](index, "explicit") && at[string](index, "priority") != "explicit" && at[string](index, "url") != ""
+// groups returns the items of each group: in [dependency-groups] as PEP 735 defines them, and in the tools' own tables.
+func (d *dependencies) groups() map[string][]any {
+	if d.allGroups != nil {
+		return d.allGroups
 	}
-	if uv["index-url"] != nil || uv["extra-index-url"] != nil ||
-		slices.ContainsFunc(slices.Concat(listOf(uv["index"]), listOf(d.file.Tool.Poetry["source"])), isUsed) {
-		d.warn("nodes ignore the package indexes in %s, and use those that their pip or uv is configured for", pyprojectFile)
+	d.allGroups = map[string][]any{}
+	tools := &d.file.Tool
+	for _, table := range []any{
+		d.file.Groups, tools.Poetry["group"], tools.PDM["dev-dependencies"], map[string]any{"dev": tools.UV["dev-dependencies"]},
+	} {
+		for name, items := range normalized(table) {
+			if items != nil {
+				d.allGroups[name] = append(d.allGroups[name], listOf(items)...)
+			}
+		}
 	}
+	for _, table := range []any{tools.Poetry["dev-dependencies"], d.pipfile["dev-packages"]} {
+		if len(at[map[string]any](table)) > 0 {
+			d.allGroups["dev"] = append(d.allGroups["dev"], map[string]any{"dependencies": table})
+		}
+	}
+	return d.allGroups
 }
 
-// addGroup adds an entry of [dependency-groups], as PEP 735 defines them.
-func (d *dependencies) addGroup(group string) (err error) {
-	if d.done["group "+group] {
-		return nil
+func (d *dependencies) addGroup(group string) error {
+	if isNew, err := d.begin("group " + group); !isNew {
+		return err
 	}
-	d.done["group "+group] = true
-	names := slices.Sorted(maps.Keys(d.file.Groups))
-	i := slices.IndexFunc(names, func(name string) bool { return pep508.Normalize(name) == group })
-	if i < 0 {
-		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, names))
+	items, ok := d.groups()[group]
+	if !ok && group == "main" && d.file.Tool.Poetry != nil {
+		return d.addProject(nil)
+	} else if !ok {
+		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, slices.Sorted(maps.Keys(d.groups()))))
 	}
-	for _, item := range listOf(d.file.Groups[names[i]]) {
+	for _, item := range items {
+		err := d.addTable(normalized(at[any](item, "dependencies")), nil)
 		if line, ok := item.(string); ok {
-			err = d.addDeclared(line)
-		} else {
-			err = d.addGroup(pep508.Normalize(at[string](item, "include-group")))
+			err = d.addDeclared(line, d.self)
+		}
+		for _, other := range slices.Concat(listOf(at[any](item, "include-group")), listOf(at[any](item, "include-groups"))) {
+			if err == nil {
+				err = d.addGroup(pep508.Normalize(at[string](other)))
+			}
 		}
 		if err != nil {
 			return err
@@ -121,17 +249,30 @@ func (d *dependencies) addGroup(group string) (err error) {
 	return nil
 }
 
-// addDeclared adds a requirement in pyproject.toml.
-func (d *dependencies) addDeclared(line string) error {
-	line, err := d.withSource(line)
-	if err != nil {
+// addDeclared adds a requirement in the pyproject.toml of a library.
+func (d *dependencies) addDeclared(line string, lib *library) error {
+	if err := cmp.Or(d.count(), pep508.CheckSize(line)); err != nil {
 		return err
 	}
-	return d.add(line, &d.lines)
+	r, ok := pep508.Parse(line)
+	if !ok {
+		return fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
+	}
+	before := r.String()
+	if err := cmp.Or(d.addPoetryVersions(r.Name), d.withSource(&r, lib)); err != nil {
+		return err
+	}
+	if r.String() != before {
+		line = r.String()
+	}
+	return d.add(strings.TrimSpace(line), &d.lines)
 }
 
 // ownFolder matches a line that installs the project itself, such as "-e .[postgres]".
 var ownFolder = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(?:file:)?\./?\s*(?:\[([^\]]*)\])?$`)
+
+// folderLine matches a line that installs a folder of the project, such as "-e ./lib[fast]".
+var folderLine = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(\./[^\s\[;]+)(?:\[([^\]]*)\])?`)
 
 // addFile adds the lines of a requirements file to a list, with those of the files that it includes. from names it.
 func (d *dependencies) addFile(file, from string, to *[]string) error {
@@ -147,7 +288,11 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 	if err != nil {
 		return err
 	}
-	for _, line := range pep508.SplitFile(data) {
+	lines, err := d.budget.Split(data)
+	if err != nil {
+		return fmt.Errorf("%s: %w", file, err)
+	}
+	for _, line := range lines {
 		included, isConstraints := pep508.Included(line.Text)
 		switch own := ownFolder.FindStringSubmatch(line.Text); {
 		case included != "" && !strings.Contains(included, "://") && !path.IsAbs(included):
@@ -160,6 +305,9 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 			err = d.addProject(pep508.SplitExtras(own[1]))
 		case strings.HasPrefix(line.Above, "# Editable") && strings.HasPrefix(line.Text, "-e"):
 			*to = append(*to, line.Above, line.Text) // pip freeze says there which package it is
+		case to == &d.lines && folderLine.MatchString(line.Text):
+			m := folderLine.FindStringSubmatch(line.Text)
+			err = cmp.Or(d.add(line.Text, to), d.addLibrary(path.Clean(m[1]), pep508.SplitExtras(m[2])))
 		default:
 			err = d.add(line.Text, to)
 		}
@@ -172,12 +320,22 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 
 // add adds a line to a list. A requirement on the project itself stands for its dependencies.
 func (d *dependencies) add(line string, to *[]string) error {
-	if r, ok := pep508.Parse(line); ok && r.Name == pep508.Normalize(d.file.about().Name) && to == &d.lines {
-		return d.addProject(r.Extras)
+	if d.isListed[listed{to, line}] {
+		return nil
 	}
-	if !slices.Contains(*to, line) {
-		*to = append(*to, line)
+	if d.lineBytes += len(line); d.lineBytes > pep508.MaxSize || len(*to) >= pep508.MaxRequirements {
+		return textfile.Limitf("the project has more than %d requirements, or %d MiB of them", pep508.MaxRequirements,
+			pep508.MaxSize>>20)
 	}
+	text, _, _ := strings.Cut(line, "--hash")
+	if r, ok := pep508.Parse(text); ok && to == &d.lines {
+		if r.Name == d.name {
+			return d.addProject(r.Extras)
+		}
+		d.roots, d.lineOf[r.Name] = append(d.roots, r), append(d.lineOf[r.Name], len(d.lines))
+		d.located[r.Name] = d.located[r.Name] || r.URL != ""
+	}
+	d.isListed[listed{to, line}], *to = true, append(*to, line)
 	return nil
 }
 
@@ -185,29 +343,33 @@ func (d *dependencies) add(line string, to *[]string) error {
 func (d *dependencies) addProject(extras []string) error {
 	for _, extra := range append([]string{""}, extras...) {
 		extra = pep508.Normalize(extra)
-		if d.done["extra "+extra] {
-			continue
+		var lines []string
+		isNew, err := d.begin("extra " + extra)
+		if isNew {
+			lines, err = d.declared(extra)
 		}
-		d.done["extra "+extra] = true
-		lines, err := d.declared(extra)
 		for _, line := range lines {
 			if err == nil {
-				err = d.addDeclared(line)
+				err = d.addDeclared(line, d.self)
 			}
 		}
+		if err != nil && !strings.HasPrefix(err.Error(), pyprojectFile) {
+			err = fmt.Errorf("%s: %w", pyprojectFile, err)
+		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", pyprojectFile, err)
+			return err
 		}
 	}
 	return nil
 }
 
-// declared returns the requirements of an extra, or for "" those that the project always has.
+// declared returns the requirements of an extra, or for "" those that the project always has. Those in other
+// forms, it adds itself.
 func (d *dependencies) declared(extra string) ([]string, error) {
 	about, poetry := d.file.about(), d.file.Tool.Poetry
 	if extra == "" {
-		if about.Dependencies == nil && poetry["dependencies"] != nil {
-			return d.fromPoetry(nil)
+		if len(about.Dependencies) == 0 && poetry["dependencies"] != nil {
+			return nil, d.addTable(d.self.poetry, nil)
 		}
 		if !slices.Contains(about.Dynamic, "dependencies") {
 			return about.Dependencies, nil
@@ -224,72 +386,17 @@ func (d *dependencies) declared(extra string) ([]string, error) {
 		}
 		return nil, nil
 	}
-	ofPoetry := at[map[string]any](poetry, "extras")
-	names := slices.Concat(slices.Sorted(maps.Keys(about.Extras)), slices.Sorted(maps.Keys(ofPoetry)))
-	i := slices.IndexFunc(names, func(name string) bool { return pep508.Normalize(name) == extra })
-	switch {
-	case i < 0:
-		return nil, fmt.Errorf("the project has no extra %q%s", extra, typo.Hint(extra, names))
-	case i < len(about.Extras):
-		return about.Extras[names[i]], nil
-	}
-	packages, _ := textsOf(ofPoetry[names[i]])
-	return d.fromPoetry(append([]string{}, packages...))
-}
-
-// withSource checks a requirement in pyproject.toml, and applies [tool.uv.sources] to it.
-func (d *dependencies) withSource(line string) (string, error) {
-	if strings.HasPrefix(line, "./") { // from Poetry
-		return line, nil
-	}
-	r, ok := pep508.Parse(line)
-	if !ok {
-		return "", fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
-	}
-	for name, source := range at[map[string]any](d.file.Tool.UV, "sources") {
-		if sources := listOf(source); pep508.Normalize(name) == r.Name && r.Name != pep508.Normalize(d.file.about().Name) {
-			if len(sources) != 1 || at[string](sources[0], "marker") != "" {
-				return line, d.refuseSource(r.Name, "sources that depend on the platform")
-			}
-			return d.located(&r, sources[0])
+	if d.extras == nil {
+		d.extras = normalized(poetry["extras"])
+		for _, name := range slices.Sorted(maps.Keys(about.Extras)) {
+			d.extras[pep508.Normalize(name)] = about.Extras[name]
 		}
 	}
-	return strings.TrimSpace(line), nil
-}
-
-// located returns the line for a requirement with a table that may say where it comes from, as uv and Poetry have it.
-func (d *dependencies) located(r *pep508.Requirement, source any) (string, error) {
-	text := func(key string) string { return at[string](source, key) }
-	switch {
-	case r.Name == "pytasks" || r.Name == "pytasks-cluster": // nodes use their own
-	case text("git") != "":
-		r.URL = "git+" + strings.TrimPrefix(text("git"), "git+")
-		if host, repository, ok := strings.Cut(text("git"), ":"); ok && !strings.HasPrefix(repository, "//") {
-			r.URL = "git+ssh://" + host + "/" + repository
-		}
-		if revision := cmp.Or(text("rev"), text("tag"), text("branch")); revision != "" {
-			r.URL += "@" + revision
-		}
-		if text("subdirectory") != "" {
-			r.URL += "#subdirectory=" + text("subdirectory")
-		}
-	case text("url") != "":
-		r.URL = text("url")
-	case text("path") != "":
-		if d.find(path.Clean(text("path"))) == nil {
-			return "", fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack", r.Name, text("path"))
-		}
-		r.Name, r.Versions = "./"+path.Clean(text("path")), ""
-	case at[bool](source, "workspace"):
-		return "", d.refuseSource(r.Name, "a member of a workspace as its source")
-	case text("index") != "" || text("source") != "" && !strings.EqualFold(text("source"), "pypi"):
-		return "", d.refuseSource(r.Name, "an index of its own")
+	if lines, ok := d.extras[extra].([]string); ok {
+		return lines, nil
 	}
-	return r.String(), nil
-}
-
-// refuseSource returns an error, because the nodes' index may have another package with the same name.
-func (d *dependencies) refuseSource(name, what string) error {
-	return fmt.Errorf("the dependency %s has %s, which nodes cannot follow; export a requirements file, and name it "+
-		"with --requirements", name, what)
+	if packages, _ := textsOf(d.extras[extra]); packages != nil {
+		return nil, d.addTable(d.self.poetry, packages)
+	}
+	return nil, fmt.Errorf("the project has no extra %q%s", extra, typo.Hint(extra, slices.Sorted(maps.Keys(d.extras))))
 }

@@ -69,6 +69,7 @@ func IgnoredOptions(dir string) (warnings []string) {
 	if err != nil || file.Tool.Pytasks["application"] == false {
 		return nil
 	}
+	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
 	if delete(file.Tool.Pytasks, "exact"); len(file.Tool.Pytasks) > 0 {
 		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))

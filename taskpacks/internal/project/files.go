@@ -37,24 +37,33 @@ type tree struct {
 	size     int64 // of files, in bytes
 	linked   int   // the entries of folders that were reached through links
 
+	ignored []archive.File  // by git; without what is in these folders
+	hasCode map[string]bool // the folders directly above a Python file
+
 	warnings []string
-	leftOut  [len(reasons)][]string // paths, by reason
+	reported [len(reasons)][]string // paths, by reason
 }
 
-// The reasons to leave out a file that its author may expect in the pack.
+// The reasons why tasks do not see a file as its author may expect.
 const (
 	hasVariables = iota
-	ignoredCode
+	ignoredFile
 	outsideLink
 	oddFile
+	frozenData
+	ownFolders
 )
 
 var reasons = [...]string{
 	hasVariables: "left out %s; to give the pack these variables, use `pytasks env import FILE --pack PACK`",
-	ignoredCode: "left out %s, which git ignores; if the tasks need such a file, add a line with ! and its path to " +
+	ignoredFile: "left out %s, which git ignores; if the tasks need such a file, add a line with ! and its path to " +
 		archive.IgnoreFile,
 	outsideLink: "left out links that do not lead to a file of the project: %s",
 	oddFile:     "left out files that not all systems can store or read: %s",
+	frozenData: "tasks get a read-only copy of the database %s, without later changes; use a database server, or if a " +
+		"copy is right, add a line with ! and its path to " + archive.IgnoreFile,
+	ownFolders: "tasks do not share the folder %s with the project: they miss its new files, and what they write there is " +
+		"refused or lost; use shared storage, or list the folder in " + archive.IgnoreFile + ", with ! to keep a copy",
 }
 
 // folder is a folder that is being read.
@@ -73,7 +82,7 @@ func readTree(dir string, o *Options) (*tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{root: root, index: map[string]int{}, options: o}
+	t := &tree{root: root, index: map[string]int{}, hasCode: map[string]bool{}, options: o}
 	top := folder{path: ".", real: root}
 	if o.Local {
 		t.tracked = trackedPaths(root)
@@ -131,20 +140,18 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 		ignored = false
 	case isDotenv(e.Name()) && !e.IsDir():
 		if !isExample(e.Name()) {
-			t.leaveOut(hasVariables, name)
+			t.report(hasVariables, name)
 		}
 		return nil
 	case e.Name() == "node_modules":
 		return nil
 	case ignored && !t.tracked[name]:
-		if strings.HasSuffix(name, ".py") || e.IsDir() && exists(filepath.Join(real, "__init__.py")) {
-			t.leaveOut(ignoredCode, name)
-		}
+		t.ignored = append(t.ignored, archive.File{Path: name, Mode: e.Type(), Source: real})
 		return nil
 	}
 	if e.Type()&fs.ModeSymlink != 0 {
 		if real = t.follow(f, real); real == "" {
-			t.leaveOut(outsideLink, name)
+			t.report(outsideLink, name)
 			return nil
 		}
 	}
@@ -154,7 +161,7 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 	}
 	if _, taken := t.index[archive.Fold(name)]; taken || archive.PathProblem(name) != "" ||
 		!info.IsDir() && !info.Mode().IsRegular() {
-		t.leaveOut(oddFile, fmt.Sprintf("%q", name))
+		t.report(oddFile, fmt.Sprintf("%q", name))
 		return nil
 	}
 	if len(t.files) >= archive.MaxApplicationFiles {
@@ -166,6 +173,7 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 			maxBytes>>20, archive.IgnoreFile)
 	}
 	t.add(archive.File{Path: name, Mode: info.Mode(), Size: info.Size(), Source: real})
+	t.hasCode[f.path] = t.hasCode[f.path] || path.Ext(name) == ".py"
 	if info.IsDir() {
 		return t.addFolder(folder{path: name, real: real, above: f.above, git: f.git, ignored: ignored})
 	}
@@ -251,14 +259,14 @@ func readRegular(file string) ([]byte, error) {
 	return textfile.ReadAtMost(file, maxRead)
 }
 
-func (t *tree) leaveOut(reason int, name string) { t.leftOut[reason] = append(t.leftOut[reason], name) }
+func (t *tree) report(reason int, name string) { t.reported[reason] = append(t.reported[reason], name) }
 
 func (t *tree) warn(format string, args ...any) {
 	t.warnings = append(t.warnings, fmt.Sprintf(format, args...))
 }
 
 func (t *tree) allWarnings() (all []string) {
-	for reason, names := range t.leftOut {
+	for reason, names := range t.reported {
 		if names != nil {
 			all = append(all, fmt.Sprintf(reasons[reason], someOf(names)))
 		}

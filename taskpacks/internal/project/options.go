@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/pep508"
 	"pytasks/taskpacks/internal/tomlfile"
 	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
@@ -20,6 +21,8 @@ import (
 const (
 	pyprojectFile  = "pyproject.toml"
 	maxConcurrency = 10_000
+	maxListSize    = 64 << 10 // bytes of a list of folders
+	maxListed      = 1000     // folders in path, patterns of a workspace, and extras, groups and libraries in use
 )
 
 // pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.
@@ -29,9 +32,12 @@ type pyproject struct {
 	Tool    struct {
 		Pytasks    map[string]any `toml:"pytasks"`
 		Poetry     map[string]any `toml:"poetry"`
+		PDM        map[string]any `toml:"pdm"`
 		Setuptools map[string]any `toml:"setuptools"`
 		UV         map[string]any `toml:"uv"`
 	} `toml:"tool"`
+
+	all map[string]any // the whole file
 }
 
 // projectTable is [project], as PEP 621 defines it.
@@ -56,10 +62,50 @@ func readPyproject(dir string) (file *pyproject, text []byte, err error) {
 
 func parsePyproject(data []byte) (*pyproject, error) {
 	file := &pyproject{}
-	if err := tomlfile.Decode(data, file); err != nil {
+	if err := tomlfile.Decode(data, file, &file.all); err != nil {
 		return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
+	for _, list := range []any{
+		file.Tool.Pytasks["path"], at[any](file.Tool.UV, "workspace", "members"), at[any](file.Tool.UV, "workspace", "exclude"),
+		file.Tool.Poetry["packages"], at[any](file.Tool.Setuptools, "packages", "find", "where"),
+	} {
+		if len(listOf(list)) > maxListed || len(fmt.Sprint(list)) > maxListSize {
+			return nil, textfile.Limitf("%s has a list of more than %d folders or %d KiB", pyprojectFile, maxListed,
+				maxListSize>>10)
+		}
+	}
 	return file, nil
+}
+
+// misspeltTables returns a warning for each table that looks like [tool.pytasks], and has one of its keys. There is
+// another tool with the name pytask.
+func (f *pyproject) misspeltTables() (warnings []string) {
+	keys := new(settings).keys()
+	check := func(name string, table any) {
+		const right = "tool.pytasks"
+		lower := strings.ToLower(name)
+		if name == right || len(name) > 2*len(right) || typo.Distance(lower, right) > 2 && lower != "pytasks" &&
+			pep508.Normalize(name) != "tool-pytasks-cluster" {
+			return
+		}
+		for _, key := range slices.Sorted(maps.Keys(keys)) {
+			if at[any](table, key) != nil {
+				warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s under [%s]; did you mean [%s]?",
+					pyprojectFile, key, name, right))
+				return
+			}
+		}
+	}
+	for name, table := range f.all {
+		check(name, table)
+		for inner, table := range at[map[string]any](table) {
+			if len(name) <= len("tools") && !strings.EqualFold(name+"."+inner, "tool.pytasks") { // the decoder ignores case
+				check(name+"."+inner, table)
+			}
+		}
+	}
+	slices.Sort(warnings)
+	return warnings[:min(len(warnings), maxNamed)]
 }
 
 // about returns [project], completed from [tool.poetry].
@@ -115,7 +161,7 @@ func textsOf(value any) (texts []string, ok bool) {
 // settings are the keys under [tool.pytasks]. A list is nil if its key is missing.
 type settings struct {
 	name, celery, django, priorities            string
-	noDjango, noLock                            bool
+	noDjango, noLock, noIndexes                 bool
 	concurrency                                 int
 	modules, path, extras, groups, requirements []string
 	env                                         map[string]string
@@ -149,6 +195,7 @@ func (s *settings) keys() map[string]key {
 		"application": {"true or false", isBool},
 		"exact":       {"true or false", isBool},
 		"lock":        {"true or false", func(value any) bool { s.noLock = value == false; return isBool(value) }},
+		"indexes":     {"true or false", func(value any) bool { s.noIndexes = value == false; return isBool(value) }},
 		"name": {"up to 64 letters, digits and underscores, with no digit first", func(value any) bool {
 			s.name = at[string](value)
 			return taskpacks.CheckName("pack", s.name) == nil

@@ -10,33 +10,52 @@ import (
 	"strings"
 
 	"pytasks/taskpacks/internal/pep508"
-	"pytasks/taskpacks/internal/tomlfile"
 )
 
-// This file reads the dependencies of Poetry, and lock files.
+// This file reads the dependencies of Poetry and of Pipenv, which have almost the same form.
 
-// fromPoetry returns the requirements under [tool.poetry.dependencies]: the optional ones with these names, or for nil
-// the others.
-func (d *dependencies) fromPoetry(optional []string) (lines []string, err error) {
-	all := at[map[string]any](d.file.Tool.Poetry, "dependencies")
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		isNamed := slices.ContainsFunc(optional, func(o string) bool { return pep508.Normalize(o) == pep508.Normalize(name) })
+// addTable adds the requirements in a table such as [tool.poetry.dependencies]: the optional ones with these names, or
+// for nil the others.
+func (d *dependencies) addTable(all map[string]any, optional []string) error {
+	names := slices.Sorted(maps.Keys(all))
+	if optional != nil {
+		names = pep508.SplitExtras(strings.Join(optional, ","))
+	}
+	for _, name := range names {
 		for _, entry := range listOf(all[name]) {
-			if name == "python" || !isNamed && (optional != nil || at[bool](entry, "optional")) {
+			if err := d.count(); err != nil {
+				return err
+			}
+			if name == "python" || optional == nil && at[bool](entry, "optional") {
 				continue
 			}
 			r, err := poetryRequirement(name, entry)
 			if err != nil {
-				return nil, fmt.Errorf("the dependency %s: %w", name, err)
+				return fmt.Errorf("the dependency %s: %w", name, err)
 			}
-			line, err := d.located(&r, entry)
-			if err != nil {
-				return nil, err
+			if err := d.locate(&r, entry, "."); err != nil {
+				return err
 			}
-			lines = append(lines, line)
+			if err := d.add(r.String(), &d.lines); err != nil {
+				return err
+			}
 		}
 	}
-	return lines, nil
+	return nil
+}
+
+// addPoetryVersions adds the versions with which Poetry 2 narrows a dependency under [project].
+func (d *dependencies) addPoetryVersions(name string) error {
+	for _, entry := range listOf(d.self.poetry[name]) {
+		r, err := poetryRequirement(name, entry)
+		if r.Extras = nil; err == nil && r.Versions != "" {
+			err = d.add(r.String(), &d.constraints)
+		}
+		if err = cmp.Or(err, d.count()); err != nil {
+			return fmt.Errorf("the dependency %s: %w", name, err)
+		}
+	}
+	return nil
 }
 
 // poetryRequirement converts an entry, which is a text with versions or a table.
@@ -61,6 +80,11 @@ func poetryRequirement(name string, entry any) (r pep508.Requirement, err error)
 	if platform := at[string](entry, "platform"); platform != "" {
 		markers = append(markers, fmt.Sprintf("sys_platform == %q", platform))
 	}
+	for _, variable := range []string{"os_name", "sys_platform", "platform_machine", "platform_system", "python_version"} {
+		if test := at[string](entry, variable); test != "" { // Pipenv
+			markers = append(markers, variable+" "+test)
+		}
+	}
 	if marker := at[string](entry, "markers"); marker != "" {
 		markers = append(markers, "("+marker+")")
 	}
@@ -76,6 +100,9 @@ var (
 
 // poetryClauses converts versions such as "^4.2" to clauses that installers know.
 func poetryClauses(text string) (clauses []string, err error) {
+	if err := pep508.CheckSize(text); err != nil {
+		return nil, err
+	}
 	if strings.Trim(poetryClause.ReplaceAllString(text, ""), ", ") != "" {
 		return nil, fmt.Errorf("installers cannot follow the versions %q; write one range, or export a requirements "+
 			"file and name it with --requirements", text)
@@ -100,67 +127,4 @@ func poetryClauses(text string) (clauses []string, err error) {
 		}
 	}
 	return clauses, nil
-}
-
-// lockedPackage is an entry of uv.lock, poetry.lock or pdm.lock.
-type lockedPackage struct {
-	Name    string         `toml:"name"`
-	Version string         `toml:"version"`
-	Source  map[string]any `toml:"source"`
-	Git     string         `toml:"git"`                // PDM
-	Markers []string       `toml:"resolution-markers"` // uv, if it has chosen several versions
-}
-
-// addLock adds the versions in the project's lock file to the constraints.
-func (d *dependencies) addLock() error {
-	if d.settings.noLock {
-		return nil
-	}
-	names := []string{"uv.lock", "poetry.lock", "pdm.lock"}
-	i := slices.IndexFunc(names, d.has)
-	if i < 0 {
-		for _, name := range []string{"Pipfile.lock", "pylock.toml"} {
-			if d.has(name) {
-				d.warn("nodes do not follow %s, and install the newest versions that %s allows; export a requirements "+
-					"file, and name it with --requirements", name, pyprojectFile)
-			}
-		}
-		return nil
-	}
-	var lock struct {
-		Packages []lockedPackage `toml:"package"`
-	}
-	data, err := d.readOptional(names[i])
-	if err == nil {
-		err = tomlfile.Decode(data, &lock)
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w; to ignore it, set lock = false under [tool.pytasks]", names[i], err)
-	}
-	versions := map[string]map[string]bool{}
-	for _, p := range lock.Packages {
-		if versions[p.Name] == nil {
-			versions[p.Name] = map[string]bool{}
-		}
-		versions[p.Name][p.Version] = true
-	}
-	var open []string
-	for _, p := range lock.Packages {
-		r := pep508.Requirement{Name: p.Name, Versions: "==" + p.Version}
-		if len(versions[p.Name]) > 1 && p.Markers != nil {
-			r.Marker = "(" + strings.Join(p.Markers, ") or (") + ")"
-		}
-		switch isIndexed := p.Source == nil || p.Source["registry"] != nil || p.Source["type"] == "legacy"; {
-		case p.Git != "" || p.Source["git"] != nil || p.Source["type"] == "git",
-			len(versions[p.Name]) > 1 && p.Markers == nil:
-			open = append(open, p.Name)
-		case isIndexed && p.Version != "" && !slices.Contains(d.constraints, r.String()):
-			d.constraints = append(d.constraints, r.String())
-		}
-	}
-	if open != nil {
-		d.warn("nodes follow %s except for %s, where it has a git commit or several versions", names[i],
-			someOf(slices.Compact(open)))
-	}
-	return nil
 }

@@ -44,6 +44,7 @@ type project struct {
 	file     *pyproject
 	settings settings
 	app      taskpacks.Application
+	unread   error // why source could not read a file that matters
 }
 
 // Pack writes the project in dir to w as a tar.gz file. The same files and options always give the same bytes.
@@ -63,11 +64,15 @@ func Pack(w io.Writer, dir string, o Options) (*Packed, error) {
 	if p.settings, err = readSettings(p.file.Tool.Pytasks, &o); err != nil {
 		return nil, err
 	}
+	p.warnings = append(p.warnings, p.file.misspeltTables()...)
 	if err := p.describe(); err != nil {
 		return nil, err
 	}
 	if err := p.findLayout(); err != nil {
 		return nil, err
+	}
+	if p.reportDifferences(); p.unread != nil {
+		return nil, p.unread
 	}
 	if err := p.addDependencies(); err != nil {
 		return nil, err

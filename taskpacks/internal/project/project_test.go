@@ -252,7 +252,7 @@ func TestDependencies(t *testing.T) {
 			pyprojectFile: project, "requirements/prod.txt": "-r base.txt\n-c ../pins.txt\n-e .[pg_3]",
 			"requirements/base.txt": "x # why\r\n-r prod.txt", "pins.txt": "x==1",
 		}, options: Options{Requirements: []string{"requirements/prod.txt"}}, want: "x\na>=1\nb", constraints: "x==1"},
-		"not chosen": {files: files{"requirements/prod.txt": "x", "Pipfile": ""}, warning: "not read Pipfile, requirements/prod.txt"},
+		"not chosen": {files: files{"requirements/prod.txt": "x", "setup.py": ""}, warning: "not read requirements/prod.txt, setup.py"},
 		"groups": {
 			files:   files{pyprojectFile: "[dependency-groups]\nmain = ['x', {include-group = 'Base'}]\nbase = ['y']\ndev = ['z']"},
 			options: Options{Groups: []string{"main"}}, want: "x\ny",
@@ -263,7 +263,8 @@ func TestDependencies(t *testing.T) {
 		}, want: "x"},
 		"uv": {files: files{
 			pyprojectFile: project + "[tool.uv.sources]\nb = {git = 'https://example.com/b', tag = 'v1'}",
-			"uv.lock": "package = [{name='a', version='1.5', source={registry='r'}}, {name='b', version='1', source={git='g'}}," +
+			"uv.lock": "package = [{name='a', version='1.5', source={registry='https://pypi.org/simple'}}," +
+				"{name='b', version='1', source={git='g'}}," +
 				"{name='my-shop', version='1.2', source={editable='.'}}]",
 		}, options: Options{Extras: []string{"pg_3"}}, want: "a>=1\nb @ git+https://example.com/b@v1", constraints: "a==1.5",
 			warning: "except for b"},

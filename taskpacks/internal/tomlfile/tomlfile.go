@@ -21,8 +21,9 @@ const (
 	levelCost = 16       // what each level adds to a full name, in bytes
 )
 
-// Decode decodes a file in any encoding that textfile knows. Beyond a limit, the error wraps textfile.ErrLimit.
-func Decode(data []byte, into any) error {
+// Decode decodes a file in any encoding that textfile knows, into each of some values. Beyond a limit, the error wraps
+// textfile.ErrLimit.
+func Decode(data []byte, into ...any) error {
 	text, err := textfile.Decode(data)
 	if err == nil {
 		err = Check(text)
@@ -30,7 +31,12 @@ func Decode(data []byte, into any) error {
 	if err != nil {
 		return err
 	}
-	if err := toml.Unmarshal(text, into); err != nil {
+	var parsed toml.Primitive
+	meta, err := toml.Decode(string(text), &parsed)
+	for i := 0; err == nil && i < len(into); i++ {
+		err = meta.PrimitiveDecode(parsed, into[i])
+	}
+	if err != nil {
 		return errors.New(strings.TrimPrefix(err.Error(), "toml: "))
 	}
 	return nil

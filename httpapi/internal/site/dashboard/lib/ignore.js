@@ -34,7 +34,7 @@ async function isApplication(byPath) {
 }
 
 // unusedByApplication returns a function that says what need not be uploaded: secrets, and what is often large. The
-// node leaves out the rest. It gets the Python files that git ignores, so that it can warn about them.
+// node leaves out the rest. It gets the code, translations and lock files that git ignores, to warn about or follow.
 async function unusedByApplication(byPath) {
   const lists = []; // the outer ones first
   for (const path of [...byPath.keys()].filter((path) => /(^|\/)\.gitignore$/.test(path)).sort((a, b) => a.length - b.length)) {
@@ -45,7 +45,7 @@ async function unusedByApplication(byPath) {
     .map(({ base, rules }) => lastMatch(rules, path.slice(base.length), isFolder)).findLast(Boolean)?.keep === false;
   return (path, isFolder, file) => (isFolder
     ? byPath.has(path + "/pyvenv.cfg") || /(^|\/)node_modules$/.test(path)
-    : /(^|\/)\.env[^/]*$|\.env$/i.test(path)) || !file.endsWith(".py") && gitIgnores(path, isFolder);
+    : /(^|\/)\.env[^/]*$|\.env$/i.test(path)) || !/\.(py|mo|lock)$|(^|\/)(pylock|uv)\.toml$/.test(file) && gitIgnores(path, isFolder);
 }
 
 // parseOrSkip parses a line of a .gitignore. Git skips patterns that are not valid.
