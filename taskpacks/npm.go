@@ -44,7 +44,7 @@ func (m *Manifest) withoutNPM(text []byte) []byte {
 		if fits || string(value) == "null" {
 			return value
 		}
-		m.hasNPMValues = m.hasNPMValues || key != "name" // nodes get the name from the log
+		m.hasNPMValues = m.hasNPMValues || key != "name"                                 // nodes get the name from the log
 		return []byte("null" + strings.Repeat("\n", strings.Count(string(value), "\n"))) // errors name lines
 	})
 }

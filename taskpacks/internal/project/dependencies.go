@@ -25,11 +25,16 @@ const (
 // between releases, and check whether their Python has everything.
 type dependencies struct {
 	*project
-	name      string   // of the project, normalized
-	self, top *library // the project, and the top of its workspace, which may be the same
-	pipfile   map[string]any
-	extras    map[string]any   // by normalized name: the requirements, or for Poetry the names of packages
-	allGroups map[string][]any // see groups
+	name    string     // of the project, normalized
+	top     *pyproject // of the project's workspace, or its own
+	up      string     // the relative path to the folder of top
+	pipfile map[string]any
+	lock    lock
+
+	// These are by normalized name.
+	sources, topSources, poetry map[string]any // [tool.uv.sources] here and at the top, and Poetry's dependencies
+	extras                      map[string]any // the requirements, or for Poetry the names of packages
+	groups                      map[string][]any
 
 	lines, constraints []string
 	hasHashes          bool
@@ -39,11 +44,10 @@ type dependencies struct {
 	located, private   map[string]bool      // the packages with a URL or a path, and those from an index of the project
 	indexes            map[string]string    // URLs by name
 	hasOwnIndex        bool                 // any package may come from another index than PyPI
-	members            map[string]string    // the folders of the workspace, by name
 
-	done                                  map[string]bool // the files, extras, groups and libraries that have been added
-	budget                                pep508.Budget
-	libraryBytes, lineBytes, declarations int
+	done                    map[string]bool // the files, extras, groups and libraries that have been added
+	budget                  pep508.Budget
+	lineBytes, declarations int
 }
 
 // listed is a line in one of the two lists.
@@ -53,20 +57,22 @@ type listed struct {
 }
 
 // addDependencies adds the requirements and constraints to the archive.
-func (p *project) addDependencies() error {
+func (p *project) addDependencies() (err error) {
 	d := &dependencies{
-		project: p, name: pep508.Normalize(p.file.about().Name), self: newLibrary(p.file, "."),
-		isListed: map[listed]bool{}, lineOf: map[string][]int{}, located: map[string]bool{}, private: map[string]bool{},
-		indexes: map[string]string{}, done: map[string]bool{},
+		project: p, name: pep508.Normalize(p.file.about().Name), isListed: map[listed]bool{}, lineOf: map[string][]int{},
+		located: map[string]bool{}, private: map[string]bool{}, indexes: map[string]string{}, done: map[string]bool{},
 	}
-	if err := d.findWorkspace(); err != nil {
+	if d.top, d.up, err = p.findWorkspace(); err != nil {
 		return err
 	}
-	if _, err := d.readBeside(".", pipfileName, &d.pipfile); err != nil {
+	var uvFile map[string]any
+	if err := cmp.Or(d.readBeside(".", pipfileName, &d.pipfile), d.readBeside(d.up, "uv.toml", &uvFile)); err != nil {
 		return err
 	}
-	if err := d.readIndexes(); err != nil {
-		return err
+	d.readTables()
+	d.readIndexes(uvFile)
+	if err := d.readLock(); err != nil {
+		return fmt.Errorf("%w; to ignore it, set lock = false under [tool.pytasks]", err)
 	}
 	pins, err := d.addLines()
 	if err == nil && len(d.lines) > 0 {
@@ -127,12 +133,7 @@ func (d *dependencies) addLines() (pins map[string]string, err error) {
 // followTool makes nodes choose the packages that the project's own tool would, or returns an error. Requirements
 // files that the user has named, or that contradict the lock file, decide the versions instead.
 func (d *dependencies) followTool(pins map[string]string) (err error) {
-	l := &lock{}
-	if !d.settings.noLock {
-		if l, err = d.readLock(); err != nil {
-			return err
-		}
-	}
+	l := &d.lock
 	needed, ofGit := l.needed(d.roots)
 	var differ []string
 	for _, name := range needed {
@@ -140,8 +141,8 @@ func (d *dependencies) followTool(pins map[string]string) (err error) {
 		if !d.located[name] && slices.ContainsFunc(all, func(p locked) bool { return p.isPrivate }) {
 			d.private[name] = true
 		}
-		if !d.located[name] && d.lineOf[name] != nil { // an exported file lacks the index of a package
-			d.notePrivate(name, d.self.sources[name], d.top.sources[name], d.self.poetry[name])
+		if sources, _ := d.sourcesOf(name); !d.located[name] && d.lineOf[name] != nil { // exports lack the index
+			d.notePrivate(name, sources...)
 		}
 		if all != nil && pins[name] != "" && !slices.ContainsFunc(all, func(p locked) bool { return p.version == pins[name] }) {
 			differ = append(differ, name)
@@ -180,9 +181,9 @@ func (d *dependencies) begin(key string) (isNew bool, err error) {
 
 // reportUnread warns about files that may list the dependencies of a project that seems to have none.
 func (d *dependencies) reportUnread() {
-	if groups := d.groups(); len(groups) > 0 && d.file.about().Dependencies == nil && len(d.self.poetry) == 0 {
+	if len(d.groups) > 0 && d.file.about().Dependencies == nil && len(d.poetry) == 0 {
 		d.warn("no packages are installed, because %s has only dependency groups (%s); name those that tasks need "+
-			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(groups))))
+			"with --groups", pyprojectFile, someOf(slices.Sorted(maps.Keys(d.groups))))
 	}
 	var found []string
 	for _, f := range d.files {
@@ -198,44 +199,45 @@ func (d *dependencies) reportUnread() {
 	}
 }
 
-// groups returns the items of each group: in [dependency-groups] as PEP 735 defines them, and in the tools' own tables.
-func (d *dependencies) groups() map[string][]any {
-	if d.allGroups != nil {
-		return d.allGroups
-	}
-	d.allGroups = map[string][]any{}
+// readTables fills the tables by normalized name. Groups are those of PEP 735, and those in the tools' own tables.
+func (d *dependencies) readTables() {
 	tools := &d.file.Tool
+	d.sources, d.topSources = normalized(tools.UV["sources"]), normalized(d.top.Tool.UV["sources"])
+	d.poetry, d.extras = normalized(tools.Poetry["dependencies"]), normalized(tools.Poetry["extras"])
+	for name, lines := range d.file.about().Extras {
+		d.extras[pep508.Normalize(name)] = lines
+	}
+	d.groups = map[string][]any{}
 	for _, table := range []any{
 		d.file.Groups, tools.Poetry["group"], tools.PDM["dev-dependencies"], map[string]any{"dev": tools.UV["dev-dependencies"]},
 	} {
 		for name, items := range normalized(table) {
 			if items != nil {
-				d.allGroups[name] = append(d.allGroups[name], listOf(items)...)
+				d.groups[name] = append(d.groups[name], listOf(items)...)
 			}
 		}
 	}
 	for _, table := range []any{tools.Poetry["dev-dependencies"], d.pipfile["dev-packages"]} {
 		if len(at[map[string]any](table)) > 0 {
-			d.allGroups["dev"] = append(d.allGroups["dev"], map[string]any{"dependencies": table})
+			d.groups["dev"] = append(d.groups["dev"], map[string]any{"dependencies": table})
 		}
 	}
-	return d.allGroups
 }
 
 func (d *dependencies) addGroup(group string) error {
 	if isNew, err := d.begin("group " + group); !isNew {
 		return err
 	}
-	items, ok := d.groups()[group]
+	items, ok := d.groups[group]
 	if !ok && group == "main" && d.file.Tool.Poetry != nil {
 		return d.addProject(nil)
 	} else if !ok {
-		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, slices.Sorted(maps.Keys(d.groups()))))
+		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, slices.Sorted(maps.Keys(d.groups))))
 	}
 	for _, item := range items {
 		err := d.addTable(normalized(at[any](item, "dependencies")), nil)
 		if line, ok := item.(string); ok {
-			err = d.addDeclared(line, d.self)
+			err = d.addDeclared(line)
 		}
 		for _, other := range slices.Concat(listOf(at[any](item, "include-group")), listOf(at[any](item, "include-groups"))) {
 			if err == nil {
@@ -249,8 +251,8 @@ func (d *dependencies) addGroup(group string) error {
 	return nil
 }
 
-// addDeclared adds a requirement in the pyproject.toml of a library.
-func (d *dependencies) addDeclared(line string, lib *library) error {
+// addDeclared adds a requirement in pyproject.toml.
+func (d *dependencies) addDeclared(line string) error {
 	if err := cmp.Or(d.count(), pep508.CheckSize(line)); err != nil {
 		return err
 	}
@@ -259,7 +261,7 @@ func (d *dependencies) addDeclared(line string, lib *library) error {
 		return fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
 	}
 	before := r.String()
-	if err := cmp.Or(d.addPoetryVersions(r.Name), d.withSource(&r, lib)); err != nil {
+	if err := cmp.Or(d.addPoetryVersions(r.Name), d.withSource(&r)); err != nil {
 		return err
 	}
 	if r.String() != before {
@@ -270,9 +272,6 @@ func (d *dependencies) addDeclared(line string, lib *library) error {
 
 // ownFolder matches a line that installs the project itself, such as "-e .[postgres]".
 var ownFolder = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(?:file:)?\./?\s*(?:\[([^\]]*)\])?$`)
-
-// folderLine matches a line that installs a folder of the project, such as "-e ./lib[fast]".
-var folderLine = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(\./[^\s\[;]+)(?:\[([^\]]*)\])?`)
 
 // addFile adds the lines of a requirements file to a list, with those of the files that it includes. from names it.
 func (d *dependencies) addFile(file, from string, to *[]string) error {
@@ -305,9 +304,6 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 			err = d.addProject(pep508.SplitExtras(own[1]))
 		case strings.HasPrefix(line.Above, "# Editable") && strings.HasPrefix(line.Text, "-e"):
 			*to = append(*to, line.Above, line.Text) // pip freeze says there which package it is
-		case to == &d.lines && folderLine.MatchString(line.Text):
-			m := folderLine.FindStringSubmatch(line.Text)
-			err = cmp.Or(d.add(line.Text, to), d.addLibrary(path.Clean(m[1]), pep508.SplitExtras(m[2])))
 		default:
 			err = d.add(line.Text, to)
 		}
@@ -350,7 +346,7 @@ func (d *dependencies) addProject(extras []string) error {
 		}
 		for _, line := range lines {
 			if err == nil {
-				err = d.addDeclared(line, d.self)
+				err = d.addDeclared(line)
 			}
 		}
 		if err != nil && !strings.HasPrefix(err.Error(), pyprojectFile) {
@@ -369,7 +365,7 @@ func (d *dependencies) declared(extra string) ([]string, error) {
 	about, poetry := d.file.about(), d.file.Tool.Poetry
 	if extra == "" {
 		if len(about.Dependencies) == 0 && poetry["dependencies"] != nil {
-			return nil, d.addTable(d.self.poetry, nil)
+			return nil, d.addTable(d.poetry, nil)
 		}
 		if !slices.Contains(about.Dynamic, "dependencies") {
 			return about.Dependencies, nil
@@ -386,17 +382,11 @@ func (d *dependencies) declared(extra string) ([]string, error) {
 		}
 		return nil, nil
 	}
-	if d.extras == nil {
-		d.extras = normalized(poetry["extras"])
-		for _, name := range slices.Sorted(maps.Keys(about.Extras)) {
-			d.extras[pep508.Normalize(name)] = about.Extras[name]
-		}
-	}
 	if lines, ok := d.extras[extra].([]string); ok {
 		return lines, nil
 	}
 	if packages, _ := textsOf(d.extras[extra]); packages != nil {
-		return nil, d.addTable(d.self.poetry, packages)
+		return nil, d.addTable(d.poetry, packages)
 	}
 	return nil, fmt.Errorf("the project has no extra %q%s", extra, typo.Hint(extra, slices.Sorted(maps.Keys(d.extras))))
 }

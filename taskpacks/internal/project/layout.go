@@ -1,12 +1,9 @@
 package project
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"path"
 	"regexp"
 	"slices"
@@ -252,33 +249,12 @@ func (p *project) definesTasks(source string) bool {
 	})
 }
 
-// source returns the text of a Python file, or "" if it cannot be read. A file beyond the limit is an error unless it
-// is plain data, in which the search for tasks would find nothing.
+// source returns the text of a Python file, or "" if it cannot be read. It notes a file that is too large to search
+// for tasks.
 func (p *project) source(file string) string {
 	data, err := p.readOptional(file)
-	if errors.Is(err, textfile.ErrLimit) && p.unread == nil && mayHaveTasks(p.find(file).Source) {
-		p.unread = fmt.Errorf("%w for a module with tasks; move the data in %s to another file", err, file)
+	if errors.Is(err, textfile.ErrLimit) && p.settings.modules == nil {
+		p.unread = fmt.Errorf("%w of the search for tasks; list the modules with tasks in modules under [tool.pytasks]", err)
 	}
 	return strings.ReplaceAll(string(textfile.DecodeASCII(data)), "\r\n", "\n")
-}
-
-// mayHaveTasks searches a large file for the words without which no other search finds anything.
-func mayHaveTasks(file string) bool {
-	f, err := os.Open(file)
-	if err != nil {
-		return true
-	}
-	defer f.Close()
-	const overlap = 32
-	part := make([]byte, 1<<20)
-	for offset := int64(0); err == nil; offset += int64(len(part) - overlap) {
-		var n int
-		n, err = f.ReadAt(part, offset)
-		for _, word := range []string{"pytasks", "@task", "Celery(", "DJANGO_SETTINGS_MODULE"} {
-			if bytes.Contains(part[:n], []byte(word)) {
-				return true
-			}
-		}
-	}
-	return err != io.EOF
 }

@@ -1,6 +1,7 @@
 package project
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -42,70 +43,60 @@ type locked struct {
 	entry           any // its table in the file
 }
 
-// readBeside decodes a file in a folder that is relative to the project, even if the pack leaves it out.
-func (d *dependencies) readBeside(dir, name string, into any) (found bool, err error) {
+// readBeside decodes a file in a folder that is relative to the project, even if the pack leaves it out. If there is
+// none, into stays nil.
+func (d *dependencies) readBeside(dir, name string, into *map[string]any) error {
 	file := filepath.Join(d.root, dir, name)
-	if f := d.find(path.Join(dir, name)); f != nil {
-		file = f.Source
-	} else if real, err := filepath.EvalSymlinks(file); err == nil && d.options.Local {
+	if real, err := filepath.EvalSymlinks(file); err == nil && (d.options.Local || d.has(name)) {
 		file = real
 	}
 	data, err := readRegular(file)
 	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return false, nil
-	case err == nil && name == pipenvLock:
-		err = decodeJSON(data, into)
-	case err == nil:
+	case err != nil:
+	case name != pipenvLock:
 		err = tomlfile.Decode(data, into)
+	case bytes.Count(data, []byte(","))+bytes.Count(data, []byte("{"))+bytes.Count(data, []byte("[")) > maxJSON:
+		err = textfile.Limitf("the text has more than %d values", maxJSON)
+	default:
+		err = json.Unmarshal(textfile.DecodeASCII(data), into)
 	}
-	if err != nil {
-		return true, fmt.Errorf("%s: %w", name, err)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: %w", name, err)
 	}
-	return true, nil
+	return nil
 }
 
-func decodeJSON(data []byte, into any) error {
-	text := string(textfile.DecodeASCII(data))
-	if strings.Count(text, ",")+strings.Count(text, "{")+strings.Count(text, "[") > maxJSON {
-		return textfile.Limitf("the text has more than %d values", maxJSON)
+// readLock fills d.lock if the project has a lock file that counts.
+func (d *dependencies) readLock() error {
+	if s := &d.settings; s.noLock || s.requirements != nil && len(s.requirements)+len(s.extras)+len(s.groups) == 0 {
+		return nil
 	}
-	return json.Unmarshal([]byte(text), into)
-}
-
-// readLock returns an empty lock if the project has no lock file.
-func (d *dependencies) readLock() (*lock, error) {
 	names := []string{uvLock, "poetry.lock", "pdm.lock", "pylock.toml", pipenvLock}
-	if d.top == d.self && d.file.Tool.UV == nil && d.file.Tool.Poetry != nil {
+	if d.top.Tool.UV == nil && d.file.Tool.Poetry != nil {
 		names[0], names[1] = names[1], names[0]
 	}
-	for _, name := range names {
-		var file map[string]any
-		found, err := d.readBeside(d.top.dir, name, &file)
-		if err != nil {
-			return nil, fmt.Errorf("%w; to ignore it, set lock = false under [tool.pytasks]", err)
+	var file map[string]any
+	for i := 0; i < len(names) && file == nil; i++ {
+		if err := d.readBeside(d.up, names[i], &file); err != nil {
+			return err
 		}
-		if !found {
-			continue
-		}
-		l := &lock{file: name, packages: map[string][]locked{}}
-		entries := slices.Concat(listOf(file["package"]), listOf(file["packages"]))
-		for name, entry := range normalized(file["default"]) { // Pipenv
-			if table, ok := entry.(map[string]any); ok {
-				table["name"], entries = name, append(entries, table)
-			}
-		}
-		for i, entry := range entries {
-			key := pep508.Normalize(at[string](entry, "name"))
-			if i == pep508.MaxRequirements || len(l.packages[key]) == maxVersions {
-				return nil, textfile.Limitf("%s has more than %d packages, or %d versions of one", name,
-					pep508.MaxRequirements, maxVersions)
-			}
-			l.packages[key] = append(l.packages[key], d.lockedOf(entry))
-		}
-		return l, nil
+		d.lock = lock{names[i], map[string][]locked{}}
 	}
-	return &lock{}, nil
+	entries := slices.Concat(listOf(file["package"]), listOf(file["packages"]))
+	for name, entry := range normalized(file["default"]) { // Pipenv
+		if table, ok := entry.(map[string]any); ok {
+			table["name"], entries = name, append(entries, table)
+		}
+	}
+	for i, entry := range entries {
+		name := pep508.Normalize(at[string](entry, "name"))
+		if i == pep508.MaxRequirements || len(d.lock.packages[name]) == maxVersions {
+			return textfile.Limitf("%s has more than %d packages, or %d versions of one", d.lock.file,
+				pep508.MaxRequirements, maxVersions)
+		}
+		d.lock.packages[name] = append(d.lock.packages[name], d.lockedOf(entry))
+	}
+	return nil
 }
 
 // lockedOf reads an entry of any of the formats. Their keys do not collide.
@@ -206,7 +197,7 @@ func (l *lock) needed(roots []pep508.Requirement) (names []string, ofGit map[str
 
 // covers reports whether the lock file knows where all requirements come from.
 func (d *dependencies) covers(l *lock) bool {
-	return l.file != "" && !slices.ContainsFunc(d.roots, func(r pep508.Requirement) bool {
+	return len(l.packages) > 0 && !slices.ContainsFunc(d.roots, func(r pep508.Requirement) bool {
 		return l.packages[r.Name] == nil && !isClient(r.Name) && r.Marker == ""
 	})
 }
@@ -266,7 +257,7 @@ func (d *dependencies) addLocked(r pep508.Requirement, source map[string]any, is
 	if d.located[r.Name] || r.Name == d.name || !isUV {
 		return nil
 	}
-	if err := d.locate(&r, source, d.top.dir); err != nil {
+	if err := d.locate(&r, source, d.up); err != nil {
 		return err
 	}
 	if r.URL == "" && !strings.HasPrefix(r.Name, "./") {

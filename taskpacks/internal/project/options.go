@@ -21,8 +21,7 @@ import (
 const (
 	pyprojectFile  = "pyproject.toml"
 	maxConcurrency = 10_000
-	maxListSize    = 64 << 10 // bytes of a list of folders
-	maxListed      = 1000     // folders in path, patterns of a workspace, and extras, groups and libraries in use
+	maxListed      = 1000 // folders in path, and extras, groups and libraries in use
 )
 
 // pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.
@@ -66,12 +65,10 @@ func parsePyproject(data []byte) (*pyproject, error) {
 		return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
 	for _, list := range []any{
-		file.Tool.Pytasks["path"], at[any](file.Tool.UV, "workspace", "members"), at[any](file.Tool.UV, "workspace", "exclude"),
-		file.Tool.Poetry["packages"], at[any](file.Tool.Setuptools, "packages", "find", "where"),
+		file.Tool.Pytasks["path"], file.Tool.Poetry["packages"], at[any](file.Tool.Setuptools, "packages", "find", "where"),
 	} {
-		if len(listOf(list)) > maxListed || len(fmt.Sprint(list)) > maxListSize {
-			return nil, textfile.Limitf("%s has a list of more than %d folders or %d KiB", pyprojectFile, maxListed,
-				maxListSize>>10)
+		if len(listOf(list)) > maxListed {
+			return nil, textfile.Limitf("%s has a list of more than %d folders", pyprojectFile, maxListed)
 		}
 	}
 	return file, nil
@@ -80,27 +77,19 @@ func parsePyproject(data []byte) (*pyproject, error) {
 // misspeltTables returns a warning for each table that looks like [tool.pytasks], and has one of its keys. There is
 // another tool with the name pytask.
 func (f *pyproject) misspeltTables() (warnings []string) {
-	keys := new(settings).keys()
-	check := func(name string, table any) {
-		const right = "tool.pytasks"
-		lower := strings.ToLower(name)
-		if name == right || len(name) > 2*len(right) || typo.Distance(lower, right) > 2 && lower != "pytasks" &&
-			pep508.Normalize(name) != "tool-pytasks-cluster" {
-			return
+	keys := slices.Sorted(maps.Keys(new(settings).keys()))
+	for _, parent := range []string{"", "tool", "tools"} {
+		tables := f.all
+		if parent != "" {
+			tables = at[map[string]any](f.all, parent)
 		}
-		for _, key := range slices.Sorted(maps.Keys(keys)) {
-			if at[any](table, key) != nil {
-				warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s under [%s]; did you mean [%s]?",
-					pyprojectFile, key, name, right))
-				return
-			}
-		}
-	}
-	for name, table := range f.all {
-		check(name, table)
-		for inner, table := range at[map[string]any](table) {
-			if len(name) <= len("tools") && !strings.EqualFold(name+"."+inner, "tool.pytasks") { // the decoder ignores case
-				check(name+"."+inner, table)
+		for name, table := range tables {
+			word := strings.TrimSuffix(pep508.Normalize(name), "-cluster")
+			i := slices.IndexFunc(keys, func(key string) bool { return at[any](table, key) != nil })
+			isRead := parent == "tool" && strings.EqualFold(name, "pytasks") // the decoder ignores case
+			if i >= 0 && !isRead && len(word) < 10 && typo.Distance(word, "pytasks") <= 2 {
+				warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s under [%s]; did you mean [tool.pytasks]?",
+					pyprojectFile, keys[i], strings.TrimPrefix(parent+"."+name, ".")))
 			}
 		}
 	}

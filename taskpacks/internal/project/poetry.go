@@ -46,7 +46,7 @@ func (d *dependencies) addTable(all map[string]any, optional []string) error {
 
 // addPoetryVersions adds the versions with which Poetry 2 narrows a dependency under [project].
 func (d *dependencies) addPoetryVersions(name string) error {
-	for _, entry := range listOf(d.self.poetry[name]) {
+	for _, entry := range listOf(d.poetry[name]) {
 		r, err := poetryRequirement(name, entry)
 		if r.Extras = nil; err == nil && r.Versions != "" {
 			err = d.add(r.String(), &d.constraints)

@@ -13,22 +13,10 @@ import (
 	"strings"
 
 	"pytasks/taskpacks/internal/pep508"
-	"pytasks/taskpacks/internal/tomlfile"
 	"pytasks/taskpacks/textfile"
 )
 
 // This file finds out where the project's own tool takes each package from.
-
-// library is the project, or a folder in it that it depends on.
-type library struct {
-	*pyproject
-	dir             string
-	sources, poetry map[string]any // [tool.uv.sources] and [tool.poetry.dependencies], by normalized name
-}
-
-func newLibrary(file *pyproject, dir string) *library {
-	return &library{file, dir, normalized(file.Tool.UV["sources"]), normalized(file.Tool.Poetry["dependencies"])}
-}
 
 // normalized returns a table with normalized keys.
 func normalized(value any) map[string]any {
@@ -39,85 +27,40 @@ func normalized(value any) map[string]any {
 	return result
 }
 
-// findWorkspace sets d.top to the uv workspace that the project is a member of, or else to the project.
-func (d *dependencies) findWorkspace() error {
-	d.top = d.self
-	if !d.options.Local || d.file.Tool.UV["workspace"] != nil {
-		return nil
+// findWorkspace returns the top of the uv workspace that the project is a member of, and the relative path to it.
+// Without one, that is the project.
+func (p *project) findWorkspace() (top *pyproject, up string, err error) {
+	dir := filepath.Dir(p.root)
+	for dir != filepath.Dir(dir) && !exists(filepath.Join(dir, pyprojectFile)) { // uv looks no further
+		dir = filepath.Dir(dir)
 	}
-	for dir, below := filepath.Dir(d.root), d.root; dir != below; dir, below = filepath.Dir(dir), dir {
-		file, _, err := readPyproject(dir)
-		if errors.Is(err, textfile.ErrLimit) {
-			return fmt.Errorf("in %s: %w", dir, err)
-		}
-		if member, _ := filepath.Rel(dir, d.root); err == nil && isMember(file, member) {
-			up, _ := filepath.Rel(d.root, dir)
-			d.top = newLibrary(file, up)
-		}
-		if exists(filepath.Join(dir, pyprojectFile)) { // uv looks no further
-			break
-		}
+	if !p.options.Local || p.file.Tool.UV["workspace"] != nil {
+		return p.file, ".", nil
 	}
-	return nil
-}
-
-// isMember reports whether a folder, relative to a pyproject.toml, is a member of its workspace.
-func isMember(file *pyproject, dir string) bool {
+	if top, _, err = readPyproject(dir); errors.Is(err, textfile.ErrLimit) {
+		return nil, "", fmt.Errorf("in %s: %w", dir, err)
+	}
+	member, _ := filepath.Rel(dir, p.root)
 	lists := func(key string) bool {
-		patterns, _ := textsOf(at[any](file.Tool.UV, "workspace", key))
-		return slices.ContainsFunc(patterns, func(pattern string) bool {
-			above, _, isDeep := strings.Cut(path.Clean(pattern), "**")
-			ok, _ := path.Match(path.Clean(pattern), dir)
-			return ok || isDeep && strings.HasPrefix(dir, above)
+		return slices.ContainsFunc(listOf(at[any](top.Tool.UV, "workspace", key)), func(item any) bool {
+			above, _, isDeep := strings.Cut(path.Clean(at[string](item)), "**")
+			ok, _ := path.Match(path.Clean(at[string](item)), member)
+			return ok || isDeep && strings.HasPrefix(member, above)
 		})
 	}
-	return lists("members") && !lists("exclude")
+	if err != nil || !lists("members") || lists("exclude") {
+		return p.file, ".", nil
+	}
+	up, err = filepath.Rel(p.root, dir)
+	return top, up, err
 }
 
-// member returns the folder in the pack of a member of the workspace, or "".
-func (d *dependencies) member(name string) (dir string, err error) {
-	if d.members == nil {
-		d.members = map[string]string{}
-		for _, f := range d.files {
-			if dir := path.Dir(f.Path); path.Base(f.Path) == pyprojectFile && isMember(d.file, dir) {
-				lib, err := d.readLibrary(dir)
-				if err != nil {
-					return "", err
-				}
-				d.members[pep508.Normalize(lib.about().Name)] = dir
-			}
-		}
-	}
-	return d.members[name], nil
-}
-
-func (d *dependencies) readLibrary(dir string) (*library, error) {
-	text, err := d.readOptional(dir + "/" + pyprojectFile)
-	if d.libraryBytes += len(text); d.libraryBytes > maxRead {
-		err = textfile.Limitf("these files of all libraries together have more than %d MiB", maxRead>>20)
-	}
-	file := &pyproject{}
-	if err == nil {
-		err = tomlfile.Decode(text, file)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s/%s: %w", dir, pyprojectFile, err)
-	}
-	return newLibrary(file, dir), nil
-}
-
-// withSource applies the source that a library has for a requirement, if any.
-func (d *dependencies) withSource(r *pep508.Requirement, lib *library) error {
+// withSource applies the source that the project has for a requirement, if any.
+func (d *dependencies) withSource(r *pep508.Requirement) error {
 	if inside, ok := strings.CutPrefix(r.URL, "file:///${PROJECT_ROOT}/"); ok { // PDM
-		return d.locate(r, map[string]any{"path": inside}, lib.dir)
+		return d.locate(r, map[string]any{"path": inside}, ".")
 	}
-	sources, dir := listOf(lib.sources[r.Name]), lib.dir
-	if sources == nil {
-		sources, dir = listOf(d.top.sources[r.Name]), d.top.dir
-	}
-	if sources == nil {
-		sources, dir = listOf(lib.poetry[r.Name]), lib.dir
-	}
+	sources, dir := d.sourcesOf(r.Name)
 	for _, source := range sources {
 		before := r.String()
 		if err := cmp.Or(d.count(), d.locate(r, source, dir)); err != nil {
@@ -131,44 +74,66 @@ func (d *dependencies) withSource(r *pep508.Requirement, lib *library) error {
 	return nil
 }
 
+// sourcesOf returns the tables that may say where a package comes from, and the folder that their paths start in.
+func (d *dependencies) sourcesOf(name string) (sources []any, dir string) {
+	switch {
+	case d.sources[name] != nil:
+		return listOf(d.sources[name]), "."
+	case d.topSources[name] != nil:
+		return listOf(d.topSources[name]), d.up
+	}
+	return listOf(d.poetry[name]), "."
+}
+
 // locate applies a table that may say where a requirement comes from, as uv, Poetry and Pipenv have it. Its paths are
 // relative to dir.
-func (d *dependencies) locate(r *pep508.Requirement, source any, dir string) (err error) {
+func (d *dependencies) locate(r *pep508.Requirement, source any, dir string) error {
 	text := func(key string) string { return at[string](source, key) }
-	inside := ""
-	switch {
-	case isClient(r.Name), r.Name == d.name:
+	switch name, place := r.Name, cmp.Or(text("url"), text("path"), text("file")); {
+	case isClient(name), name == d.name:
 		return nil
 	case text("git") != "":
 		r.URL = gitURL(text("git"), cmp.Or(text("rev"), text("tag"), text("branch"), text("ref")))
-	case text("url") != "" || strings.Contains(text("file"), "://"):
-		r.URL = cmp.Or(text("url"), text("file"))
-	case text("path") != "" || text("file") != "":
-		written := cmp.Or(text("path"), text("file"))
-		if inside = path.Join(dir, written); path.IsAbs(written) || inside != "." && d.find(inside) == nil {
-			return fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack; install a folder "+
-				"that has both, or copy its wheel into the project and name that as its path", r.Name, written)
+	case strings.Contains(place, "://"):
+		r.URL = place
+	case place != "":
+		inside := path.Join(dir, place)
+		if path.IsAbs(place) || d.find(inside) == nil {
+			return fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack; install the folder "+
+				"that has both, with path under [tool.pytasks]", name, place)
 		}
+		d.roots, d.located[name] = append(d.roots, *r), true
+		r.Name, r.Versions, r.URL = "./"+inside, "", ""
+		return d.checkLibrary(name, inside)
 	case at[bool](source, "workspace"):
-		if inside, err = d.member(r.Name); err == nil && inside == "" {
-			err = fmt.Errorf("the dependency %s is a member of a workspace, and not among the files of the pack; "+
-				"install the top folder of the workspace, with path under [tool.pytasks]", r.Name)
+		if members := d.lock.packages[name]; members != nil && members[0].source["path"] != nil {
+			return d.locate(r, members[0].source, d.up)
 		}
+		return fmt.Errorf("the dependency %s is a member of a workspace, which nodes follow only through uv.lock; run "+
+			"`uv lock`, and install the top folder of the workspace", name)
 	default:
-		d.notePrivate(r.Name, source)
+		d.notePrivate(name, source)
 		return nil
 	}
-	if d.located[r.Name] = true; r.URL != "" && text("subdirectory") != "" {
+	if text("subdirectory") != "" {
 		r.URL += "#subdirectory=" + text("subdirectory")
 	}
-	if inside == "" {
+	return nil
+}
+
+var hasSources = regexp.MustCompile(`(?m)^\s*\[+tool\.(uv\.sources|poetry\.source)\b|^\s*(uv\.)?sources\s*[.=]`)
+
+// checkLibrary refuses a folder whose own sources no lock file has resolved. An installer would use its index instead.
+func (d *dependencies) checkLibrary(name, dir string) error {
+	if isNew, err := d.begin("library " + dir); !isNew || d.lock.packages[name] != nil {
 		return err
 	}
-	d.roots = append(d.roots, *r)
-	if r.Name, r.Versions, r.URL = "./"+inside, "", ""; inside == "." {
-		r.Name = d.name
+	text, err := d.readOptional(dir + "/" + pyprojectFile)
+	if hasSources.Match(textfile.DecodeASCII(text)) {
+		return fmt.Errorf("the dependency %s has sources of its own, which nodes follow only through a lock file; run "+
+			"`uv lock` or `poetry lock`", name)
 	}
-	return d.addLibrary(inside, r.Extras)
+	return err
 }
 
 // isClient reports whether a package is pytasks, of which nodes use their own.
@@ -182,47 +147,8 @@ func gitURL(repository, revision string) string {
 	return "git+" + strings.TrimSuffix(repository+"@"+revision, "@")
 }
 
-// addLibrary adds those dependencies of a folder that have a source. An installer would look for them on its index.
-func (d *dependencies) addLibrary(dir string, extras []string) error {
-	extras = slices.Sorted(slices.Values(extras))
-	if isNew, err := d.begin(fmt.Sprint("library ", dir, extras)); !isNew || !d.has(dir+"/"+pyprojectFile) {
-		return err
-	}
-	lib, err := d.readLibrary(dir)
-	if err != nil {
-		return err
-	}
-	d.located[pep508.Normalize(lib.about().Name)] = true
-	lines := lib.about().Dependencies
-	for _, extra := range slices.Sorted(maps.Keys(lib.about().Extras)) {
-		if _, isNamed := slices.BinarySearch(extras, pep508.Normalize(extra)); isNamed {
-			lines = append(lines, lib.about().Extras[extra]...)
-		}
-	}
-	for _, line := range lines {
-		r, _ := pep508.Parse(line)
-		d.roots, err = append(d.roots, r), d.count()
-		if err == nil && (lib.sources[r.Name] != nil || d.top.sources[r.Name] != nil) {
-			err = d.addDeclared(line, lib)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	for name, entry := range lib.poetry { // Poetry writes all other sources into the library's metadata
-		if !at[bool](entry, "optional") {
-			d.notePrivate(name, entry)
-		}
-	}
-	return nil
-}
-
 // readIndexes fills d.indexes and d.hasOwnIndex from the settings of all tools.
-func (d *dependencies) readIndexes() error {
-	var uvFile map[string]any
-	if _, err := d.readBeside(d.top.dir, "uv.toml", &uvFile); err != nil {
-		return err
-	}
+func (d *dependencies) readIndexes(uvFile map[string]any) {
 	all := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]), listOf(d.pipfile["source"]))
 	for _, uv := range []map[string]any{d.top.Tool.UV, d.file.Tool.UV, uvFile} {
 		all = slices.Concat(all, listOf(uv["index"]), listOf(uv["index-url"]), listOf(uv["extra-index-url"]))
@@ -238,17 +164,13 @@ func (d *dependencies) readIndexes() error {
 		isExplicit := at[bool](index, "explicit") || at[string](index, "priority") == "explicit"
 		d.hasOwnIndex = d.hasOwnIndex || !isExplicit && address != "" && !isPyPI(address)
 	}
-	return nil
 }
 
-// notePrivate notes a package if one of its sources, or of its lists of sources, names another index than PyPI.
+// notePrivate notes a package if one of its sources names another index than PyPI.
 func (d *dependencies) notePrivate(name string, sources ...any) {
-	for _, list := range sources {
-		for _, source := range listOf(list) {
-			index := cmp.Or(at[string](source, "index"), at[string](source, "source"))
-			if index != "" && !d.isPublic(index) && !isClient(name) {
-				d.private[name] = true
-			}
+	for _, source := range sources {
+		if index := cmp.Or(at[string](source, "index"), at[string](source, "source")); index != "" && !d.isPublic(index) {
+			d.private[name] = true
 		}
 	}
 }

@@ -46,17 +46,18 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 			files:  files{pyprojectFile: workspace, uvLock: lockA, "apps/alone/pyproject.toml": needsA},
 			folder: "apps/alone", want: "a | ",
 		},
-		"a member outside": {
-			files: files{pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA}, folder: "apps/x", refusal: "top folder",
-		},
+		"a member outside": {files: files{
+			pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA, uvLock: entry("a", "1", "source.editable = 'apps/a'"),
+		}, folder: "apps/x", refusal: "install the folder that has both"},
+		"a member without a lock": {files: files{pyprojectFile: needsA + workspace + member}, refusal: "uv lock"},
 		"members and their sources": {files: files{
-			pyprojectFile: needsA + workspace + member, "apps/b/setup.py": "",
-			"apps/x/pyproject.toml": "[project]\nname = 'A'\ndependencies = ['b', 'c']\n[tool.uv.sources]\nb.path = '../b'",
-		}, want: "./apps/b,./apps/x | "},
+			pyprojectFile: needsA + workspace + member, "apps/b/setup.py": "", "apps/x/setup.py": "",
+			uvLock: entry("a", "1", "source.editable = 'apps/x'\ndependencies = [{name = 'b'}]") + entry("b", "1", "source.directory = 'apps/b'"),
+		}, want: "./apps/x,./apps/b | "},
 		"a library's index": {files: files{
 			pyprojectFile:        needsA + "[tool.uv.sources]\na.path = 'lib'",
 			"lib/pyproject.toml": "[project]\ndependencies = ['b']\n[tool.uv.sources]\nb.index = 'own'",
-		}, refusal: "takes b " + ownIndex},
+		}, refusal: "sources of its own"},
 		"uv's index":       {files: files{pyprojectFile: needsA + uvIndex}, refusal: ownIndex},
 		"uv.toml":          {files: files{pyprojectFile: needsA, "uv.toml": "index-url = 'https://example.com'"}, refusal: ownIndex},
 		"an unused index":  {files: files{pyprojectFile: needsA + uvIndex + "explicit = true"}, want: "a | "},
@@ -184,7 +185,6 @@ func TestNothingOverALimitIsIgnored(t *testing.T) {
 	}
 	for name, c := range map[string]files{
 		"pyproject.toml": {pyprojectFile: deep}, "lock": {pyprojectFile: needsA, uvLock: deep}, "Pipfile": {pipfileName: deep},
-		"library":      {requirementsFile: "./lib", "lib/pyproject.toml": deep},
 		"requirements": {requirementsFile: strings.Repeat("a\n", 10_001)}, "includes": chain,
 		"marker":     {pyprojectFile: shop + "dependencies = ['a; " + strings.Repeat("(", 101) + "']"},
 		".gitignore": {"sub/.gitignore": large[:5<<20]}, "module": {"a.py": large + oneTask},
