@@ -16,16 +16,20 @@ import (
 const (
 	// MaxSize limits all files of a Budget together, in bytes.
 	MaxSize = 4 << 20
-	// maxSteps limits how often a character meets a branch. An ordinary project of 50,000 files needs 5 million.
-	maxSteps = 100_000_000
+	// maxSteps limits how often a character meets a branch. The first freeSteps of each walk do not count. They are
+	// enough for ordinary patterns, however many files there are.
+	maxSteps, freeSteps = 10_000_000, 300
 )
 
 // Budget counts what the lists of one folder have used. The zero value is ready.
-type Budget struct{ size, steps int }
+type Budget struct {
+	size, steps, free int
+	isSpent           bool
+}
 
 // Err returns an error if matching has taken too many steps. The answers of Match are then wrong.
 func (b *Budget) Err() error {
-	if b.steps > maxSteps {
+	if b.isSpent {
 		return fmt.Errorf("%w; use fewer patterns with several wildcards",
 			textfile.Limitf("matching the ignore patterns takes more than %d steps", maxSteps))
 	}
@@ -265,8 +269,10 @@ func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
 func (l *List) walk(root int32, text string, isDir bool) (last int32) {
 	l.step, l.next = l.step+1, l.next[:0]
 	l.enter(root, true)
+	before := l.budget.steps
 	for isStart := true; text != "" && len(l.next) > 0; {
-		if l.budget.steps > maxSteps {
+		if l.budget.steps-l.budget.free > maxSteps {
+			l.budget.isSpent = true
 			return 0
 		}
 		char, size := l.char(text)
@@ -276,6 +282,7 @@ func (l *List) walk(root int32, text string, isDir bool) (last int32) {
 		}
 		text, isStart = text[size:], char == '/'
 	}
+	l.budget.free += min(freeSteps, l.budget.steps-before)
 	for _, id := range l.next {
 		if n := &l.nodes[id]; n.part != folders && isDir {
 			last = max(last, n.last[1])
