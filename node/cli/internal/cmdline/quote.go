@@ -83,6 +83,7 @@ func (t *Template) findPlaces() error {
 		p := &t.placeholders[i]
 		for at, script := &p.place, text; ; at, script = at.inner, at.script {
 			*at = findPlace(script, markerOf(i))
+			p.exposure.raise(trace(script, markerOf(i)))
 			before, after, _ := strings.Cut(script, markerOf(i))
 			if err := at.checkNeighbours(p.text, before, after); err != nil {
 				return err
@@ -103,16 +104,10 @@ func findPlace(script, mark string) place {
 		return place{only: plainText, why: "the command is not valid for bash: " + marker.ReplaceAllString(err.Error(), "{}")}
 	}
 	found := place{only: plainText, why: "it cannot be quoted in this place"}
-	var stack []syntax.Node
-	syntax.Walk(file, func(n syntax.Node) bool {
-		if n == nil {
-			stack = stack[:len(stack)-1]
-			return true
-		}
-		if stack = append(stack, n); strings.Contains(textOf(n), mark) {
+	eachNode(file, func(stack []syntax.Node) {
+		if strings.Contains(textOf(stack[len(stack)-1]), mark) {
 			found = placeOf(stack)
 		}
-		return true
 	})
 	return found
 }

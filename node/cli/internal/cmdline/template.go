@@ -28,6 +28,7 @@ type placeholder struct {
 	source int    // from 1; 0 means all
 	part   string // ".", "/", "//", "/.", "#" for the number of the command, or ""
 	place
+	exposure exposure
 }
 
 var (

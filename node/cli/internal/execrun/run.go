@@ -145,6 +145,7 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{},
 	}
 	var rows []int
+	hasWarned := false
 	for row := range r.Rows.Len() {
 		args := r.Rows.At(row)
 		if r.SkipBlank && !r.Single && strings.TrimSpace(strings.Join(args, "")) == "" {
@@ -157,6 +158,10 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		if len(j.command) > command.MaxCommand {
 			return false, fmt.Errorf("command %d has %d bytes, but the limit is %d; put the text into a file",
 				j.number, len(j.command), command.MaxCommand)
+		}
+		if text := r.Template.CodeWarning(j.number, args); text != "" && !hasWarned {
+			hasWarned = true // all other arguments may be of the same kind
+			r.warn(text)
 		}
 		if r.Tag {
 			j.tag = strings.Join(args, " ") + "\t"
