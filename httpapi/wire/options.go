@@ -339,5 +339,6 @@ func (Submission) JSONProperties() string { return OptionSchemas(InBody) }
 // Retry is the part of a Submission that says how often, and after which failures, to try the task again.
 type Retry struct {
 	MaxAttempts int      `json:"max_attempts,omitempty"`
-	On          []string `json:"on,omitzero"` // nil means all failures
+	On          []string `json:"on,omitzero"`       // nil means all failures
+	Initial     string   `json:"initial,omitempty"` // the wait before the second attempt, such as 5s
 }

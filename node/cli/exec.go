@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"regexp"
@@ -30,14 +32,18 @@ const (
 	exitBrokenPipe  = 141
 )
 
+// noTimeout stands for no time limit, because every task has one. Executors use a year, too.
+const noTimeout = "8760h"
+
 // execOptions are the flags of `exec`.
 type execOptions struct {
 	taskOptions
 	run execrun.Config
 
-	argFiles, inputs, env   []string
-	array, replace          string
-	null, link, quote, once bool
+	argFiles, inputs, env                   []string
+	array, replace, colsep, header          string
+	null, link, quote, once, csv, skipBlank bool
+	retries                                 int
 }
 
 // notForExec are the task options that `exec` sets itself, or whose flags mean something else in GNU parallel.
@@ -57,13 +63,14 @@ of the arguments. The argument is appended, unless the command has a placeholder
   {}    the argument          {.}   without its extension
   {/}   without its folder    {/.}  without both
   {//}  its folder            {#}   the number of the command
-  {2}   the argument from the second source; also {2.}, {2/} ...
+  {2}   the argument from the second source, or the second column; also {2.}, {2/} ...
 
 The exit code is that of a single command, or else the number of failed commands, up to 101. It is 255
 if pytasks itself fails.`,
 		Example: `  pytasks exec 'gzip -9 -k {}' ::: *.html
   pytasks exec --array 1-100 --cpu 4 './simulate --seed {} > run-{}.csv'
   find . -name '*.wav' -print0 | pytasks exec -0 flac
+  pytasks exec --csv --header : --halt soon,fail=1 './align {reads} > {sample}.bam' :::: samples.csv
   pytasks exec --gpu 1 nvidia-smi`,
 	})
 	flags := cmd.Flags()
@@ -73,7 +80,17 @@ if pytasks itself fails.`,
 	flags.StringVar(&o.array, "array", "", "use these numbers as arguments, such as 1-100, 0-20:5 or 1,4,7-9")
 	flags.BoolVarP(&o.null, "null", "0", false, "NUL separates the arguments in files and stdin")
 	flags.BoolVar(&o.link, "link", false, "take one argument from each source, instead of all combinations")
-	flags.BoolVarP(&o.run.SkipBlank, "no-run-if-empty", "r", false, "leave out blank arguments")
+	flags.BoolVarP(&o.skipBlank, "no-run-if-empty", "r", false, "leave out blank arguments")
+	flags.StringVarP(&o.colsep, "colsep", "C", "", "split arguments into columns at this regular expression, such as , or '\\t'")
+	flags.BoolVar(&o.csv, "csv", false, "split arguments into columns as CSV, with its quotes; --colsep is the separator")
+	flags.StringVar(&o.header, "header", "", "with :, the first line of each source names the columns, for {NAME}")
+	flags.IntVarP(&o.run.MaxArgs, "max-args", "n", 1, "give each command up to this many arguments or lines")
+	flags.Func("halt", "end early: now or soon, and fail, success or done, as in `now,fail=1` or soon,done=10%",
+		func(text string) (err error) {
+			o.run.Halt, err = execrun.ParseHalt(text)
+			return err
+		})
+	flags.IntVar(&o.retries, "retries", 1, "try a command up to this many times in all")
 	flags.BoolVar(&o.once, "once", false, "run one command, and give it stdin; {} is then text")
 	flags.StringVarP(&o.replace, "replace", "I", "", "use this text as the placeholder, instead of {}")
 	flags.BoolVarP(&o.quote, "quote", "q", false, "the words are a program and its arguments, not shell code")
@@ -92,7 +109,7 @@ if pytasks itself fails.`,
 	flags.StringVar(&o.run.Target, "output-dir", ".", "save new files in this folder")
 	flags.BoolVar(&o.run.Overwrite, "overwrite", false, "replace files that exist")
 	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
-	flags.StringVar(&o.run.JobLog, "joblog", "", "write how each command ended to this file")
+	flags.StringVar(&o.run.JobLog, "joblog", "", "write how each command ended to this file; +FILE appends")
 	flags.BoolVar(&o.run.Resume, "resume", false, "run only the commands that the last run did not finish")
 	flags.BoolVar(&o.run.ResumeFailed, "resume-failed", false, "like --resume, and also run those that failed")
 	for _, always := range []string{"keep-order", "group", "bar", "progress", "eta", "will-cite"} { // of GNU parallel
@@ -100,7 +117,8 @@ if pytasks itself fails.`,
 		_ = flags.MarkHidden(always)
 	}
 	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		return pflag.NormalizedName(strings.Replace(name, "dryrun", "dry-run", 1))
+		other := map[string]string{"dryrun": "dry-run", "col-sep": "colsep", "maxargs": "max-args", "halt-on-error": "halt"}
+		return pflag.NormalizedName(cmp.Or(other[name], name))
 	})
 	for _, option := range wire.OptionsIn(wire.InFlag) {
 		if option.In&wire.InBody != 0 && !slices.ContainsFunc(notForExec, func(i int) bool {
@@ -110,6 +128,8 @@ if pytasks itself fails.`,
 			o.options = append(o.options, optionFlag{option, flags.Lookup(option.Flag()), value})
 		}
 	}
+	flags.Lookup("timeout").Usage += " (default: no limit)"
+	rewriteFlag(flags.Lookup("limit"), refuseLimitCommand)
 	cmd.SetFlagErrorFunc(execFlagError)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := c.configureExec(cmd, &o, args); err != nil {
@@ -118,6 +138,15 @@ if pytasks itself fails.`,
 		return c.runExec(cmd.Context(), o.run)
 	}
 	return cmd
+}
+
+// refuseLimitCommand refuses what --limit means in GNU parallel: a command that says whether another one may start.
+func refuseLimitCommand(text string) (string, error) {
+	key, _, hasLimit := strings.Cut(text, "=")
+	if _, err := exec.LookPath(key); !hasLimit && (err == nil || strings.Contains(key, " ")) || strings.HasSuffix(key, " ") {
+		return "", errors.New("unlike in GNU parallel, this is no command; write KEY=3 or KEY=10/m, or use --cpu or --memory")
+	}
+	return text, nil
 }
 
 // execFlagError has no suggestions for unknown flags, because most are options of GNU parallel and not mistakes.
@@ -142,7 +171,30 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		return usagef("use only one of --jobs and --limit")
 	case slices.ContainsFunc(o.run.Shared, func(dir string) bool { return !filepath.IsAbs(dir) }):
 		return usagef("--shared needs an absolute path")
+	case o.retries < 1 || o.retries > wire.MaxAttempts:
+		return usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
+	case cmd.Flags().Changed("retries") && cmd.Flags().Changed("max-attempts"):
+		return usagef("use only one of --retries and --max-attempts")
+	case o.run.MaxArgs < 0:
+		return usagef("--max-args: use a number without a sign")
+	case cmd.Flags().Changed("header") && o.header != ":":
+		return usagef("only --header : is supported, which takes the names from the first line")
+	case o.header != "" && o.replace != "":
+		return usagef("use only one of --header and -I")
+	case cmd.Flags().Changed("colsep") && o.colsep == "":
+		return usagef("--colsep needs a separator")
+	case o.run.JobLog == "+":
+		return usagef("--joblog needs the name of a file after +")
 	}
+	if task.Timeout == "" || task.Timeout == "0s" {
+		task.Timeout = noTimeout
+	}
+	if cmd.Flags().Changed("retries") {
+		task.Retry = cmp.Or(task.Retry, &wire.Retry{})
+		task.Retry.MaxAttempts = o.retries
+	}
+	o.run.NoArgs = o.run.MaxArgs == 0
+	o.run.JobLog, o.run.AppendLog = strings.CutPrefix(o.run.JobLog, "+")
 	o.run.Task, o.run.Getenv = *task, c.getenv
 	if o.run.Env, o.run.Locale, err = c.execEnv(o.env); err != nil {
 		return err
@@ -192,7 +244,10 @@ func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		return usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
 			"or use --once if it is text")
 	}
-	options := cmdline.Options{Sources: len(sources), Quote: o.quote, Replace: o.replace, Warn: c.warn}
+	options := cmdline.Options{Quote: o.quote, Replace: o.replace, Warn: c.warn}
+	if err := o.readRows(sources, stdin, &options); err != nil {
+		return err
+	}
 	if o.run.Template, err = cmdline.Parse(words, options); err != nil {
 		return &usageError{err}
 	}
@@ -203,14 +258,34 @@ func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		}
 		o.run.Inputs = append(o.run.Inputs, t)
 	}
-	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, SkipsBlank: o.run.SkipBlank, Warn: c.warn}
-	for i := range sources {
-		if err := reader.Read(&sources[i]); err != nil {
-			return err
+	return nil
+}
+
+// readRows reads the arguments, and tells options how many a command gets and what their names are.
+func (o *execOptions) readRows(sources []cmdline.Source, stdin io.Reader, options *cmdline.Options) (err error) {
+	reader := &cmdline.Reader{Stdin: stdin, Null: o.null, SkipsBlank: o.skipBlank, Warn: options.Warn}
+	if o.colsep != "" || o.csv || o.header != "" {
+		if reader.Table, err = cmdline.NewTable(o.colsep, o.csv, o.header != ""); err != nil {
+			return &usageError{err}
 		}
 	}
+	for i := range sources {
+		s := &sources[i]
+		if err := reader.Read(s); err != nil {
+			return err
+		}
+		width := max(1, s.Width)
+		for _, row := range s.Rows {
+			width = max(width, len(row))
+		}
+		if reader.Table != nil && s.Width == 0 { // an empty sheet lacks no column
+			width = cmdline.MaxColumns
+		}
+		options.Sources += width * min(max(1, o.run.MaxArgs), cmdline.MaxCommands)
+		options.Names = append(options.Names, s.Names...)
+	}
 	o.run.Single = len(sources) == 0
-	o.run.Rows, err = cmdline.Combine(sources, o.link)
+	o.run.Rows, err = cmdline.Combine(sources, o.link, options.Warn)
 	return err
 }
 

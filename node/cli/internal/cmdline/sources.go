@@ -2,6 +2,7 @@ package cmdline
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,28 @@ type Source struct {
 	Values []string
 	File   string // Reader.Read takes the values from this file; "-" is standard input
 	Linked bool   // each value goes with the one at the same position in the previous source
+
+	// With a Table, Reader.Read sets these.
+	Rows  [][]string // the columns of each value
+	Names []string   // those of the header
+	Width int        // how many the first line has
+}
+
+func (s *Source) len() int {
+	if s.Width > 0 {
+		return len(s.Rows)
+	}
+	return len(s.Values)
+}
+
+func (s *Source) at(i int) []string {
+	switch {
+	case s.len() == 0:
+		return make([]string, max(1, s.Width))
+	case s.Width > 0:
+		return s.Rows[i%len(s.Rows)]
+	}
+	return []string{s.Values[i%len(s.Values)]}
 }
 
 // Split returns the words of the command, and the sources that follow it after :::, ::::, :::+ and ::::+.
@@ -89,16 +112,29 @@ func Array(text string) (values []string, err error) {
 // Reader reads lists of arguments.
 type Reader struct {
 	Stdin      io.Reader
-	Null       bool // NUL separates the values, instead of a line break
-	SkipsBlank bool // the caller leaves out blank values
+	Null       bool   // NUL separates the values, instead of a line break
+	SkipsBlank bool   // leave out blank values
+	Table      *Table // nil if values have no columns
 	Warn       func(string)
 
 	usedStdin bool
 }
 
-// Read sets the values of a source that has a File.
+// Read sets the values of a source that has a File, and the columns of any source.
 func (r *Reader) Read(s *Source) error {
-	in, name := r.Stdin, "standard input"
+	name := cmp.Or(map[string]string{"": "the arguments", "-": "standard input"}[s.File], s.File)
+	err := r.readFile(s, name)
+	if err == nil && r.Table != nil {
+		err = r.Table.split(s, name, r.SkipsBlank, r.Warn)
+	}
+	if r.SkipsBlank {
+		s.Values = slices.DeleteFunc(slices.Clone(s.Values), isBlank)
+	}
+	return err
+}
+
+func (r *Reader) readFile(s *Source, name string) error {
+	in := r.Stdin
 	switch {
 	case s.File == "":
 		return nil
@@ -108,7 +144,7 @@ func (r *Reader) Read(s *Source) error {
 			return err
 		}
 		defer file.Close()
-		in, name = file, s.File
+		in = file
 	case r.usedStdin:
 		return errors.New("standard input can be only one of the sources")
 	default:
@@ -134,7 +170,7 @@ func (r *Reader) Read(s *Source) error {
 	if len(data) > 0 {
 		s.Values = strings.Split(strings.TrimSuffix(string(data), separator), separator)
 	}
-	if !r.Null {
+	if !r.Null && r.Table == nil {
 		r.checkSpaces(s.Values, name)
 	}
 	return nil
@@ -142,7 +178,6 @@ func (r *Reader) Read(s *Source) error {
 
 // checkSpaces points out lines that are arguments as in GNU parallel, but are often mistakes.
 func (r *Reader) checkSpaces(lines []string, name string) {
-	isBlank := func(line string) bool { return strings.TrimSpace(line) == "" }
 	if i := slices.IndexFunc(lines, isBlank); i >= 0 && !r.SkipsBlank {
 		r.Warn(fmt.Sprintf("line %d of %s is blank, and gets a command, too; -r leaves such lines out", i+1, name))
 	}
@@ -164,7 +199,9 @@ func (r *Reader) plainLines(data []byte, name string) ([]byte, error) {
 	case bytes.IndexByte(data, 0) >= 0:
 		return nil, fmt.Errorf("%s contains the character NUL; if that separates the arguments, add -0", name)
 	case windows > 0:
-		r.Warn(name + " has Windows line ends; the carriage returns are not part of the arguments")
+		if r.Table == nil { // CSV has them, and GNU parallel trims columns, too
+			r.Warn(name + " has Windows line ends; the carriage returns are not part of the arguments")
+		}
 		return bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n")), nil
 	case lines == 0 && bytes.IndexByte(data, '\r') >= 0:
 		return nil, fmt.Errorf("%s has only carriage returns as line ends; save it with line feeds", name)
@@ -191,19 +228,26 @@ type linkedSources struct {
 }
 
 // Combine returns the rows of sources. Linked sources end with the shortest one. With linkAll, all are linked,
-// and the shorter ones start over. No sources give one row without values.
-func Combine(sources []Source, linkAll bool) (*Rows, error) {
+// and the shorter ones start over. No sources give one row without values. As in GNU parallel, an empty source
+// counts as one empty value, unless all are empty.
+func Combine(sources []Source, linkAll bool, warn func(string)) (*Rows, error) {
 	r := &Rows{count: 1}
+	hasValues := slices.ContainsFunc(sources, func(s Source) bool { return s.len() > 0 })
 	for i, s := range sources {
+		count := s.len()
+		if count == 0 && hasValues && !linkAll {
+			count = 1
+			warn(fmt.Sprintf("input source %d is empty, so it counts as one empty argument", i+1))
+		}
 		if i == 0 || !s.Linked && !linkAll {
-			r.groups = append(r.groups, linkedSources{count: len(s.Values)})
+			r.groups = append(r.groups, linkedSources{count: count})
 		}
 		g := &r.groups[len(r.groups)-1]
 		g.sources = append(g.sources, s)
-		if linkAll && g.count > 0 && len(s.Values) > 0 {
-			g.count = max(g.count, len(s.Values))
+		if linkAll && g.count > 0 && count > 0 {
+			g.count = max(g.count, count)
 		} else {
-			g.count = min(g.count, len(s.Values))
+			g.count = min(g.count, count)
 		}
 	}
 	for _, g := range r.groups {
@@ -218,13 +262,13 @@ func Combine(sources []Source, linkAll bool) (*Rows, error) {
 // Len returns the number of rows.
 func (r *Rows) Len() int { return r.count }
 
-// At returns one value of each source. The first row is 0.
+// At returns one value of each source, or its columns. The first row is 0.
 func (r *Rows) At(row int) (values []string) {
 	step := r.count
 	for _, g := range r.groups {
 		step /= g.count
 		for _, s := range g.sources {
-			values = append(values, s.Values[row/step%g.count%len(s.Values)])
+			values = append(values, s.at(row/step%g.count)...)
 		}
 	}
 	return values

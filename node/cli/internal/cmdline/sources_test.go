@@ -17,7 +17,8 @@ func TestRows(t *testing.T) {
 		{"echo ::: a b ::: 1 2", false, "[[a 1] [a 2] [b 1] [b 2]]"},
 		{"echo ::: a b :::+ 1 2 3 ::: x y", false, "[[a 1 x] [a 1 y] [b 2 x] [b 2 y]]"},
 		{"echo ::: a b c ::: 1 2", true, "[[a 1] [b 2] [c 1]]"},
-		{"echo ::: a :::", false, "[]"},
+		{"echo ::: a :::", false, "[[a ]]"},
+		{"echo ::: :::", false, "[]"},
 		{"echo ::: ::: a", true, "[]"},
 		{"echo :::+ a b :::+ 1 2", false, "[[a 1] [b 2]]"},
 		{"echo ::::", false, "needs the name of a file"},
@@ -26,7 +27,7 @@ func TestRows(t *testing.T) {
 		var rows *Rows
 		_, sources, err := Split(strings.Fields(test.words))
 		if err == nil {
-			rows, err = Combine(sources, test.link)
+			rows, err = Combine(sources, test.link, func(string) {})
 		}
 		all := [][]string{}
 		for i := 0; err == nil && i < rows.Len(); i++ {

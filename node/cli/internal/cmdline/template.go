@@ -4,15 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
 
 // Options say how to read a command.
 type Options struct {
-	Sources int    // how many arguments each command gets; with 0, nothing is a placeholder
-	Quote   bool   // the words are those of one program, and not shell code
-	Replace string // stands for the argument, instead of {}
+	Sources int      // how many arguments a command gets at most; with 0, nothing is a placeholder
+	Quote   bool     // the words are those of one program, and not shell code
+	Replace string   // stands for the argument, instead of {}
+	Names   []string // of the columns, for placeholders such as {sample}
 	Warn    func(string)
 }
 
@@ -25,7 +27,7 @@ type Template struct {
 
 type placeholder struct {
 	text   string // as the user wrote it
-	source int    // from 1; 0 means all
+	source int    // from 1, or from -1 for the last; 0 means all
 	part   string // ".", "/", "//", "/.", "#" for the number of the command, or ""
 	place
 	exposure exposure
@@ -65,6 +67,11 @@ func findPlaceholders(text, replace string) (matches [][]int) {
 
 // Parse reads the words of a command. If they have no placeholder, it appends one.
 func Parse(words []string, o Options) (*Template, error) {
+	words = slices.Clone(words)
+	for i := range words {
+		words[i] = o.numberColumns(words[i])
+	}
+	o.Names = nil
 	if o.Quote {
 		quoted := make([]string, len(words))
 		for i, w := range words {
@@ -108,17 +115,15 @@ func ParsePath(text string, o Options) (*Template, error) {
 			"or let the shell compute it. If it is text, put '' after its first character", m[1]+m[2])
 	}
 	t, end := &Template{}, 0
+	text = o.numberColumns(text)
 	for _, m := range findPlaceholders(text, o.Replace) {
 		p := placeholder{text: text[m[0]:m[1]]}
 		if len(m) > 2 {
 			p.part = text[m[4]:m[5]]
 		}
 		if len(m) > 2 && m[2] >= 0 {
-			if p.source, _ = strconv.Atoi(text[m[2]:m[3]]); p.source < 0 {
-				p.source += o.Sources + 1
-			}
-			if p.source < 1 || p.source > o.Sources {
-				return nil, fmt.Errorf("%s names an input source that does not exist (there are %d); "+
+			if p.source, _ = strconv.Atoi(text[m[2]:m[3]]); p.source == 0 || p.source > o.Sources || p.source < -o.Sources {
+				return nil, fmt.Errorf("%s names an input source or a column that does not exist (there are %d); "+
 					"if it is text, choose another placeholder with -I", p.text, o.Sources)
 			}
 		}
@@ -170,8 +175,13 @@ func (p *placeholder) values(number int, args []string) (values []string) {
 	if p.part == "#" {
 		return []string{strconv.Itoa(number)}
 	}
-	if p.source > 0 {
+	switch n := len(args); {
+	case p.source > n || p.source < -n: // a short line, or the last command of --max-args
+		return nil
+	case p.source > 0:
 		args = args[p.source-1 : p.source]
+	case p.source < 0:
+		args = args[n+p.source:][:1]
 	}
 	for _, arg := range args {
 		values = append(values, partOf(arg, p.part))

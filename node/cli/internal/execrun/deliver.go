@@ -86,6 +86,9 @@ func (r *run) deliver(ctx context.Context, j *job) error {
 		}
 		r.hint(j, stderr.String())
 	}
+	if j.halts {
+		r.causeStatus = status
+	}
 	r.report.delivered++
 	if r.report.lastStatus = status; status != 0 {
 		r.report.failures++
@@ -231,6 +234,9 @@ func (r *run) summarize(stopped bool) {
 	}
 	switch {
 	case r.Single || r.log.file == nil:
+	case r.cause != nil && r.report.delivered < len(r.jobs):
+		r.Say(fmt.Sprintf("pytasks: halted at command %d, after %d of %d commands; add %s to run the rest",
+			r.cause.number, r.report.delivered, len(r.jobs), []string{"--resume", "--resume-failed"}[min(r.report.failures, 1)]))
 	case stopped && r.report.delivered > 0:
 		r.Say(fmt.Sprintf("pytasks: stopped after %d of %d commands; add --resume to run the rest",
 			r.report.delivered, len(r.jobs)))

@@ -45,7 +45,7 @@ func (r *run) fetchAhead(ctx context.Context, g *errgroup.Group, queued <-chan *
 func (r *run) fetch(ctx context.Context, j *job) {
 	var text json.RawMessage
 	switch {
-	case j.err != nil:
+	case j.err != nil || j.isDropped:
 		return
 	case j.task.Status == "SUCCESS":
 		text = j.task.Result

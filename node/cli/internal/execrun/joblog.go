@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -17,6 +18,8 @@ const (
 	// keepLogs is how long the logs of runs with failures stay in the cache folder.
 	keepLogs = 30 * 24 * time.Hour
 )
+
+var logLine = regexp.MustCompile(`^\d+\t(?:[^\t\n]*\t){7}`)
 
 // jobLog records how each command has ended, in the format of GNU parallel's --joblog. Unless the user names a
 // file, it is in the cache folder, under a name that follows from the commands.
@@ -60,7 +63,7 @@ func (l *jobLog) read() (map[int]logged, error) {
 		return nil, nil
 	}
 	rest, ok := strings.CutPrefix(string(text), logHeader)
-	if err != nil || !ok {
+	if err != nil || !ok && !logLine.Match(text) { // --joblog +FILE writes no header
 		return nil, errors.Join(err, fmt.Errorf("%s is not a job log; name another file", l.path))
 	}
 	all := map[int]logged{}

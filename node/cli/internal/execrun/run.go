@@ -23,15 +23,17 @@ import (
 
 // Config describes a run.
 type Config struct {
-	API       *client.Client
-	Template  *cmdline.Template
-	Rows      *cmdline.Rows
-	Single    bool              // there is one command without arguments, whose exit status is that of the run
-	Task      client.Submission // the options of all tasks
-	Jobs      int               // how many commands may run at once; 0 means no limit
-	SkipBlank bool              // leave out commands whose arguments are all blank
-	Tag       bool              // start each line of output with the arguments
-	DryRun    bool              // only print the commands
+	API      *client.Client
+	Template *cmdline.Template
+	Rows     *cmdline.Rows
+	Single   bool              // there is one command without arguments, whose exit status is that of the run
+	Task     client.Submission // the options of all tasks
+	Jobs     int               // how many commands may run at once; 0 means no limit
+	MaxArgs  int               // how many rows a command takes, if they fit; 0 means one
+	NoArgs   bool              // a command takes a row, but does not get its values
+	Halt     Halt
+	Tag      bool // start each line of output with the arguments
+	DryRun   bool // only print the commands
 
 	Dir        string              // the working directory: absolute, and without links
 	Inputs     []*cmdline.Template // more files that go along
@@ -47,6 +49,7 @@ type Config struct {
 	Overwrite bool   // replace existing files
 
 	JobLog       string // "" means one in CacheDir
+	AppendLog    bool   // keep the lines that JobLog has
 	CacheDir     string // "" means that there is none
 	Resume       bool   // leave out the commands in the log
 	ResumeFailed bool   // leave out those that have succeeded
@@ -66,10 +69,12 @@ type job struct {
 	// appenders has the files of the command and of each of its scripts, if that appends to any.
 	appenders [][]cmdline.Mention
 
-	id       string        // of its task
-	finished chan struct{} // closed when task or err is set
-	task     *client.Task
-	err      error // why there is no task or no outcome
+	id        string        // of its task
+	halts     bool          // its end has halted the run
+	isDropped bool          // Config.Halt has ended it, so it counts as not run
+	finished  chan struct{} // closed when task or err is set
+	task      *client.Task
+	err       error // why there is no task or no outcome
 
 	fetched  chan struct{}     // closed when outcome and contents are set
 	outcome  *command.Outcome  // nil if the command did not run to an end
@@ -90,6 +95,7 @@ type run struct {
 	target   *target
 	log      *jobLog
 	report   report
+	halter
 
 	mu               sync.Mutex
 	warned           map[string]bool // guarded by mu
@@ -123,18 +129,18 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 	err = r.runAll(ctx)
 	if err != nil && r.hasTasks {
 		r.Progress(-1, "cancelling")
-		if failed := r.cancel(ctx); failed != nil {
+		if failed := r.cancel(ctx, false); failed != nil {
 			r.Say("pytasks: " + failed.Error())
 		}
 	}
-	r.log.close(err == nil && r.report.failures == 0 && !earlierFailures)
+	r.log.close(err == nil && r.report.failures == 0 && !earlierFailures && r.report.delivered == len(r.jobs))
 	if !errors.Is(err, ErrOutputClosed) {
 		r.summarize(err != nil)
 	}
 	if r.Single {
 		return r.report.lastStatus, err
 	}
-	return min(r.report.failures, maxFailures), err
+	return r.exitStatus(), err
 }
 
 // plan builds the jobs. It finds every mistake in them before one runs. earlierFailures reports whether it has
@@ -144,20 +150,13 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn,
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{},
 	}
-	var rows []int
+	var arguments [][]string // of each job
 	hasWarned := false
-	for row := range r.Rows.Len() {
-		args := r.Rows.At(row)
-		if r.SkipBlank && !r.Single && strings.TrimSpace(strings.Join(args, "")) == "" {
-			continue
-		}
+	for row := 0; row < r.Rows.Len(); {
 		j := &job{number: len(r.jobs) + 1}
-		if j.command, err = r.Template.Command(j.number, args); err != nil {
+		args, rows, err := r.fill(j, row)
+		if err != nil {
 			return false, err
-		}
-		if len(j.command) > command.MaxCommand {
-			return false, fmt.Errorf("command %d has %d bytes, but the limit is %d; put the text into a file",
-				j.number, len(j.command), command.MaxCommand)
 		}
 		if text := r.Template.CodeWarning(j.number, args); text != "" && !hasWarned {
 			hasWarned = true // all other arguments may be of the same kind
@@ -166,14 +165,15 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		if r.Tag {
 			j.tag = strings.Join(args, " ") + "\t"
 		}
-		r.jobs, rows = append(r.jobs, j), append(rows, row)
+		r.jobs, arguments, row = append(r.jobs, j), append(arguments, args), row+rows
 	}
+	r.total = len(r.jobs)
 	r.log = newJobLog(r.Config, r.jobs)
 	if earlierFailures, err = r.leaveOutLogged(); err != nil {
 		return false, err
 	}
 	for _, j := range r.jobs {
-		if err := cmp.Or(context.Cause(ctx), f.find(j, r.Rows.At(rows[j.number-1]))); err != nil {
+		if err := cmp.Or(context.Cause(ctx), f.find(j, arguments[j.number-1])); err != nil {
 			return false, err
 		}
 		seen := make(map[*input]bool, len(j.inputs))
@@ -183,6 +183,24 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		})
 	}
 	return earlierFailures, nil
+}
+
+// fill sets the command of a job that starts at a row, and returns its arguments and how many rows it has taken.
+func (r *run) fill(j *job, first int) (args []string, rows int, err error) {
+	rows = max(1, min(r.MaxArgs, r.Rows.Len()-first, command.MaxCommand))
+	for ; ; rows = max(1, rows*command.MaxCommand/len(j.command)) {
+		args = nil
+		for i := 0; i < rows && !r.NoArgs; i++ {
+			args = append(args, r.Rows.At(first+i)...)
+		}
+		if j.command, err = r.Template.Command(j.number, args); err != nil || len(j.command) <= command.MaxCommand {
+			return args, rows, err
+		}
+		if rows == 1 {
+			return nil, 0, fmt.Errorf("command %d has %d bytes, but the limit is %d; put the text into a file",
+				j.number, len(j.command), command.MaxCommand)
+		}
+	}
 }
 
 // leaveOutLogged removes the jobs that a resumed run does not repeat. Then Resume says whether the log continues.
@@ -234,7 +252,7 @@ func (r *run) prepare(ctx context.Context) error {
 	if err := os.MkdirAll(r.Target, 0o777); err != nil {
 		return fmt.Errorf("create the target folder: %w", err)
 	}
-	if err := r.log.open(r.Resume); err != nil {
+	if err := r.log.open(r.Resume || r.AppendLog); err != nil {
 		return fmt.Errorf("--joblog: %w", err)
 	}
 	root, err := os.OpenRoot(r.Target)
@@ -267,6 +285,9 @@ func (r *run) runAll(ctx context.Context) error {
 			if ctx.Err() != nil {
 				break
 			}
+			if j.isDropped {
+				continue
+			}
 			if err := r.deliver(ctx, j); err != nil {
 				return err
 			}
@@ -292,11 +313,18 @@ func (r *run) warn(text string) {
 	}
 }
 
-func (r *run) countFinished(failed bool) {
+func (r *run) countFinished(j *job) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.finished++; failed {
+	if j.isDropped = r.cause != nil && (r.Halt.now || j.err == nil && j.task.Status == "REVOKED"); j.isDropped {
+		return
+	}
+	if r.finished++; j.err != nil || j.task.Status != "SUCCESS" {
 		r.failed++
+	}
+	if r.slots != nil {
+		r.countForHalt(j)
+		<-r.slots
 	}
 	text := fmt.Sprintf("%d of %d", r.finished, len(r.jobs))
 	if r.failed > 0 {

@@ -21,7 +21,7 @@ func config(t *testing.T, dir, text string, said *strings.Builder) Config {
 	t.Helper()
 	template, err := cmdline.Parse([]string{text}, cmdline.Options{})
 	check(t, err)
-	rows, err := cmdline.Combine(nil, false)
+	rows, err := cmdline.Combine(nil, false, nil)
 	check(t, err)
 	return Config{
 		Template: template, Rows: rows, Single: true, Dir: dir, Target: dir, Shared: []string{filepath.Dir(dir) + "/shared"},

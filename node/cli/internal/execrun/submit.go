@@ -97,6 +97,7 @@ func (r *run) connect(ctx context.Context) error {
 	if err != nil && !hasCode(err, wire.CodeForbidden) { // then the next request finds out
 		return err
 	}
+	r.openSlots(view)
 	return r.install(ctx)
 }
 
@@ -119,13 +120,28 @@ func (r *run) install(ctx context.Context) error {
 func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job) error {
 	defer close(queued)
 	size := transfers // the first batches are small, so that the first output comes soon
-	for rest := r.jobs; len(rest) > 0; size = min(2*size, batchTasks) {
-		batch := nextBatch(rest, size)
-		rest = rest[len(batch):]
-		if err := r.submitBatch(ctx, batch); err != nil {
+	for rest, most := r.jobs, batchTasks; len(rest) > 0; size = min(2*size, most) {
+		batch := nextBatch(rest, r.freeSlots(ctx, size))
+		if len(batch) == 0 {
+			return context.Cause(ctx)
+		}
+		switch err := r.submitBatch(ctx, batch); {
+		case errors.Is(err, errHalted):
+			return nil
+		case errors.Is(err, errBatchTooLarge):
+			most = len(batch) / 2
+			continue
+		case err != nil:
 			return err
 		}
-		g.Go(func() error { return r.await(ctx, batch) })
+		rest = rest[len(batch):]
+		for i := 0; i < len(batch) && r.slots != nil; i++ {
+			r.slots <- struct{}{}
+		}
+		if r.isHalted() { // the first cancellation may have missed this batch
+			g.Go(func() error { return r.cancel(ctx, !r.Halt.now) })
+		}
+		g.Go(func() error { return r.await(ctx, g, batch) })
 		for _, j := range batch {
 			select {
 			case queued <- j:
@@ -157,6 +173,18 @@ func nextBatch(jobs []*job, most int) []*job {
 	return jobs
 }
 
+// Why submitBatch has queued nothing, although the run has not failed.
+var (
+	errHalted        = errors.New("the run has halted")
+	errBatchTooLarge = errors.New("the batch is too large")
+)
+
+// isTooLarge reports whether a node or a proxy has refused a request for its size.
+func isTooLarge(err error) bool {
+	refused, ok := errors.AsType[*client.APIError](err)
+	return ok && refused.Status == http.StatusRequestEntityTooLarge
+}
+
 func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 	for tries := 1; ; tries++ {
 		tasks := make([]client.Submission, len(batch))
@@ -171,8 +199,13 @@ func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 		if err := uploads.Wait(); err != nil {
 			return err
 		}
+		if r.isHalted() {
+			return errHalted
+		}
 		answer, err := r.queue(ctx, tasks)
 		switch {
+		case isTooLarge(err) && len(batch) > 1:
+			return errBatchTooLarge
 		case err == nil && len(answer.IDs) != len(batch):
 			return fmt.Errorf("the node has returned %d ids for %d tasks", len(answer.IDs), len(batch))
 		case err == nil:
@@ -258,7 +291,7 @@ func texts(all []string) (out []command.Text) {
 }
 
 // await waits until the tasks of a batch have ended.
-func (r *run) await(ctx context.Context, batch []*job) error {
+func (r *run) await(ctx context.Context, g *errgroup.Group, batch []*job) error {
 	waiting := map[string]*job{}
 	for _, j := range batch {
 		waiting[j.id] = j
@@ -272,7 +305,9 @@ func (r *run) await(ctx context.Context, batch []*job) error {
 				if j := waiting[id]; j != nil {
 					delete(waiting, id)
 					j.task, j.err = t, err
-					r.countFinished(err != nil || t.Status != "SUCCESS")
+					if r.countFinished(j); j.halts {
+						g.Go(func() error { return r.cancel(ctx, !r.Halt.now) })
+					}
 					close(j.finished)
 				}
 			})
@@ -284,12 +319,16 @@ func (r *run) await(ctx context.Context, batch []*job) error {
 	return nil
 }
 
-// cancel cancels the unfinished tasks of the run.
-func (r *run) cancel(ctx context.Context) error {
+// cancel cancels the unfinished tasks of the run. With letFinish, those that have started go on.
+func (r *run) cancel(ctx context.Context, letFinish bool) error {
 	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTime+time.Duration(len(r.jobs))*time.Millisecond)
 	defer stop()
 	err := patiently(ctx, func() error {
-		return r.API.ChangeAll(ctx, "cancel", url.Values{"tag": {r.tag}}, 0, func(*client.Changed) error { return nil })
+		filter := url.Values{"tag": {r.tag}}
+		if letFinish {
+			filter.Set("running", "finish")
+		}
+		return r.API.ChangeAll(ctx, "cancel", filter, 0, func(*client.Changed) error { return nil })
 	})
 	if err != nil {
 		return fmt.Errorf("some commands may still run; stop them with `pytasks task cancel --tag %s`: %w", r.tag, err)

@@ -80,12 +80,24 @@ func (u *uploader) send(ctx context.Context, entries []command.Entry) (t command
 		t.Entries[i].Content = &file
 	}
 	open := func(e command.Entry) (io.ReadCloser, error) { return os.Open(u.dir + "/" + string(e.Path)) }
-	for _, group := range archives {
+	for len(archives) > 0 {
+		group := archives[0]
+		archives = archives[1:]
 		file, err := u.generated(ctx, "files.tar", func(w io.Writer) error { return command.WriteArchive(w, group, open) })
-		if err != nil {
+		switch {
+		case isTooLarge(err) && len(group) > 1: // for a proxy, or for --max-file
+			archives = slices.Insert(archives, 0, group[:len(group)/2], group[len(group)/2:])
+		case isTooLarge(err):
+			alone, err := u.send(ctx, group) // it may fit without the archive; if not, the error has its name
+			if err != nil {
+				return t, err
+			}
+			t.Entries = append(t.Entries, alone.Entries...)
+		case err != nil:
 			return t, err
+		default:
+			t.Archives = append(t.Archives, file)
 		}
-		t.Archives = append(t.Archives, file)
 	}
 	return t, nil
 }
