@@ -83,7 +83,7 @@ func (t *Template) findPlaces() error {
 		p := &t.placeholders[i]
 		for at, script := &p.place, text; ; at, script = at.inner, at.script {
 			*at = findPlace(script, markerOf(i))
-			p.exposure.raise(trace(script, markerOf(i)))
+			p.exposure.trace(script, markerOf(i))
 			before, after, _ := strings.Cut(script, markerOf(i))
 			if err := at.checkNeighbours(p.text, before, after); err != nil {
 				return err
@@ -110,6 +110,20 @@ func findPlace(script, mark string) place {
 		}
 	})
 	return found
+}
+
+// eachNode calls visit with each node, which is last in the stack of those that contain it.
+func eachNode(top syntax.Node, visit func(stack []syntax.Node)) {
+	var stack []syntax.Node
+	syntax.Walk(top, func(n syntax.Node) bool {
+		if n == nil {
+			stack = stack[:len(stack)-1]
+		} else {
+			stack = append(stack, n)
+			visit(stack)
+		}
+		return true
+	})
 }
 
 // textOf returns the text of a node that has no children.

@@ -1,12 +1,12 @@
 package cmdline
 
 import (
+	"cmp"
 	"fmt"
 	"os/exec"
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"mvdan.cc/sh/v3/syntax"
@@ -31,11 +31,13 @@ const (
 
 var (
 	shellCode = regexp.MustCompile("[;|`<>\n]|&&|\\$[({]")
+	// runsAsName matches what bash runs wherever it expects the name of a variable, as in read {} or test -v {}.
+	runsAsName = regexp.MustCompile("^\\w+\\[.*(?:\\$\\(|`)")
 	// unlikeName matches what ordinary names such as "Ann's talk (2).pdf" do not have.
 	unlikeName = regexp.MustCompile("[\\x00-\\x1f\"$*;<>\\\\^`{|}#]|&&|\\pL\\s*\\(\\s*['(]|\\pL\\(\\D|'\\s*[-+,.)]")
 	unlikeWord = regexp.MustCompile(`[^-\w.+/,:=@%\x{80}-\x{10ffff}]`)
 	// ownWord matches words that only add a name or an extension to the argument.
-	ownWord     = regexp.MustCompile(`^(?:[-\w.]+=)?[-\w.]*$`)
+	ownWord     = regexp.MustCompile(`^(?:-[-\w.]+=)?[-\w.]*$`)
 	codeSigns   = regexp.MustCompile(`[;|&<>={}$]|\w[(\[]`)
 	innerString = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|'[^']*'`)
 )
@@ -59,8 +61,12 @@ func (e *exposure) raise(to exposure) {
 	}
 }
 
+func (e exposure) atMost(limit risk) exposure {
+	return exposure{min(e.risk, limit), e.program, e.quote}
+}
+
 func (e exposure) mayRun(value string) bool {
-	return e.risk >= afterWords && shellCode.MatchString(value) ||
+	return runsAsName.MatchString(value) || e.risk >= afterWords && shellCode.MatchString(value) ||
 		(e.risk == afterCommand || e.risk == inString) && strings.ContainsAny(value, "&$") ||
 		e.risk >= inText && unlikeName.MatchString(value) ||
 		e.risk == inString && strings.Contains(value, e.quote) ||
@@ -73,207 +79,143 @@ func (t *Template) CodeWarning(number int, args []string) string {
 		values := p.values(number, args)
 		if i := slices.IndexFunc(values, p.exposure.mayRun); i >= 0 {
 			return fmt.Sprintf("%s may run the argument %.100q of command %d as code; if it reads code there, "+
-				"hand the argument over in a variable instead, as in X=%s %[1]s ...", p.exposure.program, values[i],
+				"hand the argument over in a variable instead, as in X=%s %[1]s ...", cmp.Or(p.exposure.program, "bash"), values[i],
 				number, strings.Replace(p.text, "the argument", "{}", 1))
 		}
 	}
 	return ""
 }
 
-// tracer follows an argument through a script, and through the variables that get it.
-type tracer struct {
-	exposure
-	file     *syntax.File
-	followed map[string]bool // variables and files
-}
-
-// trace returns the exposure of a marker in a script.
-func trace(script, mark string) exposure {
+// trace raises e to the exposure of a marker in a script. With the mark "$", it takes each variable for the
+// argument. That is a guess, so ordinary names pass.
+func (e *exposure) trace(script, mark string) {
 	file, err := parse(script)
 	if err != nil {
-		return exposure{} // findPlace allows only plain text
+		return // findPlace allows only plain text
 	}
-	t := &tracer{file: file, followed: map[string]bool{}}
+	isStored := false
 	eachNode(file, func(stack []syntax.Node) {
-		if strings.Contains(textOf(stack[len(stack)-1]), mark) {
-			t.follow(stack, mark, exposure{})
+		var found exposure
+		switch n := stack[len(stack)-1]; {
+		case mark != "$" && strings.Contains(textOf(n), mark):
+			isStored = e.follow(stack, mark) || isStored
+		case mark == "$" && computes(n):
+			found = exposure{risk: inText, program: "bash"}
+		case mark == "$":
+			if v, ok := n.(*syntax.ParamExp); ok && v.Param != nil {
+				found.follow(stack, v.Param.Value)
+			}
 		}
+		e.raise(found.atMost(inText))
 	})
-	return t.exposure
+	if isStored {
+		e.trace(script, "$")
+	}
 }
 
-// eachNode calls visit with each node, which is last in the stack of those that contain it.
-func eachNode(top syntax.Node, visit func(stack []syntax.Node)) {
-	var stack []syntax.Node
-	syntax.Walk(top, func(n syntax.Node) bool {
-		if n == nil {
-			stack = stack[:len(stack)-1]
-		} else {
-			stack = append(stack, n)
-			visit(stack)
-		}
-		return true
-	})
+// computes reports whether bash may read the values of variables as arithmetic in a node.
+func computes(n syntax.Node) bool {
+	var p place
+	_, isExpansion := n.(*syntax.ParamExp)
+	if d, ok := n.(*syntax.DeclClause); ok {
+		return len(d.Args) > 0 && d.Args[0].Value != nil && d.Args[0].Value.Lit() == "-i"
+	} else if !isExpansion {
+		p.inside(n, nil)
+	}
+	return p.only == number
 }
 
-// follow goes outwards from the last node, which has the argument where its text has mark. What a program
-// prints may contain what it got; printed is how the argument stands in the text that has come so far.
-func (t *tracer) follow(stack []syntax.Node, mark string, printed exposure) {
+// follow goes outwards from the last node, which has the argument where its text has mark; what a program prints
+// may contain what it got. follow reports whether a variable may get the argument.
+func (e *exposure) follow(stack []syntax.Node, mark string) (isStored bool) {
+	var text exposure // how the argument stands in the text so far
+	isSaved := false
+	limit := inCode // less once the argument has passed through a program such as wc
 	for i := len(stack) - 2; i >= 0; i-- {
 		word, _ := stack[i+1].(*syntax.Word)
 		var p place
 		if p.inside(stack[i], stack[i+1]); p.only == number {
-			t.raise(exposure{risk: inCode, program: "bash"})
+			e.raise(exposure{risk: inText, program: "bash"})
+		} else if word != nil && (p.script == "" || !marker.MatchString(mark)) { // findPlaces quotes it for sh -c
+			text.raise(pasted(constant(word), mark).atMost(limit))
 		}
 		switch n := stack[i].(type) {
-		case *syntax.Assign:
-			if n.Name != nil {
-				if word != nil {
-					printed.raise(pasted(constant(word), mark))
-				}
-				t.followVariable(regexp.QuoteMeta(n.Name.Value), printed)
-			}
-		case *syntax.WordIter:
-			t.followVariable(regexp.QuoteMeta(n.Name.Value), exposure{})
+		case *syntax.Assign, *syntax.WordIter:
+			isStored, isSaved = true, true
 		case *syntax.CallExpr:
-			if word == nil {
-				break
-			}
-			if p.script == "" || !marker.MatchString(mark) { // findPlaces quotes a placeholder for sh -c
-				printed.raise(pasted(constant(word), mark))
-			}
-			printed = t.inCall(n, word, mark, printed)
-		case *syntax.DeclClause:
-			if slices.ContainsFunc(n.Args, func(a *syntax.Assign) bool { return a.Value != nil && a.Value.Lit() == "-i" }) {
-				t.raise(exposure{risk: inCode, program: "bash"})
+			if word != nil {
+				text, limit = e.inCall(n, word, mark, text), inText
+				isStored = isStored || hasNode[*syntax.FuncDecl](stack[0])
 			}
 		case *syntax.Redirect:
-			if word != nil && (word == n.Hdoc || n.Op == syntax.WordHdoc) {
-				printed.raise(pasted(constant(word), mark))
-				t.feed(stack[i-1], printed)
+			if word != n.Hdoc && n.Op != syntax.WordHdoc && !hasNode[*syntax.ProcSubst](n) {
+				return isStored // it is the name of a file
 			}
+			isStored = e.feed(stack[i-1], text) || isStored
 		case *syntax.BinaryCmd:
 			if (n.Op == syntax.Pipe || n.Op == syntax.PipeAll) && stack[i+1] == n.X {
-				t.feed(n.Y, printed)
+				isStored, isSaved = e.feed(n.Y, text) || isStored, true // perhaps by tee
 			}
 		case *syntax.Stmt:
-			for _, r := range n.Redirs {
-				t.followOutput(r, printed)
+			if text.risk > asWord && (isSaved || slices.ContainsFunc(n.Redirs, writesFile)) {
+				e.feed(stack[0], text.atMost(inText)) // any program may run the file or the variable
 			}
 		}
 	}
+	return isStored
+}
+
+func writesFile(r *syntax.Redirect) bool { return r.Op == syntax.RdrOut || r.Op == syntax.AppOut }
+
+func hasNode[T syntax.Node](top syntax.Node) bool {
+	return slices.ContainsFunc(slices.Collect(syntax.Preorder(top)), func(n syntax.Node) bool { _, ok := n.(T); return ok })
 }
 
 // inCall notes what the program of a call may do with a word, and returns how the argument stands in its output.
-func (t *tracer) inCall(call *syntax.CallExpr, word *syntax.Word, mark string, e exposure) (printed exposure) {
+func (e *exposure) inCall(call *syntax.CallExpr, word *syntax.Word, mark string, text exposure) (printed exposure) {
 	program, before := programOf(call.Args[:slices.Index(call.Args, word)])
 	isShell := func(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
+	if program == "" && word != call.Args[0] && !option.MatchString(constant(word)) {
+		program = constant(call.Args[0]) // env -S
+	}
 	switch {
 	case program == "echo" || program == "printf":
-		var words []string
-		for _, w := range call.Args[1:] {
-			if text := constant(w); !isOption(text) {
-				words = append(words, strings.ReplaceAll(strings.TrimSuffix(text, `\n`), "%s", mark))
-			}
+		_, all := programOf(call.Args)
+		if all = slices.DeleteFunc(all, isOption); program == "printf" && len(all) > 0 {
+			all = []string{strings.ReplaceAll(strings.TrimSuffix(all[0], `\n`), "%s", mark)}
 		}
-		if program == "printf" {
-			words = words[:min(1, len(words))]
-		}
-		e.raise(pasted(strings.Join(words, " "), mark))
-		return e
+		text.raise(pasted(strings.Join(all, " "), mark))
+		return text
 	case program == "" || slices.Contains(textOnly, program):
-		return exposure{}
-	case slices.Contains(shells, program): // it reads the words after its command as $1, $2 ...
+		return printed
+	case slices.Contains(shells, program): // its command has the following words as $1, $2 ...
 		for _, code := range before {
-			if file, err := parse(code); err == nil {
-				inner := &tracer{file: file, followed: map[string]bool{}}
-				inner.followVariable(`\d+|[@*]`, e)
-				t.raise(inner.exposure)
-			}
+			e.trace(code, "$")
 		}
 	case interpreter.MatchString(program): // it hands them to its script
 	case slices.ContainsFunc(before, isCommand):
-		e.raise(exposure{risk: afterCommand})
+		text.raise(exposure{risk: afterCommand})
 	case slices.ContainsFunc(call.Args, isShell), // find -exec sh -c
 		slices.ContainsFunc(before, func(w string) bool { return !isOption(w) && !marker.MatchString(w) }):
-		e.raise(exposure{risk: afterWords})
+		text.raise(exposure{risk: afterWords})
 	}
-	e.program = program
-	t.raise(e)
-	t.followVariable(`\d+|[@*]`, e) // the program may be a function
-	return exposure{}
+	text.program = program
+	e.raise(text)
+	return printed
 }
 
-// feed notes that the programs in a node read the argument on standard input.
-func (t *tracer) feed(reader syntax.Node, e exposure) {
-	e.risk = max(e.risk, afterWords)
+// feed notes that the programs in a node read a text with the argument, and reports whether one stores it.
+func (e *exposure) feed(reader syntax.Node, text exposure) (isStored bool) {
+	text.risk = max(text.risk, afterWords)
 	for n := range syntax.Preorder(reader) {
-		switch n := n.(type) {
-		case *syntax.Redirect:
-			t.followOutput(n, e)
-		case *syntax.CallExpr:
-			var args []string
-			switch e.program, args = programOf(n.Args); {
-			case e.program == "read":
-				t.followVariable(`\w+`, e)
-			case e.program == "tee" && len(args) > 0:
-				t.followFile(args[len(args)-1], e)
-			case e.program != "" && !slices.Contains(textOnly, e.program):
-				t.raise(e)
+		if call, ok := n.(*syntax.CallExpr); ok {
+			if text.program, _ = programOf(call.Args); text.program != "" && !slices.Contains(textOnly, text.program) {
+				e.raise(text)
 			}
+			isStored = isStored || text.program == "read"
 		}
 	}
-}
-
-// followOutput follows a text with this exposure into the file of a redirection.
-func (t *tracer) followOutput(r *syntax.Redirect, e exposure) {
-	if r.Op == syntax.RdrOut || r.Op == syntax.AppOut {
-		t.followFile(constant(r.Word), e)
-	}
-}
-
-// followFile feeds a text that is written to a file to the statements that name the file.
-func (t *tracer) followFile(name string, e exposure) {
-	if e.risk == asWord || !t.isNew(">"+name, e) {
-		return
-	}
-	eachNode(t.file, func(stack []syntax.Node) {
-		if word, ok := stack[len(stack)-1].(*syntax.Word); ok && path.Base(constant(word)) == path.Base(name) {
-			if r, ok := stack[len(stack)-2].(*syntax.Redirect); !ok || r.Op == syntax.RdrIn {
-				t.feed(stack[len(stack)-3], e)
-			}
-		}
-	})
-}
-
-func (t *tracer) isNew(name string, e exposure) bool {
-	key := name + " " + strconv.Itoa(int(e.risk))
-	defer func() { t.followed[key] = true }()
-	return !t.followed[key]
-}
-
-// followVariable follows the uses of the variables that match a pattern. They hold a text with this exposure.
-func (t *tracer) followVariable(pattern string, holds exposure) {
-	if !t.isNew(pattern, holds) {
-		return
-	}
-	names := regexp.MustCompile("^(?:" + pattern + ")$")
-	eachNode(t.file, func(stack []syntax.Node) {
-		if lit, ok := stack[len(stack)-1].(*syntax.Lit); ok && names.MatchString(lit.Value) {
-			p, isUse := stack[len(stack)-2].(*syntax.ParamExp)
-			if isUse && p.Param == lit || isComputed(stack) {
-				t.follow(stack, lit.Value, holds)
-			}
-		}
-	})
-}
-
-// isComputed reports whether the last node is an operand of arithmetic, where a variable needs no dollar sign.
-func isComputed(stack []syntax.Node) bool {
-	var p place
-	p.inside(stack[len(stack)-3], stack[len(stack)-2])
-	_, isOperand := stack[len(stack)-3].(*syntax.BinaryArithm)
-	return isOperand || p.only == number
+	return isStored
 }
 
 // pasted returns how a mark stands in a text that a program gets.

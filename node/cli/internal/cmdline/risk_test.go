@@ -28,11 +28,12 @@ func TestArgumentMayRun(t *testing.T) {
 		{`echo cat {} >job.sh; sh job.sh`, sub}, {`echo cat {} >job; chmod +x job; ./job`, sub},
 		{`echo cat {} | tee job; sh job`, sub}, {`bash <(echo cat {})`, sub}, {`. <(echo cat {})`, sub},
 		{"python3 <<END\nprint('{}')\nEND", "it's"}, {"cat <<END | sh\ncat {}\nEND", "a b"}, {`bc <<<"1 + {}"`, "2*3"},
-		{`f={}; eval "cat $f"`, sub}, {`f={}; g=$f; perl -e "print '$g'"`, "it's"}, {`c="cat {}"; sh -c "$c"`, sub},
-		{`f={}; sh -c "cat $f"`, "a b"}, {`for f in {}; do eval cat $f; done`, sub}, {`a=({}); eval "cat ${a[0]}"`, sub},
+		{`f={}; eval "cat $f"`, sub}, {`f={}; g=$f; perl -e "print '$g'"`, "'.(1+2).'"}, {`c="cat {}"; sh -c "$c"`, sub},
+		{`f={}; sh -c "cat $f"`, sub}, {`for f in {}; do eval cat $f; done`, sub}, {`a=({}); eval "cat ${a[0]}"`, sub},
 		{`n={}; echo $((n + 1))`, "2*3"}, {`n={}; echo $(($n))`, "a[$(date)]"}, {`n={}; [[ $n -gt 1 ]]`, "2*3"},
 		{`declare -i n={}`, "a[$(date)]"}, {`echo $(( $(echo {}) ))`, "2*3"},
-		{`python3 -c "print('$(basename {})')"`, "it's"}, {`sh -c 'eval "cat $1"' sh {}`, sub},
+		{`python3 -c "print('$(basename {})')"`, "', 1 + 2, '"}, {`sh -c 'eval "cat $1"' sh {}`, sub},
+		{`sh < <(echo cat {})`, sub}, {`env -S 'cat {}'`, "a b"}, {`lua -e x={}`, "2*3"}, {`read {}`, "a[$(date)]"},
 		{`f() { eval "cat $1"; }; f {}`, sub}, {`echo {} | while read f; do eval cat $f; done`, sub},
 	} {
 		if warningFor(t, test[0], test[1]) == "" {
@@ -57,9 +58,10 @@ func TestOrdinaryUseIsQuiet(t *testing.T) {
 			`sed s/NAME/{/.}/ template`, `convert {} -label "File: {/}" out.png`, `cat {} | ./tool | sort >{.}.out`,
 			`echo "start {}" >>log; ./tool {} >>log`, `awk -v name={} '{ print name, $1 }' {}`, `echo {} | ./tool`,
 			`./tool --out="$(dirname {})/x"`, `f={}; ./tool "$f" "${f%.*}.out"`, `./tool "my results/{/}"`,
+			`n=$(wc -l <{}); echo $((n * 2))`, `echo $(($(stat -c %s {}) / 4))`,
 		},
 		&awkward: {
-			`gzip -9`, `./tool -v {} {.}.out`, `curl -O`, `echo "Working on {} (step 1)"; grep -c 'a b' {}`,
+			`gzip -9`, `env X={} ./tool`, `./tool -v {} {.}.out`, `curl -O`, `echo "Working on {} (step 1)"; grep -c 'a b' {}`,
 			`echo "{}: $(wc -l <{})" | tee -a log`, `python3 run.py --in={}`, `python3 -c 'print(sys.argv[1])' {}`,
 			`X={} python3 -c 'print(os.environ["X"])'`, `X={} flock lock -c 'cat "$X"'`, `sh -c 'cat {}'`,
 			`sh -c 'cat "$1"' sh {}`, `f={}; cp "$f" "$f.bak"`, "cat >f <<END\nname = {}\nEND", `sh -c {}`,
