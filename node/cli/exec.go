@@ -191,11 +191,11 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 	}
 	if cmd.Flags().Changed("retries") {
 		task.Retry = cmp.Or(task.Retry, &wire.Retry{})
-		task.Retry.MaxAttempts = o.retries
+		task.Retry.MaxAttempts, task.Retry.Initial = o.retries, "0s" // GNU parallel does not wait
 	}
 	o.run.NoArgs = o.run.MaxArgs == 0
 	o.run.JobLog, o.run.AppendLog = strings.CutPrefix(o.run.JobLog, "+")
-	o.run.Task, o.run.Getenv = *task, c.getenv
+	o.run.Task, o.run.Getenv, o.run.Environ = *task, c.getenv, os.Environ()
 	if o.run.Env, o.run.Locale, err = c.execEnv(o.env); err != nil {
 		return err
 	}
@@ -326,6 +326,10 @@ func (c *cli) execEnv(flags []string) (env, locale []string, err error) {
 	}
 	for _, text := range flags {
 		name, _, hasValue := strings.Cut(text, "=")
+		if function := execrun.FunctionVariable(text); c.getenv(function) != "" && c.getenv(text) == "" {
+			env = append(env, function+"="+c.getenv(function))
+			continue
+		}
 		if !variableName.MatchString(name) || name == "_" {
 			return nil, nil, usagef("--env %q: write NAME or NAME=VALUE, once for each variable", name)
 		}

@@ -62,6 +62,12 @@ func TestOneNode(t *testing.T) {
 		if log := u.read("log"); strings.Count(log, "\n") != 4 || !strings.Contains(log, "\t4\t0\texit 4\n3\t") {
 			t.Errorf("got the log %q, want a header and three commands", log)
 		}
+		u.want(result{}, "--joblog", "+more", "exit", ":::", "0")
+		u.want(result{}, "--joblog", "+more", "exit", ":::", "0")
+		u.want(result{0, "b\n", ""}, "--joblog", "+more", "--resume", "{}", ":::", "exit 0", "echo b")
+		if log := u.read("more"); strings.Count(log, "\n") != 3 {
+			t.Errorf("got the log %q, want three commands", log)
+		}
 		u.want(result{255, "", "not a job log"}, "--joblog", "1", "true")
 	})
 
@@ -86,6 +92,14 @@ func TestOneNode(t *testing.T) {
 		u.want(result{1, "", "send others with --input"}, "./s.sh 07")
 		u.want(result{0, "a b,c,\n", "add --env PRIVATE"}, "--env", "A", "--env", "B=c", `echo "$A,$B,$PRIVATE"`)
 		u.want(result{255, "", "only some options"}, "--pipe", "wc")
+		for _, flag := range []string{
+			"--limit=load 4", "--limit=true", "--retries=0", "--halt=now", "--halt=now,fail=0", "--header=2", "--colsep=|", "-n-1",
+		} {
+			name, _, _ := strings.Cut(strings.Replace(flag, "-n-", "--max-args=", 1), "=")
+			u.want(result{255, "", name}, flag, "echo", ":::", "a")
+		}
+		u.want(result{0, "3\n", ""}, "--limit", "db", "--retries", "3", "echo $PYTASKS_ATTEMPT | grep 3")
+		u.want(result{0, "1 2\n", "may run the argument"}, "echo echo {} | sh", ":::", "1 2")
 		u.want(result{255, "", "no arguments"}, "echo {}")
 		u.want(result{0, "", "no command to run"}, "echo", ":::")
 		u.want(result{0, "", ""}, "-j", "3", "--cpu", "0.5", "--memory", "100MB", "test 1")
@@ -96,6 +110,20 @@ func TestOneNode(t *testing.T) {
 			t.Errorf("--once: got %v, want %v", got, want)
 		}
 	})
+
+	t.Run("no time limit", func(t *testing.T) {
+		u := newUser(t, nodes, token, nil)
+		u.want(result{}, "umask 22")
+		u.want(result{}, "--timeout", "0", "umask 22")
+		const year = 365 * 24 * 3600
+		if all := tasksOf(t, node, "type=exec.call.umask"); len(all) != 2 || all[0].Timeout != year || all[1].Timeout != year {
+			t.Errorf("got %+v, want two tasks with a timeout of a year", all)
+		}
+	})
+
+	t.Run("halt", func(t *testing.T) { testHalt(t, nodes, token) })
+	t.Run("the user's shell", func(t *testing.T) { testShell(t, nodes, token) })
+	t.Run("behind a proxy", func(t *testing.T) { testProxy(t, nodes, token) })
 
 	t.Run("Ctrl-C", func(t *testing.T) {
 		u := newUser(t, nodes, token, nil)

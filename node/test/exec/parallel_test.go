@@ -24,7 +24,7 @@ var names = []string{
 }
 
 // advice matches the warnings about arguments that are probably mistakes: blank lines, spaces, and the folder ".".
-var advice = regexp.MustCompile(`(?m)^warning: (line \d+ of |on the node, the folder \. ).*\n`)
+var advice = regexp.MustCompile(`(?m)^warning: (line \d+ of |input source \d is empty|on the node, the folder \. ).*\n`)
 
 // listing describes all files in a folder, without their times.
 func listing(t *testing.T, dir string) map[string]string {
@@ -52,6 +52,7 @@ func TestLikeParallel(t *testing.T) {
 	files := map[string]string{
 		"show.sh": "#!/bin/sh\nprintf '[%s]' \"$@\"; echo\n", "list": "a\n\nb c\n", "numbers": "1\n2", "out/old": "old",
 		"new\nline.txt": "text", "../above.txt": "above", "empty": "",
+		"sheet.tsv": "name\treads\r\nfirst one\t d.d/sub dir/x.y\r\nb\tplain.txt\r\n", "sheet.csv": "plain.txt,,1\nit's,x y,2",
 	}
 	for i, name := range names {
 		files[name] = strings.Repeat(name, i)
@@ -61,6 +62,9 @@ func TestLikeParallel(t *testing.T) {
 	}
 	all := append([]string{":::"}, names...)
 	with := func(words ...string) []string { return append(words, all...) }
+	halting := func(when string) []string {
+		return []string{"-j1", "--halt", when, "echo {#}; echo >{#}.ran; exit {}", ":::", "0", "7", "0", "5", "0", "6"}
+	}
 	for _, test := range []struct {
 		args  []string
 		stdin string
@@ -90,6 +94,17 @@ func TestLikeParallel(t *testing.T) {
 		{args: []string{"seq {} | gzip -n; seq {} >&2", ":::", "1", "300000"}},
 		{args: []string{"cat many/* | cksum; cp -r {} copy; ln -s 7 copy/link; mkdir copy/empty", ":::", "many"}},
 		{args: []string{"cat many/*{} | wc -c", ":::", "", "7"}},
+		{args: []string{"--header", ":", "-C", `\t`, "cp {reads} {reads/.}-{name}; ./show.sh {1} {}", "::::", "sheet.tsv"}},
+		{args: []string{"--tag", "--colsep", ",", "wc -c <{1}; ./show.sh {2} {-1} {3}", "::::", "sheet.csv", ":::", "x, y"}},
+		{args: []string{"-n", "2", "./show.sh {#} x{.}y {2} {-1}; cat {}", ":::", "plain.txt", "it's", "list"}},
+		{args: []string{"-n2", "-C,", "--dry-run", "echo {3} {}", ":::", "a,b", "c,d", "e,f"}},
+		{args: []string{"-n0", "./show.sh {#}", ":::", "a", "b"}},
+		{args: []string{"./show.sh", ":::", "a", "b", "::::", "empty"}},
+		{args: []string{"-r", "./show.sh {#} {}", ":::", "a", "", "b", ":::", "1", " "}},
+		{args: []string{"--retries", "2", "echo {}; exit {}", ":::", "0", "3"}},
+		{args: halting("now,fail=1")}, {args: halting("soon,fail=2")}, {args: halting("1")}, {args: halting("now,fail=9")},
+		{args: halting("soon,success=2")}, {args: halting("now,done=1")}, {args: halting("now,done=50%")},
+		{args: halting("soon,fail=30%")}, {args: halting("now,fail=90%")},
 		{args: []string{"--overwrite", "sed -i s/a/A/ {}; chmod +x {}", ":::", "list", "it's"}},
 	} {
 		ours, theirs := newUser(t, nodes, token, nil), newUser(t, nodes, token, nil)
@@ -102,6 +117,9 @@ func TestLikeParallel(t *testing.T) {
 		theirs.start, theirs.env = []string{"parallel", "--will-cite", "--keep-order"}, append(theirs.env, "PARALLEL_SHELL=bash")
 		got := ours.run(test.stdin, test.args...)
 		want := theirs.run(test.stdin, slices.DeleteFunc(slices.Clone(test.args), func(w string) bool { return w == "--overwrite" })...)
+		if test.args[0] == "-j1" { // each has its own words for a halt
+			got.stderr, want.stderr = "", ""
+		}
 		if got.status != 0 { // only pytasks lists the failures
 			got.stderr, _, _ = strings.Cut(got.stderr, "pytasks: these commands have failed")
 		}

@@ -32,6 +32,9 @@ func (r *shellReader) call(words []*syntax.Word, redirects []*syntax.Redirect) {
 		r.Scripts = append(r.Scripts, Script{Path: args[0]})
 		r.mention(words[0], Reads)
 	}
+	if program == args[0] && !slices.Contains(r.Programs, program) {
+		r.Programs = append(r.Programs, program)
+	}
 	args, words = args[1:], words[1:]
 	switch program {
 	case "echo", "printf", "exit", "return", "set", "shift", "trap", "expr", "tr":
@@ -70,15 +73,32 @@ func (r *shellReader) call(words []*syntax.Word, redirects []*syntax.Redirect) {
 	default:
 		if slices.Contains(shells, program) || interpreter.MatchString(program) {
 			r.interpret(program, args, redirects)
+		} else if !slices.Contains(textOnly, program) {
+			r.readCommands(args)
 		}
+	}
+	if use == Lists && !slices.ContainsFunc(args[:len(words)], func(arg string) bool { return !isOption(arg) }) {
+		r.addFile(Mention{Name: "*", Use: Lists})
 	}
 	for i, word := range words {
 		switch {
 		case isOption(args[i]) && !strings.Contains(args[i], "="):
+			if len(args[i]) > 2 && args[i][1] != '-' && args[i][1] != 'o' && use == Reads { // as in -Iinclude
+				r.addFile(Mention{Name: args[i][2:]})
+			}
 		case i > 0 && slices.Contains([]string{"-o", "--out", "--output"}, args[i-1]):
 			r.mention(word, Writes)
 		default:
 			r.mention(word, use)
+		}
+	}
+}
+
+// readCommands reads the arguments that look like shell commands, as in flock lock -c 'ls data'.
+func (r *shellReader) readCommands(args []string) {
+	for _, arg := range args {
+		if first, _, ok := strings.Cut(arg, " "); ok && isCommand(first) {
+			r.readText(arg)
 		}
 	}
 }

@@ -42,7 +42,9 @@ var (
 	writeMode  = regexp.MustCompile(`"(?:[wx][bt+]{0,2}|>)"`)
 	writeCall  = regexp.MustCompile(`(?:^|\.)(?:to_\w+|\w*save\w*|(?:im|f)?write[\w.]*|dump|mkdir|makedirs|dir\.create|` +
 		`remove|unlink|rmtree|png|pdf)$`)
-	listCall = regexp.MustCompile(`(?:^|\.)(?:[ir]?glob|listdir|scandir|walk|iterdir|list\.files|readdir\w*)$`)
+	// beforePath matches the places where a single word may be a folder: as a first argument, or as in data_dir=.
+	beforePath = regexp.MustCompile(`(?i)(?:\w\(|(?:dir|path|folder|root|default)\w*\s*=)$`)
+	listCall   = regexp.MustCompile(`(?:^|\.)(?:[ir]?glob|listdir|scandir|walk|iterdir|list\.files|readdir\w*)$`)
 )
 
 // code is a program whose strings have been taken out.
@@ -176,6 +178,9 @@ func (c *code) mentions(n *Needs, text string) {
 			m.Use = Writes
 		case listCall.MatchString(function):
 			m.Use = Lists
+		case identifier.MatchString(m.Name) && !beforePath.MatchString(before[max(0, len(before)-40):]),
+			strings.HasSuffix(function, ".get") && identifier.MatchString(m.Name):
+			m.Use = Labels
 		}
 		n.addFile(m)
 	}

@@ -13,6 +13,7 @@ import (
 type Needs struct {
 	Files     []Mention
 	Scripts   []Script // files that it runs
+	Programs  []string // and functions, that it calls by their names
 	Dirs      []string // that it changes to
 	Variables []string // that it reads before it sets them; ~ counts as HOME
 	Sets      []string // variables that it gives a value of its own
@@ -40,10 +41,16 @@ const (
 	Writes             // without regard to what was there
 	Appends            // to what was there
 	Lists              // the name is a folder, or a pattern such as *.csv
+	Labels             // a word such as "test", which is hardly meant as a folder
 )
 
 // HasGaps reports whether parts of the name are computed.
 func (m Mention) HasGaps() bool { return strings.Contains(m.Name, unknown) }
+
+var pattern = regexp.MustCompile(`\w{3}.*[*?]|[*?].*(?:\w{3}|\.\w)`)
+
+// IsPattern reports whether a program may expand the name by itself, as with 'data/*.csv'.
+func (m Mention) IsPattern() bool { return pattern.MatchString(m.Name) }
 
 // IsVague reports whether the name could be that of any file.
 func (m Mention) IsVague() bool { return strings.Trim(m.Name, unknown+"/.") == "" && m.HasGaps() }
@@ -306,6 +313,13 @@ func (r *shellReader) mention(word *syntax.Word, use Use) {
 		use = Lists
 	}
 	r.addFile(Mention{Name: name, Use: use})
+	if use == Reads && strings.ContainsAny(name, ",:@*") && !strings.Contains(name, "://") { // as in a,b or "from 'a/*'"
+		for part := range strings.FieldsFuncSeq(name, endsPart) {
+			if !strings.Contains(name, " ") || strings.Contains(part, "*") {
+				r.addFile(Mention{Name: part})
+			}
+		}
+	}
 }
 
 func (n *Needs) addFile(m Mention) {

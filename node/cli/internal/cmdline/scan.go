@@ -50,12 +50,13 @@ func NewScanner(dir string, env []string) *Scanner {
 			return err
 		},
 		ProcSubst: func(*syntax.ProcSubst) (string, error) { return unknown, nil },
-		ReadDir2:  s.readDir,
+		ReadDir2:  s.ReadDir,
 	}
 	return s
 }
 
-func (s *Scanner) readDir(dir string) (entries []fs.DirEntry, err error) {
+// ReadDir is os.ReadDir, but reads each folder once.
+func (s *Scanner) ReadDir(dir string) (entries []fs.DirEntry, err error) {
 	entries, ok := s.folders[dir]
 	if !ok {
 		if entries, err = os.ReadDir(restoreBytes(dir)); err == nil {
@@ -148,14 +149,16 @@ func (w *Words) addParts(text string) {
 	if strings.Contains(text, "://") { // the path of a URL is not a file
 		text = url.ReplaceAllString(text, " ")
 	}
-	for part := range strings.FieldsFuncSeq(text, func(r rune) bool {
-		return unicode.IsSpace(r) || strings.ContainsRune("'\"`()[]{}<>|&;,:=@", r)
-	}) {
+	for part := range strings.FieldsFuncSeq(text, endsPart) {
 		if len(part) > 2 && part[0] == '-' && part[1] != '-' {
 			w.Parts = append(w.Parts, part[2:])
 		}
 		w.Parts = append(w.Parts, part)
 	}
+}
+
+func endsPart(r rune) bool {
+	return unicode.IsSpace(r) || strings.ContainsRune("'\"`()[]{}<>|&;,:=@", r)
 }
 
 var url = regexp.MustCompile(`\w+://\S*`)

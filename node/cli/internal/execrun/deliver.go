@@ -140,7 +140,7 @@ func (r *run) hint(j *job, errorOutput string) {
 	switch stderr := j.task.Error.Traceback; {
 	case strings.Contains(stderr, "command not found"):
 		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +
-			"functions and aliases of your shell do not go along")
+			"of your shell's functions, only those of `export -f` go along")
 	case r.report.hasMissedFile:
 	case strings.Contains(stderr, "No such file or directory") || strings.Contains(stderr, "No module named"):
 		r.warn("only the files that a command names go along; send others with --input")

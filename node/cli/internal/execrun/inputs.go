@@ -34,6 +34,7 @@ type finder struct {
 	warn    func(string)
 	inputs  map[inputKey]*input
 	scripts map[scriptKey]*script // nil for files that are none
+	checked map[string]bool       // programs
 
 	hasReplacedLink bool // see warnReplaced
 }
@@ -58,7 +59,7 @@ var systemFolders = []string{"/bin", "/dev", "/lib", "/lib64", "/proc", "/sbin",
 
 // Programs that read the working directory without naming it, and programs for which "." is something else.
 var (
-	readsFolder = []string{"cargo", "du", "find", "git", "go", "ls", "make", "ninja", "npm", "pytest", "rg", "tree"}
+	readsFolder = []string{"cargo", "git", "go", "make", "ninja", "npm", "pytest", "rg"}
 	ignoresDot  = []string{"cd", "cut", "echo", "jq", "mkdir", "printf", "tr", "yq"}
 )
 
@@ -68,7 +69,7 @@ func (f *finder) find(j *job, args []string) error {
 	if err := f.addNamed(j, words, args); err != nil {
 		return err
 	}
-	return f.followScripts(j, words.Needs, args)
+	return f.followScripts(j, words, args)
 }
 
 // addNamed adds the files that --input and the command name.

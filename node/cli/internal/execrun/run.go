@@ -44,6 +44,7 @@ type Config struct {
 	Locale     []string            // KEY=value, for nodes that have the locale
 	Umask      fs.FileMode
 	Getenv     func(string) string
+	Environ    []string // all variables here, as KEY=value; they are not sent
 
 	Target    string // the folder that files come back to; created if missing
 	Overwrite bool   // replace existing files
@@ -61,11 +62,12 @@ type Config struct {
 
 // job is one command.
 type job struct {
-	number  int // from 1
-	command string
-	program string
-	tag     string // for Config.Tag
-	inputs  []*input
+	number    int // from 1
+	command   string
+	program   string
+	tag       string // for Config.Tag
+	inputs    []*input
+	functions []string // exported by the user's shell, as KEY=value
 	// appenders has the files of the command and of each of its scripts, if that appends to any.
 	appenders [][]cmdline.Mention
 
@@ -148,7 +150,7 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 	f := &finder{
 		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn,
-		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{},
+		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
 	}
 	var arguments [][]string // of each job
 	hasWarned := false

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -28,6 +29,7 @@ var (
 	machineVariable = regexp.MustCompile(`^(?:PATH|HOME|USER|LOGNAME|SHELL|SHLVL|HOST(?:NAME)?|TERM|` +
 		`COLORTERM|COLUMNS|LINES|DISPLAY|OLDPWD|TE?MP|IFS|PS\d|E?UID|EDITOR|PAGER|LANG|LANGUAGE|VIRTUAL_ENV|` +
 		`JAVA_HOME|PYTHONPATH|MANPATH|(?:BASH|CONDA|CUDA|DYLD|LC|LD|PARALLEL|SSH|XDG)_\w+|\w+_NUM_THREADS)$`)
+	functionName = regexp.MustCompile(`[\w.-]+(?:::[\w.-]+)*`)
 	// private matches paths that only the user may send: all who see a task can read its files.
 	private = regexp.MustCompile(`(?i)(?:^|/)\.|secret|credential|passw|token|id_[a-z]+\d*$|key(?:s?\.\w+)?$|\.pem$`)
 )
@@ -36,6 +38,7 @@ var (
 type script struct {
 	cmdline.Needs
 	name    string
+	words   []string          // that may call a function
 	dirs    []string          // where its relative paths may start
 	fixed   []found           // for the mentions without gaps
 	varying []cmdline.Mention // those with gaps
@@ -46,13 +49,15 @@ type found struct {
 	use     cmdline.Use
 	name    string
 	matches []string // for cmdline.Lists
+	isLoose bool     // it is a pattern without a folder, which a program may apply to any
 }
 
 // followScripts handles the needs of the scripts that a command runs, and of those that they run.
-func (f *finder) followScripts(j *job, command cmdline.Needs, args []string) error {
-	top := &script{Needs: command, name: "the command", dirs: append([]string{"."}, command.Dirs...)}
+func (f *finder) followScripts(j *job, command cmdline.Words, args []string) error {
+	top := &script{Needs: command.Needs, words: slices.Concat(command.Programs, command.Parts), name: "the command", dirs: append([]string{"."}, command.Dirs...)}
 	for _, m := range command.Files {
-		if m.InCode && m.Use == cmdline.Lists && !m.HasGaps() { // find has sent the others
+		isSent := !m.IsPattern() && slices.Contains(command.Whole, m.Name) && (!m.InCode || m.Use != cmdline.Lists)
+		if !m.HasGaps() && !isSent && m.Use != cmdline.Writes && !path.IsAbs(m.Name) {
 			top.fixed = append(top.fixed, f.lookUp(top, m.Name, m.Use)...)
 		}
 	}
@@ -63,10 +68,18 @@ func (f *finder) followScripts(j *job, command cmdline.Needs, args []string) err
 				all = append(all, s)
 			}
 		}
+		for _, word := range all[i].words {
+			if s := f.function(j, word); s != nil && !slices.Contains(all, s) {
+				all = append(all, s)
+			}
+		}
 	}
 	for _, s := range all {
 		if slices.ContainsFunc(s.Files, func(m cmdline.Mention) bool { return m.Use == cmdline.Appends }) {
 			j.appenders = append(j.appenders, s.Files)
+		}
+		for _, name := range s.Programs {
+			f.checkProgram(name, all)
 		}
 		if s != top {
 			f.checkScriptVariables(s, all)
@@ -81,8 +94,7 @@ func (f *finder) followScripts(j *job, command cmdline.Needs, args []string) err
 func (f *finder) checkScriptVariables(s *script, all []*script) {
 	var missing []string
 	for _, name := range s.Variables {
-		sets := func(other *script) bool { return slices.Contains(other.Sets, name) }
-		if f.staysHere(name) && !machineVariable.MatchString(name) && !slices.ContainsFunc(all, sets) {
+		if f.staysHere(name) && !machineVariable.MatchString(name) && !setsVariable(all, name) {
 			missing = append(missing, name)
 		}
 	}
@@ -122,7 +134,14 @@ func (f *finder) readScript(run cmdline.Script, dir string) *script {
 	if err != nil || bytes.IndexByte(text, 0) >= 0 {
 		return nil
 	}
-	s := &script{Needs: f.scanner.ScanScript(run, string(text)), name: cmdline.Quote(run.Path)}
+	return f.newScript(run, dir, string(text))
+}
+
+func (f *finder) newScript(run cmdline.Script, dir, text string) *script {
+	s := &script{Needs: f.scanner.ScanScript(run, text), name: cmdline.Quote(run.Path)}
+	s.words = slices.DeleteFunc(functionName.FindAllString(text, -1), func(word string) bool {
+		return f.Getenv(FunctionVariable(word)) == ""
+	})
 	s.dirs = []string{".", dir, path.Dir(run.Path)}
 	for _, to := range s.Dirs {
 		s.dirs = append(s.dirs, path.Join(dir, to))
@@ -159,12 +178,13 @@ func (f *finder) lookUp(s *script, text string, use cmdline.Use) (all []found) {
 		switch isFile := err == nil && info.Mode().IsRegular(); {
 		case isFile && use != cmdline.Writes:
 			all = append(all, found{use: cmdline.Reads, name: name})
-		case use == cmdline.Lists:
+		case use == cmdline.Lists, use == cmdline.Reads && err != nil && cmdline.Mention{Name: text}.IsPattern(),
+			use == cmdline.Reads && err == nil && !isAncestor(name) && !isAncestor(path.Clean(text)) && !s.writes(name):
 			if err == nil {
 				name = path.Join(name, "*")
 			}
 			if matches := slices.DeleteFunc(f.glob(name), s.writes); len(matches) > 0 {
-				all = append(all, found{use, name, matches})
+				all = append(all, found{cmdline.Lists, name, matches, use == cmdline.Reads && !strings.Contains(name, "/")})
 			}
 		}
 	}
@@ -182,7 +202,7 @@ func (f *finder) glob(pattern string) (names []string) {
 	}
 	for _, folders := range []string{"", "*/", "*/*/"} {
 		if folders == "" || strings.Contains(pattern, "**/") {
-			matches, _ := fs.Glob(os.DirFS(root), strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
+			matches, _ := fs.Glob(cachedFolder{os.DirFS(root), root, f.scanner}, strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
 			for _, match := range matches {
 				if !strings.HasPrefix(path.Base(match), ".") {
 					names = append(names, f.relative(path.Join(root, match)))
@@ -191,6 +211,17 @@ func (f *finder) glob(pattern string) (names []string) {
 		}
 	}
 	return names
+}
+
+// cachedFolder reads each folder once, because each command of a run may have its own pattern.
+type cachedFolder struct {
+	fs.FS
+	root    string
+	scanner *cmdline.Scanner
+}
+
+func (c cachedFolder) ReadDir(name string) ([]fs.DirEntry, error) {
+	return c.scanner.ReadDir(path.Join(c.root, name))
 }
 
 func (s *script) writes(name string) bool { return mentions(s.Files, cmdline.Writes, name) }
@@ -252,6 +283,8 @@ func (f *finder) warnUnsent(s *script, m found, has sent) {
 	if m.use == cmdline.Reads && !has.path(m.name) {
 		f.warn(fmt.Sprintf("%s names %s, which is large or may be private, so it does not go along; "+
 			"to send it, add --input %[2]s", s.name, cmdline.Quote(m.name)))
+	} else if m.isLoose && slices.ContainsFunc(slices.Collect(maps.Values(has)), func(isTree bool) bool { return isTree }) {
+		return // as in grep -r --include='*.c' src
 	} else if slices.ContainsFunc(m.matches, func(name string) bool { return !has.path(name) }) {
 		folder := m.name
 		for strings.ContainsAny(folder, "*?[") {

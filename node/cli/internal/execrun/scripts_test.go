@@ -26,11 +26,19 @@ func planned(t *testing.T, command, text string) (j *job, files, warnings string
 			t.Fatal(err)
 		}
 	}
-	env := map[string]string{"K": "hidden", "N": "hidden", "SENT": "1", "PATH": "/bin", "HOME": "/nowhere", "USER": "ann"}
+	env := map[string]string{
+		"K": "hidden", "N": "hidden", "SENT": "1", "PATH": "/bin", "HOME": "/nowhere", "USER": "ann",
+		"BASH_FUNC_outer%%": "() { inner; }", "BASH_FUNC_inner%%": "() { cat in.txt; echo $K; }",
+		"GZIP": "-9", "LS_COLORS": "x", "CATALINA_OPTS": "x", "SEDFLAGS": "x", "SORTBY": "lib", "TAR_OPTIONS": "/elsewhere",
+	}
+	var environ []string
+	for name, value := range env {
+		environ = append(environ, name+"="+value)
+	}
 	f := &finder{
-		Config:  &Config{Dir: dir, Env: []string{"SENT=1"}, Getenv: func(name string) string { return env[name] }},
-		scanner: cmdline.NewScanner(dir, nil), warn: func(text string) { warnings += text + "\n" },
-		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{},
+		Config:  &Config{Dir: dir, Env: []string{"SENT=1"}, Environ: environ, Getenv: func(name string) string { return env[name] }},
+		scanner: cmdline.NewScanner(dir, nil), warn: func(text string) { warnings = strings.ReplaceAll(warnings, text+"\n", "") + text + "\n" },
+		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
 	}
 	j = &job{number: 1, command: command}
 	if err := f.find(j, []string{"1"}); err != nil {
@@ -47,6 +55,7 @@ func planned(t *testing.T, command, text string) (j *job, files, warnings string
 }
 
 func TestNeeds(t *testing.T) {
+	t.Setenv("PATH", "/usr/bin:/bin")
 	const py = "python3 -u s"
 	for _, test := range []struct{ command, script, files, warning string }{
 		{"echo $((K*2))", "", "", "--env K"},
@@ -92,6 +101,28 @@ func TestNeeds(t *testing.T) {
 		{py, "D = 'data'\nos.listdir(D)", "", "--input data"},
 		{py, "'''Reads\n\"in.txt\".'''\n# 'in.txt'\nOUT = 'log.csv'\ndf.to_csv(OUT)\nopen('.env', 'w')\nd['data']", "", ""},
 		{py, "os.makedirs('out')\nplt.savefig(f'out/{i}.png')\nglob.glob('out/*.png')", "out", ""},
+
+		{"outer", "", "in.txt", "the function inner reads variables"},
+		{"./s", "xargs bash -c 'outer'", "in.txt", "--env K"},
+		{"gzip in.txt", "", "in.txt", "--env GZIP"},
+		{"./s", "sed 1d | sort", "", "--env SORTBY"},
+		{"GZIP=-1 gzip in.txt; ls in.txt; cat in.txt; tar cf x in.txt", "", "in.txt", ""},
+		{"cat in.txt; ls -l", "", "in.txt", "--input ."},
+		{"f=in; cat $f.txt", "", "in.txt", ""},
+		{"d=dat; cat ${d}a/*.csv", "", "", "--input data"},
+		{"tool 'data/*.csv'", "", "data", "--input data"},
+		{"tool --in='*.cfg'", "", "", "--input ."},
+		{`tool "select * from 'data/*.csv'"`, "", "data", "--input data"},
+		{"cc -Idata", "", "", "--input data"},
+		{"tool --dirs=data,new", "", "", "--input data"},
+		{"flock lock -c 'ls data'", "", "", "--input data"},
+		{"flock lock -c 'echo $K'", "", "", "--env K"},
+		{`python3 -c 'load("data")'`, "", "", "--input data"},
+		{py, `load("data")`, "", "--input data"},
+		{"./s", "tar cf x.tar data", "", "--input data"},
+		{py, `x = {"data": 1}; y.split("."); y.split("/"); z == "out"; r.get("data"); f(choices=["a", "data"], mode="out"); re.match(".*", "a*")`, "", ""},
+		{`echo '*.cfg'; grep 'my data' in.txt; grep '.*' in.txt; tool "2 * 3" "the data"; cat *.cfg`, "", "1.cfg 2.cfg in.txt", ""},
+		{`grep -r --include='*.cfg' x data; find data -name '*.cfg'; ls data; ls -l in.txt; cat data/*`, "", "data data/a.csv in.txt", ""},
 	} {
 		_, files, warnings := planned(t, test.command, test.script)
 		if files != test.files || !strings.Contains(warnings, test.warning) || strings.Contains(warnings, "hidden") ||

@@ -259,7 +259,7 @@ var notInType = regexp.MustCompile(`[^\w.+-]+`)
 func (r *run) submission(ctx context.Context, j *job) (task client.Submission, err error) {
 	args := command.Job{
 		Command: command.Text(j.command), Dir: command.Text(r.Dir[1:]), Stdin: r.stdin, Umask: fmt.Sprintf("%03o", r.Umask),
-		Env: texts(r.Env), Locale: texts(r.Locale),
+		Env: texts(slices.Concat(r.Env, j.functions)), Locale: texts(r.Locale),
 	}
 	if !r.Single {
 		args.Env = append(args.Env, command.Text("PARALLEL_SEQ="+strconv.Itoa(j.number)))
