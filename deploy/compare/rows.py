@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Dict, List, NamedTuple
 
-RELEASE = "2257499"
+RELEASE = "8f963944"
 
 NAMES = {
     "pytasks": "pytasks",
@@ -49,7 +49,7 @@ ROWS = {
 # The median of pytasks divided by that of a system: at least this for a rate, and at most this for a time.
 GOALS = {
     "single": ("nats", 2.0),
-    "batch": ("release", 2.1),  # holds for 2257499; scale it when RELEASE changes
+    "batch": ("release", 1.6),  # holds for 8f963944; scale it when RELEASE changes
     "noop": ("pool", 1.0),
     "cpu": ("pool", 0.95),
     "call": ("celery", 0.6),
