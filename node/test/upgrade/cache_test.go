@@ -1,10 +1,12 @@
 package upgrade
 
 import (
+	"fmt"
 	"net/http"
 	"path/filepath"
 	"testing"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/test/harness"
 )
@@ -42,7 +44,7 @@ func TestCachedInfinity(t *testing.T) {
 	call(`{"result":[null]}`)
 	call(`{"result":[null],"cached":true}`)
 	restart("0s")
-	newSession(ps[0], password).await("/cluster", `{"level":3}`)
+	newSession(ps[0], password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
 	call(`{"result":[{"$pytasks":"float","text":"inf"}]}`)
 	call(`{"result":[{"$pytasks":"float","text":"inf"}],"cached":true}`)
 }

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"pytasks/fsm"
 	"pytasks/node/test/harness"
 )
 
@@ -16,14 +17,18 @@ type pairing struct {
 }
 
 // forEachPairing runs a subtest for each way in which a release and this program can meet. Programs
-// that were written for the release must work in all of them.
-func forEachPairing(t *testing.T, r release, test func(*testing.T, pairing)) {
+// that were written for the release must work in all of them. Without withToday, it leaves out
+// the one in which the release has no part.
+func forEachPairing(t *testing.T, r release, withToday bool, test func(*testing.T, pairing)) {
 	before, after := r.program(t), harness.Program(t)
 	for _, c := range []struct{ name, tools, node string }{
 		{"old client, new node", before, after},
 		{"new client, new node", after, after},
 		{"new client, old node", after, before},
 	} {
+		if c.tools == c.node && !withToday {
+			continue
+		}
 		t.Run(c.name, func(t *testing.T) {
 			if c.tools == after {
 				harness.SkipIfShort(t)
@@ -46,22 +51,49 @@ func (p pairing) run(t *testing.T, script string, env ...string) {
 	harness.RunScript(t, p.tools.Program, script, append(env, "PYTASKS_ADDR="+p.node.URL, "TESTDATA="+testdata)...)
 }
 
-// runCalls runs testdata/calls.py.
-func (p pairing) runCalls(t *testing.T) {
+// wheel returns the path of the Python package.
+func (p pairing) wheel(t *testing.T) string {
 	t.Helper()
 	wheel := filepath.Join(t.TempDir(), "pytasks.whl")
 	body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
 	must(t, os.WriteFile(wheel, body, 0o600))
-	p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "PYTHONPATH="+wheel)
+	return wheel
+}
+
+// runCalls runs testdata/calls.py.
+func (p pairing) runCalls(t *testing.T) {
+	t.Helper()
+	p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "PYTHONPATH="+p.wheel(t))
 }
 
 // TestClients runs a Python program and a shell script that check their answers.
 func TestClients(t *testing.T) {
 	harness.NeedPython(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		forEachPairing(t, r, func(t *testing.T, p pairing) {
+		forEachPairing(t, r, r.isLatest(), func(t *testing.T, p pairing) {
 			t.Run("Python", p.runCalls)
 			t.Run("command line", func(t *testing.T) { p.run(t, `. "$TESTDATA/commands.sh"`) })
 		})
+	})
+}
+
+// TestExecutors runs Executor, Pool and joblib between a release and this program. Their pickles
+// name private modules, which the other side must have.
+func TestExecutors(t *testing.T) {
+	flags := append(withModules(t), "--bootstrap-expect", "1")
+	forEach(t, releasesFrom(fsm.Level3), func(t *testing.T, r release) {
+		for _, c := range []struct{ name, client, node string }{
+			{"old client, new node", r.source(t), harness.Program(t)},
+			{"new client, old node", harness.Repository(t), r.program(t)},
+		} {
+			t.Run(c.name, func(t *testing.T) {
+				t.Parallel()
+				p := harness.NewProcess(t, "n1", flags...)
+				p.Program = c.node
+				p.Start()
+				p.WaitReady()
+				runStored(newSession(p, adminPassword(harness.Cluster{p})), c.client, "live.py")
+			})
+		}
 	})
 }

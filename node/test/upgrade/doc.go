@@ -14,6 +14,7 @@
 //	TestGoAPI, TestGoPrograms        exported Go names, and the Go programs in the release's documents
 //	TestPythonAPI                    public Python names and their signatures
 //	TestClients, TestReleasedPages   old and new clients with old and new nodes
+//	TestExecutors, TestValues        the same for Executor, Pool, joblib and exact values
 //
 // # At each release
 //

@@ -34,11 +34,16 @@ var goProgram = regexp.MustCompile("(?s)```go\n(package main\n.*?)```")
 // module of their own.
 func TestGoPrograms(t *testing.T) {
 	harness.SkipIfShort(t)
+	built := map[string]bool{}
 	forEach(t, releases, func(t *testing.T, r release) {
 		found := 0
 		for page, text := range r.documents(t) {
 			for _, program := range goProgram.FindAllStringSubmatch(text, -1) {
 				found++
+				if built[program[1]] {
+					continue
+				}
+				built[program[1]] = true
 				t.Log("building the program in", page)
 				harness.RunScript(t, harness.Program(t), "cat >main.go <<'END OF FILE'\n"+program[1]+"END OF FILE\n"+
 					"go mod init mynode; go work init . '"+harness.Repository(t)+"'; go build -ldflags=-s; ./mynode version")

@@ -22,6 +22,7 @@ func TestUpgradeKeepsLongTasks(t *testing.T) {
 		t.Fatal("the page has no commands around a comment that replaces the node")
 	}
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
+		t.Parallel() // it mostly waits
 		ps := startProgram(t, r.program(t), "--drain-timeout", "100ms", "--cpus", "2")
 		token := ps[0].Login("admin", adminPassword(ps))
 		run := func(p *harness.Process, script string) {

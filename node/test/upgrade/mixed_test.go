@@ -57,7 +57,7 @@ func TestMixedReleases(t *testing.T) {
 
 func testMixedReleases(t *testing.T, r release) {
 	before, after := r.program(t), harness.Program(t)
-	ps := startProgram(t, before)
+	ps := startProgram(t, before, r.flags(t)...)
 	password := adminPassword(ps)
 	upgrade := func(p *harness.Process) {
 		p.Stop()
@@ -79,6 +79,9 @@ func testMixedReleases(t *testing.T, r release) {
 		checkRequests(newSession(upgraded[round], password), r.level, fmt.Sprint("user", round))
 		if r.level >= fsm.Level2 { // each of the two programs finishes what the other has begun
 			for i, pair := range [][2]*harness.Process{{old, upgraded[0]}, {upgraded[1], old}} {
+				if i != round && !r.isLatest() {
+					continue
+				}
 				used := useFeatures(newSession(pair[0], password), fmt.Sprintf("mixed%d%d", round, i))
 				used.checkUnchanged(newSession(upgraded[0], password)) // the old node lacks fields that are new
 				checkStates()
@@ -87,13 +90,16 @@ func testMixedReleases(t *testing.T, r release) {
 			pairing{node: upgraded[0], tools: upgraded[0]}.runCalls(t)
 			pairing{node: old, tools: old}.runCalls(t)
 		}
+		if r.level >= fsm.Level3 { // today's client must not need the next level
+			runStored(newSession(upgraded[round], password), harness.Repository(t), "live.py")
+		}
 		checkStates()
 	}
 	if r.level >= fsm.Level2 { // the old release can still read what this program saves
 		used := useFeatures(newSession(old, password), "saved")
 		snapshot := filepath.Join(t.TempDir(), "snapshot")
 		upgraded[0].CLI("snapshot", "save", snapshot)
-		restored := restore(t, before, snapshot, harness.DefaultSecret().Text())[0]
+		restored := restore(t, before, snapshot, harness.DefaultSecret().Text(), r.flags(t)...)[0]
 		used.restored()
 		used.checkUnchanged(newSession(restored, password))
 		restored.Stop()

@@ -31,7 +31,7 @@ def wait(path: str) -> None:
     print("two")
 `
 
-// TestNineNodes upgrades, under load, a cluster of the last release in which all nodes held the log. When the
+// TestNineNodes upgrades, under load, a cluster of release 2257499, in which all nodes held the log. When the
 // level rises, two nodes become light while they run tasks and answer requests.
 func TestNineNodes(t *testing.T) {
 	harness.SkipIfShort(t)

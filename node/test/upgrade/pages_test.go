@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -9,7 +10,9 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/fsm"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/manual"
 )
 
 // readsSnapshot matches the commands that read the state in a snapshot. That takes the node's own
@@ -23,19 +26,66 @@ func TestReleasedPages(t *testing.T) {
 	}
 	harness.NeedPython(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		pages := r.testedPages(t)
-		forEachPairing(t, r, func(t *testing.T, p pairing) {
+		pages := r.pageScripts(t)
+		forEachPairing(t, r, true, func(t *testing.T, p pairing) {
 			addresses := p.node.PageAddresses()
 			for _, page := range slices.Sorted(maps.Keys(pages)) {
 				t.Run(page, func(t *testing.T) {
-					script := scriptOf(pages[page])
-					script = strings.ReplaceAll(script, "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
+					script := strings.ReplaceAll(pages[page], "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
 					script = readsSnapshot.ReplaceAllString(script, "'"+p.node.Program+"' $1")
+					if r.level >= fsm.Level3 { // earlier pages install the client themselves
+						script = "export PYTHONPATH='" + p.wheel(t) + "'\n" + script
+					}
 					p.run(t, addresses.Replace(script))
 				})
 			}
 		})
 	})
+}
+
+// mainPages are the pages that run from release 0.3.0 on. Its whole manual would take minutes.
+var mainPages = []string{
+	"docs/guide/exec.md", "docs/guide/executor.md", "docs/guide/long-tasks.md", "docs/guide/scripts.md",
+}
+
+// pageScripts returns a shell script for some pages of the release, by their paths.
+func (r release) pageScripts(t *testing.T) map[string]string {
+	t.Helper()
+	scripts := map[string]string{}
+	if r.level < fsm.Level3 {
+		for page, text := range r.testedPages(t) {
+			scripts[page] = scriptOf(text)
+		}
+		return scripts
+	}
+	all := r.documents(t)
+	for _, page := range mainPages {
+		blocks, err := manual.Parse(all[page])
+		if err != nil || len(blocks) == 0 {
+			t.Fatalf("%s has %d blocks: %v", page, len(blocks), err)
+		}
+		for _, b := range blocks {
+			scripts[page] += blockScript(b)
+		}
+		scripts[page] = "{\n" + scripts[page] + "} </dev/null\n" // or a command could read the rest of the script
+	}
+	return scripts
+}
+
+// blockScript returns the shell commands for a block of a page.
+func blockScript(b manual.Block) (script string) {
+	if !b.Runs() {
+		return ""
+	}
+	if b.File != "" {
+		return fmt.Sprintf("mkdir -p %s; cat >%s <<'END OF FILE'\n%sEND OF FILE\n", filepath.Dir(b.File), b.File, b.Text)
+	}
+	for _, command := range b.Commands() {
+		if !startsNode.MatchString("    " + command) {
+			script += command + "\n"
+		}
+	}
+	return script
 }
 
 // testedPages returns the documents that the release's own TestPages runs, by their paths.

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/fsm"
 	"pytasks/node/test/harness"
 )
 
@@ -26,6 +27,14 @@ func withModules(t *testing.T) []string {
 		t.Skipf("%s lacks one of the modules %v", debianPython, modules)
 	}
 	return []string{"--python", debianPython}
+}
+
+// flags returns the flags that nodes need for everything that the tests do with the release.
+func (r release) flags(t *testing.T) []string {
+	if r.level < fsm.Level3 {
+		return nil
+	}
+	return withModules(t)
 }
 
 // programs is what usePrograms has left in a cluster. It is saved with the data directories of each

@@ -30,6 +30,15 @@ var releases = []release{
 // changed in the second; docs/operate/upgrades.md says how.
 func stableReleases() []release { return releases[1:] }
 
+// releasesFrom returns the releases that have at least a cluster level.
+func releasesFrom(level uint32) []release {
+	return slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.level < level })
+}
+
+// isLatest reports whether no later release exists. To keep the tests quick, only the latest
+// release gets the checks that would prove the same for each.
+func (r release) isLatest() bool { return r == releases[len(releases)-1] }
+
 // releaseOf returns the release with a commit.
 func releaseOf(t *testing.T, commit string) release {
 	t.Helper()

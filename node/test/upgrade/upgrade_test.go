@@ -143,8 +143,15 @@ func TestUpgrade(t *testing.T) {
 
 func testUpgrade(t *testing.T, r release) {
 	before, after := r.program(t), harness.Program(t)
-	ps := startProgram(t, before)
+	ps := startProgram(t, before, r.flags(t)...)
 	password := adminPassword(ps)
+	var stored *programs
+	var keys *apiKeys
+	if r.level >= fsm.Level3 {
+		ps.WaitAllRunTasks()
+		stored = usePrograms(newSession(ps[0], password), r)
+		keys = useAPIKeys(newSession(ps[0], password))
+	}
 	var used *features
 	if r.level >= fsm.Level2 {
 		used = useFeatures(newSession(ps[0], password), "old")
@@ -222,6 +229,10 @@ func testUpgrade(t *testing.T, r release) {
 	if used != nil {
 		used.checkUnchanged(newSession(ps[2], password))
 		used.finish(newSession(ps[1], password))
+	}
+	if stored != nil {
+		keys.finish(newSession(ps[1], password))
+		stored.finish(newSession(ps[1], password), r)
 	}
 
 	ps[2].Stop()
