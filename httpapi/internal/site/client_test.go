@@ -187,4 +187,9 @@ func TestPinsStayInstallable(t *testing.T) {
 	if old != "pytasks==0" || !strings.Contains(output, "Change your pin to pytasks==1.2.0") {
 		t.Errorf("got %s and the output\n%s\nwant the pinned version and a warning", old, output)
 	}
+	for version, pin := range map[string]string{"1.2.0": "pytasks==0.3.0", "1.2.0.dev0": "pytasks==0.3.0.dev0"} {
+		if _, got, _ := install(version, pin); got != pin {
+			t.Errorf("from a node with %s: got %s, want %s", version, got, pin)
+		}
+	}
 }
