@@ -34,6 +34,16 @@ func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
 	return &Outcome{Code: Code_ACTOR_REVOKED}, nil
 }
 
+// KeyInAddr separates the address in Actor.addr from the name of the API key that the caller has sent.
+const KeyInAddr = " key "
+
+// NamesRevokedKey reports whether an actor from below Level4 names an API key that its user does not have. Apply
+// cannot check that while older nodes may replay the log, so the leader does.
+func (s *State) NamesRevokedKey(a *Actor) bool {
+	_, name, hasKey := strings.Cut(a.GetAddr(), KeyInAddr)
+	return hasKey && a.Epoch == 0 && !a.FromTask() && s.User(a.User).KeyNamed(name) == nil
+}
+
 // origin returns the Origin of a record that the current command sets. The cluster's own commands keep the old one.
 func (a *applier) origin(old *Origin) *Origin {
 	if a.actor == nil || a.Level() < Level4 {

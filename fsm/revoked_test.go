@@ -114,3 +114,13 @@ func TestRevokeStopsWhatKeySet(t *testing.T) {
 		t.Error("the webhook gets no events after another key has set it")
 	}
 }
+
+func TestNamesRevokedKey(t *testing.T) {
+	m := newMachine(t)
+	m.ok(levelRaise(Level3), userPut("ann"), apiKeyAdd("ann", "web", "1"))
+	for addr, want := range map[string]bool{"::1": false, "::1 key web": false, "::1 key gone": true, "task a key b": false} {
+		if got := m.NamesRevokedKey(&Actor{User: "ann", Addr: addr}); got != want {
+			t.Errorf("%s: got %t, want %t", addr, got, want)
+		}
+	}
+}

@@ -178,6 +178,10 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_UPGRADE_NEEDED}
 		return
 	}
+	if t.cfg.State.NamesRevokedKey(c.Actor) && (submitOf(c) == nil || !t.isRepeated(c, e)) {
+		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_ACTOR_REVOKED}
+		return
+	}
 	if s := submitOf(c); s != nil {
 		if out := t.checkLimits(admissionOf(c, s), e); out != nil && !t.isRepeated(c, e) {
 			o.request.outs[o.index] = out

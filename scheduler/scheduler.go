@@ -53,6 +53,7 @@ type State interface {
 	ClockOffset() int64
 	Level() uint32
 	CheckLevel(c *fsm.Command) error
+	NamesRevokedKey(a *fsm.Actor) bool
 }
 
 // Cluster connects the scheduler to the log and the other nodes.

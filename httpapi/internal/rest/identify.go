@@ -256,7 +256,7 @@ func (c *Call) WithActor(ctx context.Context) context.Context {
 	if c.Task != nil {
 		from = "task " + c.Task.ID()
 	} else if c.APIKey != nil {
-		from += " key " + c.APIKey.Name
+		from += fsm.KeyInAddr + c.APIKey.Name
 	}
 	actor := &fsm.Actor{User: c.Caller.Sub, Addr: from}
 	c.addCredential(actor)
