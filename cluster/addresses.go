@@ -17,32 +17,32 @@ type addresses struct {
 	log    *slog.Logger
 }
 
-// forGossip returns the address to bind, and the one to tell other nodes. listen and advertise are the
-// configured hosts, and clusterIP is where the cluster port listens. If told is "", memberlist takes a
-// private address of the machine, or fails.
-func (a addresses) forGossip(listen, advertise string, clusterIP net.IP) (bind, told string, err error) {
+// forGossip returns the address to bind, and the one to tell other nodes. Its arguments are the hosts of
+// the options. If told is "", memberlist takes a private address of the machine, or fails.
+func (a addresses) forGossip(listen, advertise, cluster string) (bind, told string, err error) {
 	bound, err := a.resolve(cmp.Or(listen, "0.0.0.0"))
 	if err != nil {
 		return "", "", fmt.Errorf("gossip address: %w", err)
 	}
-	wanted, err := a.resolve(cmp.Or(advertise, "0.0.0.0"))
-	if err != nil {
-		return "", "", fmt.Errorf("advertise address: %w", err)
+	for i, host := range []string{advertise, listen, cluster} {
+		ip, err := a.resolve(cmp.Or(host, "0.0.0.0"))
+		if err != nil {
+			return "", "", fmt.Errorf("advertise address: %w", err)
+		}
+		// Debian and Ubuntu map the name of the machine to 127.0.1.1.
+		isAlias := ip.IsLoopback() && host != "localhost" && net.ParseIP(host) == nil
+		if isAlias {
+			a.log.Warn("host name has only a loopback address here; if other machines cannot reach this node, "+
+				"use IP addresses in --advertise, --gossip and --cluster", "host", host)
+		}
+		if i == 1 && !bound.IsUnspecified() { // gossip gets nothing at another address
+			return bound.String(), bound.String(), nil
+		} else if !ip.IsUnspecified() && !isAlias {
+			return bound.String(), ip.String(), nil
+		}
 	}
-	switch {
-	case !wanted.IsUnspecified() && !isLocalAlias(advertise, wanted):
-		told = wanted.String()
-	case !bound.IsUnspecified():
-		told = bound.String()
-	case clusterIP != nil && !clusterIP.IsUnspecified():
-		told = clusterIP.String()
-	case advertise != "" || bound.To4() == nil: // for "::", memberlist would tell them just that
+	if advertise != "" || bound.To4() == nil { // for "::", memberlist would tell them just that
 		told = a.detect()
-	}
-	if isLocalAlias(advertise, wanted) || isLocalAlias(listen, bound) {
-		a.log.Warn("this machine resolves its host name to a loopback address; if other machines cannot reach "+
-			"the node at the address that it gossips, use IP addresses in --advertise, --gossip and --cluster",
-			"gossips", told)
 	}
 	return bound.String(), told, nil
 }
@@ -57,12 +57,6 @@ func (a addresses) resolve(host string) (net.IP, error) {
 		return nil, fmt.Errorf("look up %q: %w", host, err)
 	}
 	return ips[max(0, slices.IndexFunc(ips, net.IP.IsGlobalUnicast))], nil
-}
-
-// isLocalAlias reports whether a name has resolved to a loopback address by accident. Debian and Ubuntu
-// map the name of the machine to 127.0.1.1.
-func isLocalAlias(host string, ip net.IP) bool {
-	return ip.IsLoopback() && host != "localhost" && net.ParseIP(host) == nil
 }
 
 // ownIP returns the address at which other machines most likely reach this one.

@@ -32,14 +32,16 @@ func TestGossipAddresses(t *testing.T) {
 		{"both", "both", "::", "192.0.2.5", "192.0.2.5", false},
 		{"", "debian", "::", "0.0.0.0", detected, true},
 		{"192.0.2.1", "debian", "::", "192.0.2.1", "192.0.2.1", true},
-		{"debian", "", "127.0.1.1", "127.0.1.1", "127.0.1.1", true},
+		{"", "", "both", "0.0.0.0", "192.0.2.5", false},
+		{"", "", "debian", "0.0.0.0", byMemberlist, true},
+		{"debian", "", "debian", "127.0.1.1", "127.0.1.1", true},
 	} {
 		var log strings.Builder
 		machine := addresses{
 			lookup: func(host string) ([]net.IP, error) { return names[host], nil },
 			detect: func() string { return detected }, log: slog.New(slog.NewTextHandler(&log, nil)),
 		}
-		bind, told, err := machine.forGossip(tt.listen, tt.advertise, net.ParseIP(tt.cluster))
+		bind, told, err := machine.forGossip(tt.listen, tt.advertise, tt.cluster)
 		if err != nil || bind != tt.bind || told != tt.told || tt.warns != (log.Len() > 0) {
 			t.Errorf("got %q, %q, %v and the log %q, want %+v", bind, told, err, log.String(), tt)
 		}

@@ -55,8 +55,8 @@ func (c *Cluster) openGossip() error {
 		return fmt.Errorf("gossip address %q: the port is not a number", c.cfg.GossipAddr)
 	}
 	machine := addresses{lookup: net.LookupIP, detect: ownIP, log: c.log}
-	clusterHost, _, _ := net.SplitHostPort(c.mux.listener.Addr().String())
-	bind, advertise, err := machine.forGossip(host, c.cfg.Advertise, net.ParseIP(clusterHost))
+	clusterHost, _, _ := net.SplitHostPort(c.cfg.Addr)
+	bind, advertise, err := machine.forGossip(host, c.cfg.Advertise, clusterHost)
 	if err != nil {
 		return err
 	}
