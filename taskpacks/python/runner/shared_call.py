@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import _thread
 import contextvars
-import os
 import threading
 import time
 import types
@@ -49,7 +48,7 @@ class SharedCall(_runtime.Scope):
         self.watched: dict[str, Any] = {}  # see shared_process.CallWatcher
         self.output: Any = None  # a shared_children.ChildOutput; None until it starts a process
         self.written: set[str] = set()  # see shared_written
-        self.returned: set[str] = set()  # the real paths of the files in its result
+        self.returned: set[str] = set()  # the paths of the files in its result
         self.helpers: set[ref[Any]] = set()  # the threads, processes, asyncio tasks and futures that it has started
 
         self.lock = threading.RLock()  # guards the following; __del__ may print while a thread holds it
@@ -82,11 +81,8 @@ class SharedCall(_runtime.Scope):
         request, values = self.request, self.request.pop("args") or {}
         self.worker.process.prepare(self, values.pop("$settings", None), task)
         # Large results need a folder that can be written to.
-        self.results = Results(dict(request, dir=request["tmp"]), is_exact(task), self.add_returned)
+        self.results = Results(dict(request, dir=request["tmp"]), is_exact(task), self.returned.add)
         return lambda: protocol.start_task(task, values, self.has_tags, self.results)
-
-    def add_returned(self, path: str) -> None:
-        self.returned.add(os.path.realpath(path))
 
     def run(self) -> Callable[[], None]:
         """Runs the call in this thread. Returns the function that sends the answer."""
