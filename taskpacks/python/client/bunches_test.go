@@ -1,13 +1,14 @@
 package client
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"testing"
 )
 
 func TestExactResultsOfSciPy(t *testing.T) {
-	const python = "/usr/bin/python3"
+	python := cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3")
 	const find = "import importlib.util as u; assert u.find_spec('scipy')"
 	if exec.Command(python, "-I", "-c", find).Run() != nil {
 		t.Skipf("%s lacks scipy", python)

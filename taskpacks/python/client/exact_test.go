@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"testing"
@@ -9,7 +10,7 @@ import (
 // TestExactLibraries runs the tests of exact values that need numpy, pandas, pydantic and attrs.
 func TestExactLibraries(t *testing.T) {
 	python := ""
-	for _, name := range []string{"/usr/bin/python3", "python3"} {
+	for _, name := range []string{cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3"), "python3"} {
 		const find = "import importlib.util as u; assert all(map(u.find_spec, ['pandas', 'pydantic', 'attr']))"
 		if python == "" && exec.Command(name, "-I", "-c", find).Run() == nil {
 			python = name

@@ -3,6 +3,8 @@
 import io
 import json
 import random
+import subprocess
+import sys
 import tracemalloc
 import unittest
 
@@ -71,6 +73,22 @@ class FormatTest(unittest.TestCase):
         frame = trip(pd.DataFrame({"a": np.arange(9000), "b": 1.0, "c": "x"}))
         frame.loc[0] = [5, 2.0, "y"]
         self.assertEqual(frame.iloc[:2].values.tolist(), [[5, 2.0, "y"], [1, 1.0, "x"]])
+
+    def test_reader_without_pyarrow(self):
+        tree = encode(pd.DataFrame({"city": pd.array(["Ulm", None], "string")}))
+        tree["layout"]["data"][0]["storage"] = "pyarrow"
+        code = """if True:
+            import json, sys
+            sys.modules["pyarrow"] = None
+            from pytasks._exact import decode
+            print(decode(json.load(sys.stdin)).city.tolist())
+        """
+        got = subprocess.check_output([sys.executable, "-B", "-c", code], input=json.dumps(tree), text=True)
+        self.assertEqual(got, "['Ulm', <NA>]\n")
+
+    def test_array_keeps_its_frequency(self):
+        for zone in None, "UTC":
+            self.assertEqual(trip(pd.date_range("2024", periods=3, freq="2D", tz=zone).array).freq, pd.offsets.Day(2))
 
     def test_wide_frame(self):
         sent = pd.DataFrame({n: [n, 1 / (n + 1), str(n)][n % 3:][:1] for n in range(300)})

@@ -1,11 +1,15 @@
-"""Instances of the program's own classes: enums, named tuples, dataclasses, attrs and pydantic models.
+"""Instances of the program's own classes: enums, named tuples, dataclasses, attrs and pydantic models. The results of
+SciPy travel in the same way.
 
 An instance is made without its constructor or validators, and gets the state that the original had. They have run
 once already, and a second run could change a value."""
 
 from __future__ import annotations
 
+import collections
 import enum
+import functools
+import sys
 import types
 
 from . import names
@@ -22,6 +26,9 @@ if TYPE_CHECKING:
 HEAP_TYPE = 1 << 9  # in __flags__
 CACHED_HASH = "_attrs_cached_hash"  # the hash of a text differs between processes
 URL_MODULES = ("pydantic.networks", "pydantic.v1.networks", "pydantic_core._pydantic_core")
+# Beside the classes of SciPy whose name ends in Result, these are plain data. Others give their state to C unchecked.
+RESULTS = {"numpy.ABCPolyBase", "numpy.poly1d", "scipy.Bounds", "scipy.LbfgsInvHessProduct", "scipy.RootResults"}
+MAX_FIELDS = 1000  # of a named tuple whose class the reader makes
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
@@ -58,6 +65,8 @@ def sort_of(cls: type) -> str | None:
         return "url"
     if issubclass(cls, tuple):
         return "namedtuple" if hasattr(cls, "_fields") and (hasattr(cls, "_make") or is_bunch(cls)) else None
+    if is_result(cls):
+        return "result"
     if not all(base.__flags__ & HEAP_TYPE for base in cls.__mro__[:-1] if base.__name__ != "Generic"):
         return None  # a base in C, such as dict, has state that attributes do not show
     if hasattr(cls, "__dataclass_fields__"):
@@ -65,6 +74,13 @@ def sort_of(cls: type) -> str | None:
     if hasattr(cls, "__attrs_attrs__"):
         return "attrs"
     return "pydantic" if "pydantic.BaseModel" in lineage(cls) else None
+
+
+def is_result(cls: type) -> bool:
+    names = lineage(cls)
+    if not names[0].startswith(("numpy.", "scipy.")) or hasattr(cls, "__dataclass_fields__"):
+        return False
+    return names[0].startswith("scipy.") and names[0].endswith("Result") or not RESULTS.isdisjoint(names)
 
 
 def is_bunch(cls: type) -> bool:
@@ -176,15 +192,46 @@ def write_namedtuple(writer: Writer, value: Any) -> Tag:
     if state and not is_bunch(type(value)) or len(value) != len(value._fields):
         raise refuse(value, " with more than its fields: use a dataclass")
     items = [writer.child(item, "." + name) for name, item in zip(value._fields, tuple.__iter__(value))]
-    made = tag("namedtuple", items, **{"class": class_name(value), "fields": list(value._fields)})
+    cls, fields = type(value), list(value._fields)
+    # pandas and SciPy make a class for each call of functions such as itertuples.
+    if cls.__module__.startswith(("pandas.", "scipy.")) and cls.__bases__ == (tuple,) and not state:
+        if not names.is_findable(cls) and len(fields) <= MAX_FIELDS:
+            return tag("namedtuple", items, **{"class": names.name_of(cls), "fields": fields, "temporary": True})
+    made = tag("namedtuple", items, **{"class": class_name(value), "fields": fields})
+    return with_state(writer, made, state or {})
+
+
+def with_state(writer: Writer, made: Tag, state: dict[str, Any]) -> Tag:
+    """Adds attributes to a tag. SciPy keeps the library of its arrays in one: numpy, or its own wrapper of that."""
+    modules = {name: inner.__name__ for name, inner in state.items() if is_numpy(inner) and made["class"][:6] == "scipy."}
     if state:
-        made["state"] = attributes(writer, state)
-    return made
+        made["state"] = attributes(writer, {name: None if name in modules else inner for name, inner in state.items()})
+    return {**made, "modules": modules} if modules else made
+
+
+def state_of(reader: Reader, made: Tag, cls: type | None) -> dict[str, Any]:
+    state = reader.fields(made.get("state", {}))
+    for name, module in made.get("modules", {}).items() if cls and lineage(cls)[0].startswith("scipy.") else ():
+        state[name] = sys.modules[module] if is_numpy(sys.modules.get(module)) else __import__("numpy")
+    return state
+
+
+def is_numpy(value: object) -> bool:
+    return isinstance(value, types.ModuleType) and ("." + value.__name__).endswith(".numpy")
+
+
+@functools.lru_cache(maxsize=64)
+def temporary_class(name: str, *fields: str) -> type:
+    module, _, name = name.partition(":")
+    if len(fields) > MAX_FIELDS:
+        raise ValueError("it has more than %d fields" % MAX_FIELDS)
+    return collections.namedtuple(name, fields, rename=True, module=module)
 
 
 def read_namedtuple(reader: Reader, made: Tag) -> Any:
-    cls, items = class_for(reader, made, "namedtuple"), reader.items(made["value"])
-    state = reader.fields(made.get("state", {}))
+    is_temporary = "temporary" in made
+    cls = temporary_class(made["class"], *made["fields"]) if is_temporary else class_for(reader, made, "namedtuple")
+    items, state = reader.items(made["value"]), state_of(reader, made, cls)
     if cls is None:
         return tuple(items)
     check_fields(cls, "namedtuple", made["fields"])
@@ -252,6 +299,29 @@ def read_instance(reader: Reader, made: Tag, sort: str) -> Any:
     return value
 
 
+def write_result(writer: Writer, value: Any) -> Tag:
+    """The readable value has the items of a result that is a dict, or else its public attributes."""
+    state = dict(dict_of(value) or {})
+    if isinstance(value, dict):
+        public = dict(value)
+    else:
+        public = {name: state.pop(name) for name in list(state) if not name.startswith("_")}
+    return with_state(writer, tag("result", attributes(writer, public), **{"class": class_name(value)}), state)
+
+
+def read_result(reader: Reader, made: Tag) -> Any:
+    cls, public = class_for(reader, made, "result"), reader.fields(made["value"])
+    if cls is None:
+        return public
+    value, state = (dict if issubclass(cls, dict) else object).__new__(cls), state_of(reader, made, cls)
+    (value if isinstance(value, dict) else state).update(public)
+    for name in state:
+        if is_method(cls, name):
+            raise ValueError("its attribute %s would hide one of the class" % short(name))
+    vars(value).update(state)
+    return value
+
+
 def is_method(cls: type, name: str) -> bool:
     methods = types.FunctionType, classmethod, staticmethod
     return any(isinstance(vars(base).get(name), methods) for base in cls.__mro__)
@@ -309,7 +379,7 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
     if sort == "url":
         return write_url
     if sort is not None:
-        return lambda writer, value: writer.mutable(value, write_instance)
+        return lambda writer, value: writer.mutable(value, write_result if sort == "result" else write_instance)
     return write_placeholder if "pytasks.Placeholder" in lineage(cls) else refuse_other
 
 
@@ -319,5 +389,6 @@ READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "enum": read_enum,
     "namedtuple": read_namedtuple,
     "pydantic": lambda reader, made: read_instance(reader, made, "pydantic"),
+    "result": read_result,
     "url": read_url,
 }

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 pandas: Any = Library("pandas")
 
 MASKED = ("BooleanArray", "FloatingArray", "IntegerArray")
+WRAPPERS = ("DatetimeArray", "NumpyExtensionArray", "PandasArray", "TimedeltaArray")  # of one array of numpy
 MAX_RANGE = 1 << 24  # of a RangeIndex that pandas may turn into an array: the levels and categories
 
 
@@ -58,6 +59,8 @@ def describe_column(writer: Writer, column: Any) -> Any:
     if name == "DatetimeArray" and column.tz is not None:
         values = arrays.write_data(writer, column.tz_convert(None).to_numpy())
         return {"sort": "zoned", "values": values, "zone": times.describe_zone(column.tz)}
+    if name in WRAPPERS:
+        return {"sort": "wrapped", "values": arrays.write_data(writer, numpy.asarray(column))}
     if name == "PeriodArray":
         values = arrays.write_data(writer, column.asi8)
         return {"sort": "period", "values": values, "freq": write_freq(writer, dtype.freq)}
@@ -82,6 +85,9 @@ def read_column(reader: Reader, layout: Any) -> Any:
     sort = layout["sort"]
     if sort == "numpy":
         return read_array(reader, layout["values"], "biufcmMOSV")
+    if sort == "wrapped":
+        values = read_array(reader, layout["values"], "biufcmMOS")
+        return unchanged(pandas.Series(values, dtype=values.dtype, copy=False), values).array
     if sort == "categorical":
         dtype = pandas.CategoricalDtype(read_index(reader, layout["categories"], True), expect(layout["ordered"], bool))
         return pandas.Categorical.from_codes(read_array(reader, layout["values"], "i"), dtype=dtype)
@@ -106,11 +112,27 @@ def read_column(reader: Reader, layout: Any) -> Any:
     raise ValueError("%s is not a sort of column" % short(sort))
 
 
+def write_lone_array(writer: Writer, column: Any) -> Any:
+    """Writes a column that is not part of a table. Only then does its frequency count."""
+    layout = write_column(writer, column)
+    if isinstance(column, (pandas.arrays.DatetimeArray, pandas.arrays.TimedeltaArray)) and column.freq is not None:
+        layout["step"] = write_freq(writer, column.freq)
+    return layout
+
+
+def read_lone_array(reader: Reader, layout: Any) -> Any:
+    column = read_column(reader, layout)
+    if "step" in layout:
+        column._freq = read_freq(reader, layout["step"])
+    return column
+
+
 def string_dtype(storage: str, has_nan: bool) -> Any:
-    if not has_nan:
-        return pandas.StringDtype(storage)
+    """pandas keeps texts in Arrow if pyarrow happens to be installed, so the sender's storage is only a wish."""
     try:
-        return pandas.StringDtype(storage, na_value=numpy.nan)
+        return pandas.StringDtype(storage, **({"na_value": numpy.nan} if has_nan else {}))
+    except ImportError:
+        return string_dtype("python", has_nan)
     except TypeError:
         raise ValueError("the dtype str needs pandas 2.3; use the same version of pandas on both sides") from None
 

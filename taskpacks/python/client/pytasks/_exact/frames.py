@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from . import arrays, times
 from .columns import (
-    pandas, read_array, read_column, read_freq, read_index, unchanged, values_of, write_column, write_freq, write_index,
+    pandas, read_array, read_column, read_freq, read_index, read_lone_array, unchanged, values_of, write_column,
+    write_freq, write_index, write_lone_array,
 )
 from .dtypes import numpy
 from .tags import Refused, expect, short, stand_in, tag
@@ -155,6 +156,24 @@ def write_offset(writer: Writer, value: Any) -> Tag:
     return stand_in("pandas", "any", short(value), type="offset", freq=write_freq(writer, value))
 
 
+def write_dtype(writer: Writer, dtype: Any) -> Tag:
+    """A dtype travels as an empty column of it, unless it leaves a part open for the data to decide."""
+    made = stand_in("pandas", "any", str(dtype), type="dtype")
+    if isinstance(dtype, pandas.CategoricalDtype) and dtype.categories is None:
+        return {**made, "ordered": dtype.ordered}
+    if isinstance(dtype, pandas.IntervalDtype) and dtype.closed is None:
+        return {**made, "subtype": writer.child(dtype.subtype, ".subtype")}
+    return {**made, "empty": writer.write(pandas.array([], dtype))}
+
+
+def read_dtype(reader: Reader, made: Tag) -> Any:
+    if "ordered" in made:
+        return pandas.CategoricalDtype(None, made["ordered"])
+    if "subtype" in made:
+        return pandas.IntervalDtype(reader.read(made["subtype"]))
+    return reader.read(made["empty"]).dtype
+
+
 def read_scalar(reader: Reader, made: Tag) -> Any:
     name = made["type"]
     if name in ("NA", "NaT"):
@@ -170,6 +189,12 @@ def read_scalar(reader: Reader, made: Tag) -> Any:
         return pandas.Interval(left, right, made["closed"])
     if name == "offset":
         return read_freq(reader, made["freq"])
+    if name == "dtype":
+        return read_dtype(reader, made)
+    if name == "FrozenList":
+        return pandas.core.indexes.frozen.FrozenList(reader.items(made["value"]))
+    if name == "PrettyDict":
+        return pandas.io.formats.printing.PrettyDict(expect(reader.read(made["value"]), dict))
     raise ValueError("%s is not one of its types" % short(name))
 
 
@@ -177,7 +202,9 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any] | None:
     if issubclass(cls, pandas.Index):
         return write_alone("index", write_index)
     if issubclass(cls, pandas.api.extensions.ExtensionArray):
-        return write_alone("column", write_column)
+        return write_alone("column", write_lone_array)
+    if issubclass(cls, pandas.api.extensions.ExtensionDtype):
+        return write_dtype
     if issubclass(cls, pandas.offsets.BaseOffset):
         return write_offset
     return WRITERS.get(cls.__name__)
@@ -185,8 +212,10 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any] | None:
 
 WRITERS: dict[str, Callable[[Writer, Any], Any]] = {
     "DataFrame": lambda writer, frame: writer.mutable(frame, write_frame),
+    "FrozenList": lambda writer, items: tag("pandas", writer.items(items), type="FrozenList"),
     "Interval": write_interval,
     "Period": write_period,
+    "PrettyDict": lambda writer, groups: tag("pandas", writer.write_dict(dict(groups)), type="PrettyDict"),
     "Series": lambda writer, series: writer.mutable(series, write_series),
     "Timedelta": write_timedelta,
     "Timestamp": write_timestamp,
@@ -194,7 +223,7 @@ WRITERS: dict[str, Callable[[Writer, Any], Any]] = {
     "NaTType": lambda writer, value: stand_in("pandas", "any", None, type="NaT", text="NaT"),
 }
 READERS: dict[str, Callable[[Reader, Tag], Any]] = {
-    "column": lambda reader, made: reader.unbundle(made, read_column),
+    "column": lambda reader, made: reader.unbundle(made, read_lone_array),
     "frame": lambda reader, made: reader.unbundle(made, read_frame),
     "index": lambda reader, made: reader.unbundle(made, read_index),
     "pandas": read_scalar,

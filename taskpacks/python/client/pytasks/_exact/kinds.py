@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import MethodType
+
 from . import builtin
 from .writer import Records
 
@@ -24,7 +26,8 @@ PACKAGES = {
 KINDS = {
     "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
     "times": "date datetime time timedelta zone",
-    "classes": "attrs dataclass enum namedtuple pydantic url",
+    "classes": "attrs dataclass enum namedtuple pydantic result url",
+    "named": "named",
     "records": "records",
     "arrays": "dtype masked ndarray objects scalar",
     "frames": "column frame index pandas series",
@@ -45,6 +48,9 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         found = load(module).writer_for(cls) if module else None
         if found is not None:
             writers[cls] = found
+    is_distribution = cls.__name__.endswith("_gen") and str(cls.__module__).startswith("scipy.")  # such as norm_gen
+    if found is None and (cls is type or cls is MethodType or is_distribution):
+        found = load("named").write_named
     # Other classes are not remembered, because programs create and replace them.
     write: Callable[[Writer, Any], Any] = found or load("classes").writer_for(cls)
     return write
