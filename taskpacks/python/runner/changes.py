@@ -25,9 +25,9 @@ SAMPLE = 1000  # items
 SEQUENCES = frozenset((list, tuple, collections.deque))
 MAPPINGS = frozenset((dict, collections.OrderedDict, collections.Counter, collections.defaultdict))
 ATOMS = frozenset((*SCALARS, bytes))
-OBJECTS = frozenset(("set", "bytearray", "array", "tuple", "ndarray", "DataFrame", "Series"))
+OBJECTS = frozenset(("set", "bytearray", "array", "tuple", "ndarray", "DataFrame", "Series", "ExtensionArray"))
 FIELDS = ("__dataclass_fields__", "__attrs_attrs__", "__fields_set__")  # the last is pydantic's
-ARRAY_PARTS = ("_ndarray", "_data", "_mask")  # of the extension arrays of pandas
+ARRAY_PARTS = ("_ndarray", "_data", "_mask", "_left", "_right")  # of the extension arrays of pandas
 NO_FILE = os.stat_result((0,) * 10)  # Kept needs the file only to find a mapping again
 
 
@@ -115,6 +115,8 @@ class Snapshot:
             return self.add_array(value)
         elif library == "pandas" and cls.__name__ in ("DataFrame", "Series"):
             return self.add_frame(value)
+        elif library == "pandas" and hasattr(value, "dtype"):
+            return self.add_columns(lambda: [value])
         elif isinstance(value, tuple):
             return self.add_containers([value], chain.from_iterable)
         elif has_fields(cls):
@@ -161,10 +163,15 @@ class Snapshot:
         return self.mappings.get(id(mapping), False)
 
     def add_frame(self, frame: Any) -> Iterable[Any]:
-        axes, names, columns = frame.axes, names_of(frame), columns_of(frame)
+        axes, names = frame.axes, names_of(frame)
         self.checks.append(lambda: all(new is old or new.equals(old) for new, old in zip(frame.axes, axes)))
         self.checks.append(lambda: are_same(names, names_of(frame)))
-        self.checks.append(lambda: all(map(is_same_column, columns, columns_of(frame))))
+        return self.add_columns(lambda: columns_of(frame))
+
+    def add_columns(self, current: Callable[[], List[Any]]) -> Iterable[Any]:
+        columns = current()
+        arrows = list(map(arrow_of, columns))
+        self.checks.append(lambda: all(map(is_same_column, columns, arrows, current())))
         return [array for column in columns for array in arrays_of(column)]
 
 
@@ -226,9 +233,14 @@ def arrays_of(column: Any) -> List[Any]:
     return list({id(part): part for part in parts if isinstance(part, ndarray)}.values())
 
 
-def is_same_column(old: Any, new: Any) -> bool:
+def arrow_of(column: Any) -> Any:
+    """Returns the array of Arrow that a column consists of, or None. It is immutable, so a change replaces it."""
+    return getattr(column, "_pa_array", None)
+
+
+def is_same_column(old: Any, arrow: Any, new: Any) -> bool:
     """Reports whether a column was not replaced with other values. pandas also copies columns by itself."""
-    if old.dtype != new.dtype:
+    if old.dtype != new.dtype or arrow is not arrow_of(new) and not arrow.equals(arrow_of(new)):
         return False
     for first, second in zip(arrays_of(old), arrays_of(new)):
         if first is not second and first.__array_interface__ != second.__array_interface__:

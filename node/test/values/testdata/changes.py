@@ -64,6 +64,8 @@ CHANGES = [
     (np.array([[], 1], object), "x[0].append(1)"), (np.ma.array([1, 2], mask=[0, 1]), "x[0] = np.ma.masked"),
     (frame(), "x['c'] = 1"), (frame(), "x['a'] = x['a'] * 2"), (frame(), "x.loc[1, 'text'] = 'u'"),
     (frame(), "x.loc[1, 'n'] = 2"), (frame(), "x.index = [3, 4, 5]"), (frame(), "x.dropna(inplace=True)"),
+    (pd.Series(["a"]), "x[0] = 'b'"), (pd.array(["a"]), "x[0] = 'b'"),
+    (pd.array([1]), "x[0] = 2"), (pd.Series(pd.interval_range(0, 2)), "x[0] = x[1]"),
     (frame(LARGE), "x['a'] *= 2"), (pd.Series([1.0]), "x[0] = 2.0"), (pd.Series([1.0]), "x.name = 'n'"),
 ]
 HARMLESS = [
@@ -73,6 +75,7 @@ HARMLESS = [
     (Box([1]), "result = x.total"), (np.full(3, np.nan), "result = x + 1"), (np.zeros(LARGE), "result = x.sum()"),
     (frame(), "x['c'] = 1; result = x"), (frame(), "x = x.copy(); x['c'] = 1"), (frame(), "x['a'] = x['a'] * 1"),
     (frame(), "x.values, x.describe(), x.groupby('kind', observed=True).a.sum(), x._consolidate_inplace()"),
+    (frame(), "x['text'] = x['text'] + ''"), (pd.array(["a"]), "result = x[0]"),
     (frame(LARGE), "x.a.sum(), x._consolidate_inplace()"),
 ]
 
