@@ -8,7 +8,7 @@ from pytasks import _runtime
 from pytasks._json import JSONError
 from pytasks._passing import converted
 from pytasks._passing.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
-from pytasks._values import SIMPLIFIERS, encode, to_json
+from pytasks._values import SIMPLIFIERS, encode, to_json, writing
 
 from .errors import ResultError
 from .files import ResultFiles
@@ -57,6 +57,7 @@ class Results:
         if continues:  # leave room for the references to further items in files
             self.limit = max(SMALL_ITEM, self.room - (self.request.get("max_result") or MAX_RESULT) // 128)
         self.files.continues = continues
+        writing.aliased = []  # makes models keep the names of their fields, and collects those that do not accept them
         try:
             text = self.choose(value)
         except JSONError as err:
@@ -65,6 +66,8 @@ class Results:
             raise ResultError(str(err) + advice) from None
         except RecursionError:
             raise ResultError("the result cannot be written as JSON: it has too many levels") from None
+        finally:
+            writing.aliased = None
         self.messages += getattr(_runtime.runtime, "process").messages(self.request["task"], continues)
         if self.messages and self.request.get("tags"):
             plain = "" if converted.has_tags(text) else ',"plain":true'
@@ -132,6 +135,11 @@ class Results:
             differs = is_step and bool(lost or not_json(value, is_tree=len(text) > FEW_PARTS))
             if differs:
                 yield from self.step_forms(value, text, files)
+            elif writing.aliased:
+                for inline in self.inline(), SMALL_ITEM:
+                    yield self.beside(converted.null_floats(text), "json", self.for_python(value, inline), files)
+                self.files = files
+                yield converted.tag_floats(text)
             elif is_step or not converted.has_many_floats(text):
                 if is_step and converted.has_many_floats(text):
                     yield self.text_of(self.with_originals(value))
@@ -171,7 +179,9 @@ class Results:
             return self.original(value, SMALL_ITEM)
         if type(value) in SCALARS or converted.passes_through(type(value)):
             return value
+        known = len(writing.aliased)
         tree = converted.convert_outside(value)
+        more = {"json": self.for_python(value, self.inline())} if len(writing.aliased) > known else {}
         if type(tree) is list and self.has_many_floats(tree):
             numbers = self.original(tree, SMALL_ITEM)
             nulls = [None if is_not_finite(item) else item for item in tree]
@@ -185,7 +195,15 @@ class Results:
         if type(value) is list or type(value) is dict and set(map(type, value)) <= {str}:
             return tree
         exact = self.original(value, self.inline())
-        return {TAG: "converted", "value": tree, **({"lost": True} if exact is None else {"exact": exact})}
+        return {TAG: "converted", "value": tree, **more, **({"lost": True} if exact is None else {"exact": exact})}
+
+    def for_python(self, value: Any, inline: int) -> Any:
+        """Returns the tree of a converted value whose pydantic models have the form that they accept."""
+        aliased, writing.aliased = writing.aliased, None
+        try:
+            return self.original(convert(value), inline)
+        finally:
+            writing.aliased = aliased
 
     def has_many_floats(self, items: list[Any]) -> bool:
         """Reports whether the tags for a list of scalars would take much of the room that the next step has for all of

@@ -35,10 +35,13 @@ def is_model(cls: type) -> bool:
 
 
 def read_model(cls: Any) -> Tuple[Kind, Callable[[Any], Any]]:
-    """Reads a model of pydantic, which checks its fields itself."""
+    """Reads a model of pydantic, which checks its fields itself. They may also have the keys that a result has."""
+    from pytasks._models import accepted_by
+
     is_new = hasattr(cls, "model_validate")
     is_root = getattr(cls, "__pydantic_root_model__" if is_new else "__custom_root_type__", False)
-    return {"kind": "any" if is_root else "dict"}, cls.model_validate if is_new else cls.parse_obj
+    validate = cls.model_validate if is_new else cls.parse_obj
+    return {"kind": "any" if is_root else "dict"}, lambda value: validate(accepted_by(cls, value, False))
 
 
 def constructor(cls: Any, names: Dict[str, str]) -> Callable[[Dict[str, Any]], Any]:

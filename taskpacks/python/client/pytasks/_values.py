@@ -77,6 +77,20 @@ def simplify_bytes(value):
 
 
 def simplify_pydantic(value):
+    """Returns the form that the model accepts, or its dump while Results writes what REST callers see."""
+    from ._models import accepted_by
+
+    dumped = dump_pydantic(value)
+    form = accepted_by(type(value), dumped, True)
+    aliased = getattr(writing, "aliased", None)
+    if aliased is None:
+        return form
+    if form is not dumped:
+        aliased.append(value)
+    return dumped
+
+
+def dump_pydantic(value):
     if not hasattr(value, "model_dump"):
         return value.dict()  # pydantic 1
     try:
