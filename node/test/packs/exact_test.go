@@ -13,7 +13,7 @@ import (
 // EXACT_SEED and EXACT_ROUNDS choose other values.
 func TestRandomValues(t *testing.T) {
 	harness.SkipIfShort(t)
-	const python = "/usr/bin/python3" // Debian's modules belong to it
+	python := harness.LibraryPython()
 	if exec.Command(python, "-c", "import attr, pandas, pydantic").Run() != nil {
 		t.Skipf("%s lacks attrs, pandas or pydantic", python)
 	}

@@ -1,6 +1,7 @@
 package values
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,9 +11,6 @@ import (
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
-
-// debianPython has the modules of Debian's packages.
-const debianPython = "/usr/bin/python3"
 
 // install installs packs from testdata.
 func install(ps harness.Cluster, packs ...string) {
@@ -29,16 +27,22 @@ func run(t *testing.T, python string, ps harness.Cluster, file string) {
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+ps[len(ps)-1].URL, "PYTASKS_BIN="+harness.Program(t),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%s: %v\n%s", file, err, out)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("%s: %v", file, err)
 	}
+	t.Logf("%s", out)
 }
 
-func needLibraries(t *testing.T) {
+// needLibraries returns a Python that has the libraries.
+func needLibraries(t *testing.T) string {
 	t.Helper()
-	if exec.Command(debianPython, "-c", "import attr, numpy, pandas, pydantic").Run() != nil {
-		t.Skipf("%s lacks attrs, numpy, pandas or pydantic", debianPython)
+	const find = "import importlib.util as u; assert all(map(u.find_spec, ['attr', 'pandas', 'pydantic', 'scipy']))"
+	python := harness.LibraryPython()
+	if exec.Command(python, "-c", find).Run() != nil {
+		t.Skipf("%s lacks attrs, pandas, pydantic or SciPy", python)
 	}
+	return python
 }
 
 // TestParameters calls tasks with the types of the standard library, from Python and with plain JSON.
@@ -52,10 +56,19 @@ func TestParameters(t *testing.T) {
 // TestThreeNodes passes results, the values of libraries and large values between nodes.
 func TestThreeNodes(t *testing.T) {
 	harness.SkipIfShort(t)
-	needLibraries(t)
-	ps := harness.StartCluster(t, 3, "--python", debianPython, "--max-args", "2MiB", "--max-result", "2MiB")
+	python := needLibraries(t)
+	ps := harness.StartCluster(t, 3, "--python", python, "--max-args", "2MiB", "--max-result", "2MiB")
 	install(ps, "lab", "project", "science")
-	for _, file := range []string{"results.py", "libraries.py", "large.py", "changes.py"} {
-		run(t, debianPython, ps, file)
+	for _, file := range []string{"results.py", "libraries.py", "large.py", "changes.py", "aliases.py"} {
+		run(t, python, ps, file)
 	}
+}
+
+// TestEverydayValues sends what pandas, NumPy and SciPy return, in both directions. With PYTASKS_TEST_CALLER, the
+// program has other versions of them than the node, and each value must be right or give a clear error.
+func TestEverydayValues(t *testing.T) {
+	harness.SkipIfShort(t)
+	python := needLibraries(t)
+	ps := harness.StartCluster(t, 1, "--python", python, "--cpus", "1")
+	run(t, cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), python), ps, "everyday.py")
 }

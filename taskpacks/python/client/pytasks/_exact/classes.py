@@ -29,6 +29,7 @@ URL_MODULES = ("pydantic.networks", "pydantic.v1.networks", "pydantic_core._pyda
 # Beside the classes of SciPy whose name ends in Result, these are plain data. Others give their state to C unchecked.
 RESULTS = {"numpy.ABCPolyBase", "numpy.poly1d", "scipy.Bounds", "scipy.LbfgsInvHessProduct", "scipy.RootResults"}
 MAX_FIELDS = 1000  # of a named tuple whose class the reader makes
+SAME = "use the same version of it on both sides"
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
@@ -135,10 +136,12 @@ def class_for(reader: Reader, made: Tag, sort: str) -> Any:
     shown = name.replace(":", ".")[:200]
     if cls is None:
         if reader.missing is None:
-            raise DecodeError("cannot read a value of the class %s: import its module first" % shown)
+            raise DecodeError("cannot read a value of the class %s: import its module first, or %s" % (shown, SAME))
         reader.missing(shown)
     elif sort_of(cls) != sort:
-        raise DecodeError("cannot read a value of the class %s: here, it is not of the sort %s" % (shown, sort))
+        raise DecodeError(
+            "cannot read a value of the class %s: here, it is not of the sort %s; %s" % (shown, sort, SAME)
+        )
     return cls
 
 
@@ -203,7 +206,8 @@ def write_namedtuple(writer: Writer, value: Any) -> Tag:
 
 def with_state(writer: Writer, made: Tag, state: dict[str, Any]) -> Tag:
     """Adds attributes to a tag. SciPy keeps the library of its arrays in one: numpy, or its own wrapper of that."""
-    modules = {name: inner.__name__ for name, inner in state.items() if is_numpy(inner) and made["class"][:6] == "scipy."}
+    is_scipy = made["class"].startswith("scipy.")
+    modules = {name: inner.__name__ for name, inner in state.items() if is_scipy and is_numpy(inner)}
     if state:
         made["state"] = attributes(writer, {name: None if name in modules else inner for name, inner in state.items()})
     return {**made, "modules": modules} if modules else made

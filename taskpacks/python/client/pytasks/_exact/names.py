@@ -14,7 +14,17 @@ def find(name: str) -> type | None:
     from .._program import module_for
 
     module, _, path = name.partition(":")
-    return find_in(module_for(module), path)
+    return find_in(module_for(module), path) or find_moved(module, path)
+
+
+def find_moved(module: str, path: str) -> type | None:
+    """Finds a class of a private module of numpy or SciPy, which other versions have in a module beside it."""
+    package, private, _ = module.partition("._")
+    if not private or not package.startswith(("numpy.", "scipy.")):
+        return None
+    found = {find_in(scope, path) for name, scope in list(sys.modules.items()) if name.startswith(package + ".")}
+    found.discard(None)
+    return found.pop() if len(found) == 1 else None
 
 
 def is_findable(cls: type) -> bool:

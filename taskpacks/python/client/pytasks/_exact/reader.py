@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from .tags import Tag
 
+OF_PANDAS = ("column", "frame", "index", "pandas", "series")
 READING = object()  # stands for a shared object while it is read
 
 
@@ -76,7 +77,10 @@ class Reader:
             raise
         except Exception as err:
             why = "%s is missing" % err if type(err) is KeyError else str(err) or type(err).__name__
-            raise DecodeError("cannot read an exact value of the kind %s: %.300s" % (short(kind), why)) from err
+            why = "%.300s" % why
+            if kind in OF_PANDAS and "same version" not in why:
+                why = why.rstrip(".") + ". If the sender has another pandas, use the same version on both sides"
+            raise DecodeError("cannot read an exact value of the kind %s: %s" % (short(kind), why)) from err
 
     def fields(self, tree: Any) -> dict[str, Any]:
         """Returns the values for the members of a JSON object."""
