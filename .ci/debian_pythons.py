@@ -17,7 +17,9 @@ from typing import Callable, Dict, List, Tuple, Union
 SUITES = ("testing", "unstable", "experimental")  # the first one that works wins
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 LOOK_AFTER = 7 * 24 * 3600  # how often to look for new versions, in seconds
-TIMEOUT = 300  # for each command, in seconds
+TIMEOUT = 900  # for each command, in seconds
+PIN = "Package: %s %s-*\nPin: release a=experimental\nPin-Priority: 991\n\n"  # above the suite that -t names
+UNUSED = "/(tests|sympy|fontTools)/"  # large folders of libraries that are not worth compiling
 
 # It keeps the machine's other settings, such as proxies.
 APT_CONFIG = """
@@ -28,7 +30,8 @@ APT_CONFIG = """
 #clear Acquire::IndexTargets::deb::DEP-11;
 Acquire::Languages "none";
 Acquire::http::Timeout "20";
-Dir::Etc { SourceList "HERE/sources.list"; SourceParts "HERE/empty"; Preferences "-"; PreferencesParts "HERE/empty"; };
+Dir::Etc { SourceList "HERE/sources.list"; SourceParts "HERE/empty"; };
+Dir::Etc { Preferences "HERE/preferences"; PreferencesParts "HERE/empty"; };
 Dir::State "HERE/";
 Dir::State { Lists "HERE/lists"; Status "HERE/status"; };
 Dir::Cache "HERE/";
@@ -81,6 +84,26 @@ class Apt:
     def versions(self) -> List[int]:
         names = self.call("apt-cache", "pkgnames", "python3.")
         return sorted(map(int, re.findall(r"^python3\.(\d+)-venv$", names, re.MULTILINE)))
+
+    def can_install(self, packages: List[str], suite: str) -> bool:
+        try:
+            self.call("apt-get", "install", "--simulate", "--no-install-recommends", "-t", suite, *packages)
+        except Unavailable:
+            return False
+        return True
+
+    def prefer_experimental(self, packages: List[str]) -> None:
+        """Takes each of the packages from experimental if it works with the rest of unstable. Asking for
+        NAME/experimental would also take their dependencies from there, even libc."""
+        preferences, pins = self.folder / "preferences", ""
+        listed = self.call("apt-cache", "madison", *packages)
+        for name in re.findall(r"^ *(\S+) \|.* experimental/", listed, re.MULTILINE):
+            preferences.write_text(pins + PIN % (name, name))
+            if self.can_install(packages, "unstable"):
+                pins += PIN % (name, name)
+            else:
+                print("not used: %s from Debian experimental, which does not fit the other packages" % name)
+        preferences.write_text(pins)
 
     def unpack(self, packages: List[str], root: Path, suite: str = "") -> None:
         """Unpacks packages and what they depend on. suite replaces the one from which they come by default."""
@@ -163,10 +186,52 @@ def get(cache: Path, is_missing: Callable[[int], bool]) -> Tuple[List[Path], Lis
         return cached(cache), problems
 
 
-def with_libraries(cache: Path, packages: List[str]) -> Path:
-    """Returns an interpreter that has the newest versions of packages in Debian, such as python3-celery."""
+def relocate_libraries(root: Path, modules: Path) -> None:
+    """Makes the modules find their libraries and data in the folder to which they were unpacked."""
+    loader = next(root.glob("usr/lib/*/ld-linux*.so.*"))
+    patchelf = loader, "--library-path", loader.parent, root / "usr/bin/patchelf"
+    for name in "blas", "lapack":  # update-alternatives would make these links
+        for library in loader.parent.glob(name + "/lib*.so.?"):
+            if not (loader.parent / library.name).exists():
+                (loader.parent / library.name).symlink_to(library)
+    for library in modules.rglob("*.so*"):  # one that has a RUNPATH, such as pyarrow, ignores the Python's RPATH
+        if library.is_file() and not library.is_symlink():
+            found = subprocess.run([*patchelf, "--print-rpath", library], capture_output=True, text=True).stdout.strip()
+            if found:
+                call(*patchelf, "--force-rpath", "--set-rpath", "%s:%s" % (found, loader.parent), library)
+    data = root / "usr/share/matplotlib/mpl-data"
+    if data.exists():  # matplotlib looks beside its code, and then in the machine's /usr/share
+        shutil.copytree(data, modules / "matplotlib/mpl-data", dirs_exist_ok=True, copy_function=copy_file)
+
+
+def copy_file(source: str, target: str) -> None:
+    if Path(source).exists():  # a link may lead to a font that is not installed
+        shutil.copy(source, target)
+
+
+def install_libraries(apt: Apt, packages: List[str], extras: List[str], root: Path) -> None:
+    suite = "unstable" if apt.suite == "experimental" else apt.suite  # which may have an unreleased Python
+    packages = [*packages, "python3-venv", "patchelf"]
+    if apt.suite == "experimental":
+        apt.prefer_experimental(packages)
+    for name in extras:
+        if apt.can_install([*packages, name], suite):
+            packages.append(name)
+        else:
+            print("not used: %s, which does not fit the other packages" % name)
+    apt.unpack(packages, root, suite)
+    python = (root / "usr/bin/python3").resolve()
+    relocate(root, python)
+    modules = root / "usr/lib/python3/dist-packages"
+    relocate_libraries(root, modules)
+    subprocess.run([python, "-I", "-W", "ignore", "-m", "compileall", "-qq", "-j", "0", "-x", UNUSED, modules])
+
+
+def with_libraries(cache: Path, packages: List[str], extras: List[str]) -> Path:
+    """Returns an interpreter that has the newest versions of packages in Debian, such as python3-celery. It also has
+    those of the extras that can be installed beside them."""
     root, problems = cache / "libraries", []
-    complete, wanted = root / "complete", " ".join(packages)
+    complete, wanted = root / "complete", " ".join(packages + extras)
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -174,18 +239,14 @@ def with_libraries(cache: Path, packages: List[str]) -> Path:
             if complete.exists() and complete.read_text() == wanted:
                 break
             shutil.rmtree(root, ignore_errors=True)
+            print("getting the libraries from Debian %s into %s" % (suite, root), flush=True)
             with tempfile.TemporaryDirectory(prefix="apt-") as folder:
                 try:
-                    names = [name + "/" + suite if name == "python3-django" else name for name in packages]
-                    apt = Apt(Path(folder), mirror(), suite)
-                    default = "unstable" if suite == "experimental" else suite  # which may have an unreleased Python
-                    apt.unpack([*names, "python3-venv", "patchelf"], root, default)
-                    python = (root / "usr/bin/python3").resolve()
-                    relocate(root, python)
-                    subprocess.run([python, "-I", "-m", "compileall", "-qq", root / "usr/lib/python3/dist-packages"])
+                    install_libraries(Apt(Path(folder), mirror(), suite), packages, extras, root)
                     complete.write_text(wanted)
                 except (Unavailable, OSError) as err:
                     problems.append("Debian %s: %s" % (suite, err))
+                    print("failed:", err, flush=True)
     if not complete.exists():
         raise Unavailable("; ".join(problems))
     return (root / "usr/bin/python3").resolve()

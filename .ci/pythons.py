@@ -4,7 +4,7 @@
     ends       runs a selection of the tests on the oldest and the newest release
     quick      runs that selection on each, and calls between the oldest and the newest
     all        runs all tests of the client and the runner on each
-    libraries  runs the tests of the adapters with the newest Celery, Django and Sentry that Debian has
+    libraries  runs tests with the newest Celery, Django, pandas and other libraries that Debian has: see libraries.py
 
 Versions such as 3.8 3.14 after the command select some of them. The Pythons are those on the PATH, those of pyenv and
 uv, and the other versions that Debian has: see debian_pythons.py. The end of the output says what ran and what did not.
@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence
 
 import debian_pythons
+import libraries
 
 OLDEST = 8  # versions are given by their minor number
 ROOT = Path(__file__).resolve().parent.parent
@@ -38,9 +39,6 @@ QUICK = [
 ALL = [[*GO_TEST, RUNNER, CLIENT]]
 # A program with the Python in PYTASKS_TEST_CALLER calls a node that has the python3 on the PATH.
 MIXED = [*GO_TEST, "./node/test/packs", "./node/test/executor", "-run", "^TestCallerWithAnotherPython$"]
-# The nodes and the programs of these tests use the Python in PYTASKS_TEST_PYTHON.
-ADAPTERS = [*GO_TEST, *("./node/test/" + name for name in ("celery", "celerycore", "djangotasks"))]
-LIBRARIES = ["python3-" + name for name in ("celery", "django", "msgpack", "psycopg2", "pytest", "sentry-sdk")]
 
 
 class Python(NamedTuple):
@@ -112,20 +110,9 @@ def run(title: str, python: Python, commands: List[List[str]], caller: Optional[
     return passed or not counts
 
 
-def run_with_libraries() -> int:
-    try:
-        python = debian_pythons.with_libraries(CACHE, LIBRARIES)
-    except debian_pythons.Unavailable as err:
-        print("not run: the newest Celery and Django:", err)
-        return 0
-    code = "import celery, django; print('Celery', celery.__version__, 'and Django', django.__version__)"
-    print(subprocess.check_output([str(python), "-I", "-c", code], text=True), end="", flush=True)
-    return subprocess.call(ADAPTERS, cwd=ROOT, env={**os.environ, "PYTASKS_TEST_PYTHON": str(python)})
-
-
 def main(arguments: List[str]) -> int:
     if arguments == ["libraries"]:
-        return run_with_libraries()
+        return libraries.run(CACHE)
     command, *versions = arguments or [""]
     if command not in ("list", "ends", "quick", "all") or not all(re.fullmatch(r"3\.\d+", v) for v in versions):
         sys.exit(__doc__)
