@@ -13,6 +13,7 @@ from pytasks import Executor, task
 IS_MIXED = "PYTASKS_TEST_CALLER" in os.environ
 # Old versions lack the classes of these values, or define them in another way. Then a warning is enough.
 REDEFINED = "NamedAgg|root_scalar|brentq|linalg.(svd|eigh)"
+WARNED = "gets only the data|may be read wrongly"
 
 
 def make(call):
@@ -60,7 +61,7 @@ class Everyday(unittest.TestCase):
         except Exception as err:
             if IS_MIXED and "use the same version" in str(err).lower():
                 return "refused"
-            if IS_MIXED and re.search(REDEFINED, call) and any("pytasks: " in str(w.message) for w in caught):
+            if IS_MIXED and re.search(REDEFINED, call) and any(re.search(WARNED, str(w.message)) for w in caught):
                 return "warned"
             raise
         return "right"
