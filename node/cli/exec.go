@@ -81,7 +81,8 @@ if pytasks itself fails.`,
 	flags.BoolVarP(&o.null, "null", "0", false, "NUL separates the arguments in files and stdin")
 	flags.BoolVar(&o.link, "link", false, "take one argument from each source, instead of all combinations")
 	flags.BoolVarP(&o.skipBlank, "no-run-if-empty", "r", false, "leave out blank arguments")
-	flags.StringVarP(&o.colsep, "colsep", "C", "", "split arguments into columns at this regular expression, such as , or '\\t'")
+	flags.StringVarP(&o.colsep, "colsep", "C", "",
+		"split arguments into columns at this regular expression, such as , or '\\t'")
 	flags.BoolVar(&o.csv, "csv", false, "split arguments into columns as CSV, with its quotes; --colsep is the separator")
 	flags.StringVar(&o.header, "header", "", "with :, the first line of each source names the columns, for {NAME}")
 	flags.IntVarP(&o.run.MaxArgs, "max-args", "n", 1, "give each command up to this many arguments or lines")

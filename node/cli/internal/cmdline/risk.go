@@ -79,8 +79,8 @@ func (t *Template) CodeWarning(number int, args []string) string {
 		values := p.values(number, args)
 		if i := slices.IndexFunc(values, p.exposure.mayRun); i >= 0 {
 			return fmt.Sprintf("%s may run the argument %.100q of command %d as code; if it reads code there, "+
-				"hand the argument over in a variable instead, as in X=%s %[1]s ...", cmp.Or(p.exposure.program, "bash"), values[i],
-				number, strings.Replace(p.text, "the argument", "{}", 1))
+				"hand the argument over in a variable instead, as in X=%s %[1]s ...",
+				cmp.Or(p.exposure.program, "bash"), values[i], number, strings.Replace(p.text, "the argument", "{}", 1))
 		}
 	}
 	return ""
@@ -174,7 +174,6 @@ func hasNode[T syntax.Node](top syntax.Node) bool {
 // inCall notes what the program of a call may do with a word, and returns how the argument stands in its output.
 func (e *exposure) inCall(call *syntax.CallExpr, word *syntax.Word, mark string, text exposure) (printed exposure) {
 	program, before := programOf(call.Args[:slices.Index(call.Args, word)])
-	isShell := func(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
 	if program == "" && word != call.Args[0] && !option.MatchString(constant(word)) {
 		program = constant(call.Args[0]) // env -S
 	}
@@ -233,7 +232,8 @@ func pasted(text, mark string) exposure {
 	if _, value, ok := strings.Cut(first, "="); ok { // as in --command='cat {}'
 		first = value
 	}
-	if strings.Contains(rest, mark) && (hasWords && isCommand(first) || codeSigns.MatchString(option.ReplaceAllString(text, ""))) {
+	isCode := hasWords && isCommand(first) || codeSigns.MatchString(option.ReplaceAllString(text, ""))
+	if isCode && strings.Contains(rest, mark) {
 		e.risk = inCode
 	}
 	return e

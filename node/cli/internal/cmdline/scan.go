@@ -66,6 +66,9 @@ func (s *Scanner) ReadDir(dir string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
+// maxBeforeScript is how many words of a call may be the command of sh -c. --max-args may add thousands of others.
+const maxBeforeScript = 200
+
 // preparing are commands that often come before the one that does the work.
 var preparing = []string{"cd", "set", "mkdir", "source", ".", "umask", "ulimit", "trap", "module"}
 
@@ -90,7 +93,7 @@ func (s *Scanner) Scan(command string) (w Words) {
 			if len(n.Args) > 0 && n.Args[0].Lit() == "." {
 				dot = n.Args[0]
 			}
-			for _, word := range n.Args {
+			for _, word := range n.Args[:min(len(n.Args), maxBeforeScript)] {
 				var p place
 				if p.inCall(n, word); p.script != "" && len(p.script) < len(command) {
 					inner := s.Scan(p.script)

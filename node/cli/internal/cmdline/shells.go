@@ -48,6 +48,8 @@ func (p *place) inCall(call *syntax.CallExpr, word *syntax.Word) {
 	}
 }
 
+func isShell(w *syntax.Word) bool { return slices.Contains(shells, path.Base(constant(w))) }
+
 // runsInput reports whether a statement is a shell that reads its commands from standard input.
 func runsInput(n syntax.Node) bool {
 	stmt, ok := n.(*syntax.Stmt)

@@ -235,8 +235,9 @@ func (r *run) summarize(stopped bool) {
 	switch {
 	case r.Single || r.log.file == nil:
 	case r.cause != nil && r.report.delivered < len(r.jobs):
+		flag := map[bool]string{false: "--resume", true: "--resume-failed"}[r.report.failures > 0]
 		r.Say(fmt.Sprintf("pytasks: halted at command %d, after %d of %d commands; add %s to run the rest",
-			r.cause.number, r.report.delivered, len(r.jobs), []string{"--resume", "--resume-failed"}[min(r.report.failures, 1)]))
+			r.cause.number, r.report.delivered, len(r.jobs), flag))
 	case stopped && r.report.delivered > 0:
 		r.Say(fmt.Sprintf("pytasks: stopped after %d of %d commands; add --resume to run the rest",
 			r.report.delivered, len(r.jobs)))

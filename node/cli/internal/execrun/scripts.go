@@ -54,7 +54,8 @@ type found struct {
 
 // followScripts handles the needs of the scripts that a command runs, and of those that they run.
 func (f *finder) followScripts(j *job, command cmdline.Words, args []string) error {
-	top := &script{Needs: command.Needs, words: slices.Concat(command.Programs, command.Parts), name: "the command", dirs: append([]string{"."}, command.Dirs...)}
+	top := &script{Needs: command.Needs, name: "the command", dirs: append([]string{"."}, command.Dirs...)}
+	top.words = slices.Concat(command.Programs, command.Parts)
 	for _, m := range command.Files {
 		isSent := !m.IsPattern() && slices.Contains(command.Whole, m.Name) && (!m.InCode || m.Use != cmdline.Lists)
 		if !m.HasGaps() && !isSent && m.Use != cmdline.Writes && !path.IsAbs(m.Name) {
@@ -202,7 +203,8 @@ func (f *finder) glob(pattern string) (names []string) {
 	}
 	for _, folders := range []string{"", "*/", "*/*/"} {
 		if folders == "" || strings.Contains(pattern, "**/") {
-			matches, _ := fs.Glob(cachedFolder{os.DirFS(root), root, f.scanner}, strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
+			files := cachedFolder{os.DirFS(root), root, f.scanner}
+			matches, _ := fs.Glob(files, strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
 			for _, match := range matches {
 				if !strings.HasPrefix(path.Base(match), ".") {
 					names = append(names, f.relative(path.Join(root, match)))
