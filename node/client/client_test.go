@@ -145,7 +145,8 @@ func TestAPIError(t *testing.T) {
 		{422, `{"message": "p.", "errors": [{"message": "p doesnt match.", "got": "<class 'str'> at [0]"}]}`, "p doesnt match (got <class 'str'> at [0])"},
 		{422, `{"message": "only", "errors": [{"message": "only"}]}`, "only"},
 		{400, `{"message": "Input payload validation failed", "errors": {"type": "x"}, "detail": "no type"}`, "Input payload validation failed: no type"},
-		{502, `<html>`, "returned 502 Bad Gateway"},
+		{502, `<html>`, "returned 502 Bad Gateway: the proxy gets no answer from a node; " +
+			"check that the nodes run, and that it has their addresses"},
 		{404, `{"message": "there is nothing at this path", "code": "no_such_path"}`,
 			"cannot do this, probably because it runs an older release; use --addr to ask an upgraded node"},
 	} {

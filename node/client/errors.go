@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,10 +25,9 @@ type UnreachableError struct {
 func (e *UnreachableError) Error() string {
 	hint := "is a node running there? Start one with `pytasks dev`, " +
 		"or pass the address of another one with --addr or PYTASKS_ADDR"
-	if unknown := (x509.UnknownAuthorityError{}); errors.As(e.Err, &unknown) {
-		hint = "pass the CA certificate of the cluster with --ca"
-	}
-	if proxy, ok := errors.AsType[*proxyHint](e.Err); ok {
+	if advice := connectionAdvice(e.Err); advice != "" {
+		hint = advice
+	} else if proxy, ok := errors.AsType[*proxyHint](e.Err); ok {
 		hint += ". " + proxy.advice()
 	}
 	if len(e.Addrs) == 1 {
@@ -40,9 +38,6 @@ func (e *UnreachableError) Error() string {
 
 // Unwrap returns the error from the last address.
 func (e *UnreachableError) Unwrap() error { return e.Err }
-
-// httpToHTTPS is part of the response from Go's HTTPS server to a plain HTTP request.
-const httpToHTTPS = "HTTP request to an HTTPS server"
 
 // APIError means that a node refused a request.
 type APIError struct {
@@ -69,14 +64,11 @@ func (e *APIError) Error() string {
 		text = fmt.Sprintf("%s cannot do this, probably because it runs an older release; "+
 			"use --addr to ask an upgraded node", e.Addr)
 	}
-	if strings.Contains(e.body, httpToHTTPS) {
-		text = fmt.Sprintf("%s uses HTTPS: write --addr https://%s", e.Addr, strings.TrimPrefix(e.Addr, "http://"))
+	if e.Code == wire.CodeNoPath && strings.Count(e.Addr, "/") > 2 {
+		text += ", or check the path in that address"
 	}
-	if e.Status == http.StatusProxyAuthRequired {
-		text = "the proxy wants a login: set PYTASKS_PROXY to http://USER:PASSWORD@HOST:PORT"
-	}
-	if text == "" {
-		text = fmt.Sprintf("%s returned %d %s", e.Addr, e.Status, http.StatusText(e.Status))
+	if text == "" || e.Code == "" && e.Status == http.StatusProxyAuthRequired {
+		return e.explainForeign()
 	}
 	return text
 }

@@ -63,12 +63,17 @@ func (p proxy) explain(err error, addrs []string) error {
 	switch {
 	case !remote:
 	case p.url != nil:
-		return fmt.Errorf("through the proxy %s in PYTASKS_PROXY: %w", p.url.Host, err)
+		return &proxyError{fmt.Errorf("through the proxy %s in PYTASKS_PROXY: %w", p.url.Host, err)}
 	case p.unused != "" && op != nil:
 		return &proxyHint{err, p.unused}
 	}
 	return err
 }
+
+// proxyError is the error of a connection through a proxy.
+type proxyError struct{ error }
+
+func (e *proxyError) Unwrap() error { return e.error }
 
 // proxyHint is the error of a direct connection on a machine that may need a proxy.
 type proxyHint struct {

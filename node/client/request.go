@@ -118,6 +118,10 @@ func pauseIfEarly(ctx context.Context, sent time.Time, wait time.Duration) error
 // caller must close the body.
 func (c *Client) open(ctx context.Context, base string, r request) (*http.Response, error) {
 	resp, err := c.send(ctx, base, r)
+	if err == nil && isWebPage(r, resp) {
+		_ = resp.Body.Close()
+		return nil, &APIError{Addr: base, Status: resp.StatusCode}
+	}
 	if err != nil || resp.StatusCode < 300 && (r.from == 0 || resp.StatusCode == http.StatusPartialContent) {
 		return resp, err
 	}
@@ -127,12 +131,16 @@ func (c *Client) open(ctx context.Context, base string, r request) (*http.Respon
 		return nil, errors.New("a proxy has ignored the header Range, so the download cannot continue")
 	case resp.StatusCode == http.StatusUnauthorized && r.token == "" && c.hasNewerToken(ctx, base, resp.Request):
 		return nil, errTokenRenewed
+	case r.method == http.MethodHead: // without a body, nothing says whether a node or a proxy has refused
+		return nil, &APIError{Addr: base, Status: resp.StatusCode, retryAfter: retryAfter(resp.Header),
+			Message: fmt.Sprintf("%s returned %s", base, resp.Status)}
 	}
-	// Read only the JSON: a node ends its answer to a refused upload when the upload ends.
+	// Read only the JSON: a node ends its answer to a refused upload when the upload ends. One
+	// that wants HTTPS may end its answer with a reset.
 	var body bytes.Buffer
 	var complete json.RawMessage
 	if json.NewDecoder(io.TeeReader(resp.Body, &body)).Decode(&complete) != nil {
-		if _, err := body.ReadFrom(resp.Body); err != nil {
+		if _, err := body.ReadFrom(resp.Body); err != nil && !wantsHTTPS.Match(body.Bytes()) {
 			return nil, sendError(ctx, err)
 		}
 	}
