@@ -3,6 +3,7 @@
 import functools
 import http.client
 import json
+import re
 import socket
 import ssl
 from urllib.parse import urlsplit
@@ -14,6 +15,15 @@ CONNECT_TIMEOUT = 3  # seconds
 ANSWER_TIMEOUT = 15  # seconds until a node must send something
 TEMPORARY = (429, 502, 503, 504)  # statuses after which the same request may work
 LINES = "application/x-ndjson"
+WANTS_HTTPS = re.compile(rb"HTTP request (to an|was sent to) HTTPS|plain HTTP to an SSL")  # from Go, nginx and Apache
+PROXY_ANSWERS = {
+    403: "a proxy or firewall has refused the request, not a node. Let it pass this request, with its header Authorization",
+    404: "that answer is not from a pytasks node. Check the port and path in PYTASKS_ADDR, and your proxy's routes",
+    407: "the proxy needs a login. Set PYTASKS_PROXY=http://user:password@host:port",
+    413: "the request is too large for the node or its proxy. Raise the proxy's limit, such as client_max_body_size",
+    429: "a proxy limits the rate of requests. Raise its limit",
+    504: "the proxy gets no answer from a node. Check that the nodes run, and that the proxy has their addresses",
+}
 
 
 class Response:
@@ -24,6 +34,7 @@ class Response:
         self.sock = sock  # None after the end of the body, when another request may use the connection
         self.status = response.status
         self.is_lines = response.getheader("Content-Type", "").startswith(LINES)
+        self.is_page = response.getheader("Content-Type", "").startswith("text/html")
         self.late_error = None  # the JSON of an error that came after the status 200
 
     def finish(self):
@@ -118,20 +129,58 @@ def is_temporary(err):
 
 
 def error_of(response, address):
-    """Returns the ClusterError for an answer with an error status."""
+    """Returns the ClusterError for an answer with an error status, or for a web page. Only a node's has a code."""
+    body = b""
     try:
-        answer = json.loads(response.late_error or response.finish())
-        message, code = answer["message"], answer["code"]
+        body = response.late_error or response.finish()
+        answer = json.loads(body)
+        message, code = answer["message"] + "", answer["code"] + ""
     except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
-        why = ": the request is too large for the node or its proxy" if response.status == 413 else ""
-        if response.status == 407:
-            why = ": the proxy needs a login. Set PYTASKS_PROXY=http://user:password@host:port"
-        return ClusterError("%s answered with status %d%s" % (address, response.status, why), "", response.status)
+        return ClusterError(explain_answer(response, body, address), "", response.status)
+    detail = answer.get("detail") or ""
+    if "\n" in detail:  # a traceback, whose last line the message has
+        lines = detail.replace("Traceback (most recent call last):\n", "", 1).splitlines()
+        message += "".join("\n" + line for line in lines if line[:1] == " " or line not in message)
+        detail = ""
     if code == "token_missing":
-        message += " Set the environment variable PYTASKS_TOKEN, or pass token= to pytasks.connect."
+        detail = "Set the environment variable PYTASKS_TOKEN, or pass token= to pytasks.connect. " + detail
     elif code == "token_expired":
-        message += " To let the client get new tokens by itself, pass user= and password= to pytasks.connect."
-    if answer.get("detail"):
-        message += " " + answer["detail"]
+        detail = "To let the client get new tokens by itself, pass user= and password= to pytasks.connect. " + detail
+    elif code == "no_such_path" and urlsplit(address).path:
+        detail = "Check the path in the address %s." % address
+    if detail:
+        message += (" " if message.endswith((".", "?", ":")) else ". ") + detail.strip()
     kind = InvalidCall if response.status == 422 else ClusterError
     return kind(message, code, response.status, answer.get("errors"))
+
+
+def explain_answer(response, body, address):
+    """Returns the message for an answer that is not from a node."""
+    status, target = response.status, response.response.getheader("Location", "")
+    secure = "https://" + address.partition("://")[2]
+    is_bare = status == 400 and not response.response.headers  # a node resets the connection, which may lose the body
+    is_moved = target.startswith("https://%s/" % urlsplit(address).hostname)
+    if address != secure and (is_bare or is_moved or WANTS_HTTPS.search(body)):
+        return "%s uses HTTPS: set PYTASKS_ADDR=%s" % (address, secure)
+    why = PROXY_ANSWERS.get(504 if status in (502, 503) else 403 if status == 401 else status)
+    if status < 400:
+        why = "it shows a web page, such as a login, instead of the API. Set PYTASKS_ADDR to a node, or to a proxy that"
+        why += " passes requests on without a login of its own"
+    return "%s answered with status %d: %s" % (address, status, why or PROXY_ANSWERS[404])
+
+
+def not_a_node(address):
+    return ClusterError("%s answered with something other than JSON: %s" % (address, PROXY_ANSWERS[404]), "", 200)
+
+
+def explain_tls(address, err):
+    """Returns what to do about an error of TLS, or ""."""
+    if isinstance(err, ssl.SSLCertVerificationError):
+        if err.verify_code in (62, 64):  # OpenSSL's numbers for another host name, and for another IP address
+            return "Set PYTASKS_ADDR to a name that its certificate has, or add this name to the certificate"
+        if err.verify_code in (9, 10):  # not valid yet, and expired
+            return "Renew its certificate, or correct the clock of this machine"
+        return "Set SSL_CERT_FILE to the file with the CA certificate of the cluster"
+    if isinstance(err, ssl.SSLError) and getattr(err, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return "It does not use HTTPS: set PYTASKS_ADDR=http://" + address.partition("://")[2]
+    return ""

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ._backoff import Backoff, Stopwatch
-from ._connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, is_temporary
+from ._connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, explain_tls, is_temporary, not_a_node
 from ._failures import ClusterError
 from ._large import exchange
 from ._login import Renewal
@@ -110,7 +110,11 @@ class Nodes:
         return post_again(self, path, body, headers or {}, divisible, refused)
 
     def request_once(self, method, path, body, headers, wait, divisible):
-        return self.decode(self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible))
+        text = self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible)
+        try:
+            return self.decode(text)
+        except json.JSONDecodeError:
+            raise not_a_node(self.in_turn()[0]) from None
 
     def read(self, method, path, *args, **options):
         """Is like open, but returns the whole body."""
@@ -182,6 +186,8 @@ class Nodes:
                 attempt, response = Stopwatch(), None
                 try:
                     response = self.send(address, method, path, body, headers, wait)
+                    if response.status < 300 and response.is_page and "/files/" not in path:
+                        raise error_of(response, address)
                     answer = read(response) if read and response.status < 300 else response
                 except (OSError, http.client.HTTPException) as err:
                     was_connected = response is not None or isinstance(err, (ConnectionResetError, ssl.SSLEOFError))
@@ -333,10 +339,16 @@ def unreachable(address, err, proxy):
         "Set PYTASKS_ADDR to the address of a node, or start one with `pytasks dev`. For a temporary node, run your"
         " program with `pytasks dev FILE`, or use `with pytasks.local():`"
     )
+    if explain_tls(address, err):
+        why = getattr(err, "verify_message", None) or "the TLS handshake has failed"
+        return ClusterError("Cannot reach the node at %s: %s. %s" % (address, why.rstrip("."), explain_tls(address, err)))
     if proxy:
-        return ClusterError(
-            "Cannot reach the node at %s through the proxy %r: %s. Check PYTASKS_PROXY." % (address, proxy, why)
-        )
+        hint = "Set PYTASKS_PROXY=http://user:password@host:port" if ": 407" in str(why) else ""
+        return ClusterError("Cannot reach the node at %s through the proxy %r: %s. %s" % (
+            address, proxy, why, hint or "Check PYTASKS_PROXY, and that the proxy allows this address.",
+        ))
+    if isinstance(err, (ConnectionResetError, BrokenPipeError)) and address.startswith("http:"):
+        hint = "If it uses HTTPS, write https:// in its address. " + hint
     other = "" if loopback_ip(address) else proxy_hint()
     return ClusterError("Cannot reach the node at %s: %s. %s.%s" % (address, why, hint, other))
 

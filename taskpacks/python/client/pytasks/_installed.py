@@ -174,7 +174,7 @@ def read_pack(cluster, name, patience=None):
     try:
         return Pack(nodes.decode(nodes.read("GET", path, patience=patience)))
     except ClusterError as err:
-        if err.status != 404:
+        if err.status != 404 or err.code in ("", "no_such_path"):  # from a proxy, or for a wrong address
             raise
         raise AttributeError("the cluster has no pack %s" % name) from None
 

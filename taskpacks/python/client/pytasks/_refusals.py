@@ -10,6 +10,8 @@ from ._future import type_in
 
 def use_installed(request: str, err: ClusterError) -> ClusterError:
     """Returns the error for a task whose code the caller may not send. request is the task as JSON."""
+    if not err.code:
+        return err  # it is from a proxy
     if '"args":{"workers":' in request[:400] and ".call." in type_in(request):
         return err  # the call of an Executor has no installed code
     text = (
@@ -40,4 +42,6 @@ def too_large(request: str, err: ClusterError) -> ClusterError:
         "The call of %s is too large: it has %.1f MiB as JSON. %s Pass large data as a pytasks.File. The flags"
         " --max-args and --max-body of the nodes set the limits."
     )
+    if not err.code:  # from a proxy, whose limit is also for files
+        text = "The call of %s is too large: it has %.1f MiB as JSON. %s"
     return ClusterError(text % (type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)

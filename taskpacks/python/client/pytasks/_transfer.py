@@ -12,6 +12,7 @@ import weakref
 from urllib.parse import quote
 
 from ._backoff import Backoff
+from ._connection import is_temporary
 from ._failures import ClusterError
 from ._files import File
 
@@ -111,9 +112,9 @@ def has(nodes, digest):
         nodes.read("HEAD", "/files/" + digest)
         return True
     except ClusterError as err:
-        if err.status != 404:
+        if is_temporary(err):
             raise
-        return False
+        return False  # an answer to HEAD has no body, so only the upload can say what is wrong
 
 
 def download(nodes, file, task, to):

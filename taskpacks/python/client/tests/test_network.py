@@ -5,6 +5,7 @@ import contextlib
 import io
 import os
 import socket
+import ssl
 import sys
 import threading
 import unittest
@@ -186,6 +187,47 @@ class Proxy(WithServer):
             with self.assertRaisesRegex(ValueError, "^PYTASKS_PROXY") as raised:
                 self.through(self.server.url, PYTASKS_PROXY=value)
             self.assertNotIn("secret", str(raised.exception))
+
+
+class NotANode(WithServer):
+    """Whatever answers in place of a node, the client does not take it for an old one."""
+
+    def error_at(self, address):
+        with self.assertRaises(ClusterError) as raised:
+            Nodes([address], wait=0).takes_tags()
+        self.assertNotRegex(str(raised.exception), "(?i)upgrade|pytasks dev")
+        return str(raised.exception)
+
+    def test_pages(self):
+        for status, want in {
+            200: "a web page", 302: "a web page", 400: "uses HTTPS: set PYTASKS_ADDR=https://", 403: "not a node",
+            404: "not from a pytasks", 407: "needs a login", 413: "too large", 502: "no answer from a node",
+        }.items():
+            body = b"Client sent an HTTP request to an HTTPS server." if status == 400 else b"<html>"
+            self.server.answers = [answer(body, status=status, type="text/html")] * 4
+            self.assertIn(want, self.error_at(self.server.url))
+
+    def test_other_service(self):
+        self.server.answers = [answer(b"OK", type="text/plain")] * 5
+        self.assertIn("something other than JSON", self.error_at(self.server.url))
+        with self.assertRaisesRegex(ClusterError, "something other than JSON"):
+            self.nodes.request("GET", "/packs")
+
+    def test_old_node_behind_a_strict_proxy(self):
+        refused = answer(b"<html>", status=403, type="text/html")
+        self.server.answers = [refused, answer({"level": 2}), refused]
+        self.assertFalse(self.nodes.takes_tags())
+
+    def test_tls(self):
+        address = self.server.url.replace("http", "https")
+        plain = ssl.SSLError(1, "wrong version number")
+        plain.reason = "WRONG_VERSION_NUMBER"
+        self.patch("ssl.SSLContext.wrap_socket", side_effect=plain)
+        self.assertIn("set PYTASKS_ADDR=" + self.server.url, self.error_at(address))
+        for code, want in {18: "SSL_CERT_FILE", 62: "a name that its certificate has", 10: "Renew"}.items():
+            ssl.SSLContext.wrap_socket.side_effect = err = ssl.SSLCertVerificationError(1, "verify failed")
+            err.verify_code = code
+            self.assertIn(want, self.error_at(address))
 
 
 class CtrlC(TestWithNode):

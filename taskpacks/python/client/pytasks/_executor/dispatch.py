@@ -276,7 +276,9 @@ class Dispatcher:
     def fail(self, chunk: Chunk, error: BaseException, was_queued: bool = False) -> None:
         """Handles a task that has no answer."""
         if not was_queued and isinstance(error, ClusterError) and error.status not in REFUSES_ALL:
-            error = error if self.store.nodes.takes_tags() else ClusterError(TOO_OLD, "upgrade_needed", 503)
+            is_refused = error.code not in ("", "no_such_path")  # by a node, and not by a proxy or a wrong address
+            if is_refused and not self.store.nodes.takes_tags():
+                error = ClusterError(TOO_OLD, "upgrade_needed", 503)
         crash = answers.crash_in(error, chunk.job.name)
         if crash is not None and self.breaks:
             self.abort(crash)

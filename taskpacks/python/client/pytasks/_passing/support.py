@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 from .._backoff import Backoff
-from .._connection import is_temporary
+from .._connection import is_temporary, not_a_node
 from .._failures import ClusterError
 
 STALE = "Pytasks-Stale"  # the header of a node that could not catch up with a leader
@@ -17,12 +17,28 @@ def ask(nodes: Any) -> None:
     """Sends requests until nodes.has_tags is right. A node that has just started does not know the cluster's level, and
     a new cluster needs a moment to reach its own."""
     backoff = Backoff()
-    get(nodes, "/whoami")
+    outcomes: list[ClusterError | None] = []
+
+    def get(path: str) -> tuple[bool, Any]:
+        """Returns whether the answer is stale, and its JSON. That is empty if the caller may not read it."""
+        try:
+            answer: tuple[bool, Any] = nodes.open("GET", path, read=read)
+        except ClusterError as err:
+            if is_temporary(err):
+                raise
+            outcomes.append(err if err.code in ("", "no_such_path") else None)
+            return False, {}
+        outcomes.append(None)
+        return answer
+
+    get("/whoami")
     while not nodes.has_tags:
-        is_stale, cluster = get(nodes, "/cluster")  # for this route, a node catches up first
+        is_stale, cluster = get("/cluster")  # for this route, a node catches up first
         if not cluster:
-            is_stale, _ = get(nodes, "/schedules")  # and for this one, which all may read who may submit
-        get(nodes, "/whoami")  # the header of the other answer may be from before that
+            is_stale, _ = get("/schedules")  # and for this one, which all may read who may submit
+        get("/whoami")  # the header of the other answer may be from before that
+        if outcomes[0] is not None and all(outcomes):  # no node has answered, so nothing says that the cluster is old
+            raise outcomes[0]
         if nodes.has_tags or not is_stale and not is_due(cluster.get("upgrade")):
             return
         if backoff.elapsed >= nodes.patience:
@@ -38,15 +54,8 @@ def is_due(upgrade: Any) -> bool:
     return bool(upgrade) and not upgrade.get("waiting_for") and upgrade.get("at", "") <= now
 
 
-def get(nodes: Any, path: str) -> tuple[bool, Any]:
-    """Returns whether the answer to a request is stale, and its JSON. That is empty if the caller may not read it."""
-    def read(response: Any) -> tuple[bool, Any]:
-        return response.response.getheader(STALE) is not None, json.loads(response.finish())
-
+def read(response: Any) -> tuple[bool, Any]:
     try:
-        answer: tuple[bool, Any] = nodes.open("GET", path, read=read)
-    except ClusterError as err:
-        if is_temporary(err):
-            raise
-        return False, {}
-    return answer
+        return response.response.getheader(STALE) is not None, json.loads(response.finish())
+    except ValueError:
+        raise not_a_node(response.address) from None
