@@ -8,6 +8,7 @@ from pytasks import Permanent, _logs, _modules, _runtime
 from pytasks._values import message_of
 
 from .errors import ArgumentError, PackError, ResultError
+from .imports import after_import
 
 
 class Task:
@@ -113,7 +114,7 @@ class Pack:
         if self._variables is None:
             from pytasks._program.state import Variables
 
-            self._variables = Variables()
+            self._variables = Variables(after_import)
         return self._variables
 
     def prepare(self, settings, task=None):
@@ -230,6 +231,14 @@ class Script(Pack):
             from pytasks._program.loader import LeftOut
 
             sys.meta_path.append(LeftOut(manifest["left_out"]))
+
+    def shorten_paths(self, text):
+        text, places = super().shorten_paths(text), self.modules.plans.get(self.script, {}).get("places")
+        if places:
+            from pytasks._program.loader import name_cells
+
+            return name_cells(text, self.script, places)
+        return text
 
     def import_tasks(self):
         from pytasks._workdir import open_for

@@ -73,6 +73,30 @@ class Notebooks(ProgramTest):
         )
         self.assertEqual(output, "")
 
+    def test_code_has_a_source_file(self):
+        self.notebook(
+            "import inspect, os\nclass Point: pass",
+            "def fast(x):\n    return x",
+            """
+            def look():
+                with open(fast.__code__.co_filename) as file:  # numba's cache needs the file
+                    line = file.readlines()[fast.__code__.co_firstlineno - 1]
+                return line, inspect.getsource(fast), inspect.getsource(Point)
+            """,
+            "want = 'def fast(x):\\n', inspect.getsource(fast), 'class Point: pass\\n'",
+            "with pytasks.Executor(1) as pool: assert pool.submit(look).result() == want",
+            "assert task(look, exact=True).remote() == want",
+        )
+
+    def test_settings_of_libraries(self):
+        output = self.notebook(
+            "import matplotlib.pyplot as plt, socket\nplt.rc('lines', linewidth=7)\nsocket.setdefaulttimeout(99)",
+            "def look(): return [plt.rcParams['lines.linewidth'], socket.getdefaulttimeout()]\nwork = task(look)",
+            "assert same(work) == same_call(look) == [7, 99]",
+            "plt.rcdefaults()\nsocket.setdefaulttimeout(None)\nassert same(work) == same_call(look) == [1.5, None]",
+        )
+        self.assertNotIn("pytasks:", output)
+
     def test_edited_module(self):
         self.write({"beside.py": "def one(): return 1\n"})
         output = self.notebook(

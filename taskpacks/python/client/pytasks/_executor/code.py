@@ -15,6 +15,7 @@ from .. import _runtime
 from .._program.calls import program_of
 from .._program.cells import cells_of
 from .._program.options import MODULE, Options
+from .._program.reach import read_code
 from .._program.sources import file_of
 from .._program.texts import sources_of
 from . import by_value, pickling
@@ -73,7 +74,7 @@ class CodeTracker:
         self.inherited = Inherited()
         main = vars(sys.modules["__main__"])
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
-        self.known_options = self.options.read()
+        self.known_options = self.options.read({})
         self.options_text = json.dumps(self.known_options)
         if not hasattr(_runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
             pickling.without_source.add("__main__")  # python -c, or a program from standard input
@@ -122,7 +123,7 @@ class CodeTracker:
                     if (module, name) not in variables:
                         variables[module, name] = self.variable((module, name), value, is_busy)
                         self.add(variables[module, name].named)
-        variables[MODULE, "options"] = self.variable((MODULE, "options"), self.read_options(), is_busy)
+        variables[MODULE, "options"] = self.variable((MODULE, "options"), self.read_options(program), is_busy)
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = place_of(program)
@@ -146,10 +147,14 @@ class CodeTracker:
     def connect(self, values: Dict[Name, Any], program: Any) -> Connected:
         return Connected(values, self.store.inspect, program.markers, program.nans)
 
-    def read_options(self) -> str:
+    def read_options(self, program: Any) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""
-        if threading.current_thread() is self.thread and self.options.read() is not self.known_options:
+        is_own_thread = threading.current_thread() is self.thread
+        if self.options.read(program.setters.read(), is_own_thread) is not self.known_options:
             self.known_options, self.options_text = self.options.values, json.dumps(self.options.values)
+        if self.options.left_out or self.options.plots.left_out:
+            codes = [fn.__code__ for fn in program.reach.functions]
+            self.options.warn("a worker", {name for code in codes for name in read_code(code)[2]})
         return self.options_text
 
     def variable(self, name: Name, value: Any, is_busy: bool) -> Variable:

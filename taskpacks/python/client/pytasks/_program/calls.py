@@ -14,7 +14,6 @@ import types
 from typing import Any, Iterable
 
 from .. import _runtime, _script
-from .._frames import ThreadFrames
 from . import NOTEBOOK, NoSource, project
 from .cells import header_in, main_block
 from .contents import parts_of
@@ -26,7 +25,8 @@ from .origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
 from .reach import UNSET, Reach, Scope, Variable
 from .resources import check_files, is_stale
 from .seeds import is_generator
-from .sources import cell_of, file_of, is_own, own_scopes
+from .setters import Setters
+from .sources import cell_of, file_of, is_own, main_frames, own_scopes
 from .syntax import CURRENT, Chain
 from .values import (
     fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, looks_secret, reference_to, secret_in,
@@ -85,6 +85,7 @@ class Program:
         self.markers, self.nans = markers_in(own), nans_in(self.reach)
         for variable in own:
             check_files(variable)
+        self.setters = Setters(self.origins, self.reach, getattr(self.definitions, "copied", set()), False)
         self.environment = self.read_environment()
         self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
         if self.reach.reads_command_line() and not self.sends_argv:
@@ -253,14 +254,8 @@ def module_name(item: object) -> str:
 
 def current_line(main: Scope) -> int | None:
     """Returns the line that the top level of the main module is at, or None if it has ended."""
-    line = None
-    with ThreadFrames():
-        frame: types.FrameType | None = sys._current_frames().get(threading.main_thread().ident or 0)
-        while frame is not None:
-            if frame.f_globals is main and frame.f_code.co_name == "<module>":
-                line = frame.f_lineno
-            frame = frame.f_back
-    return line
+    frames = (frame for frame in main_frames() if frame.f_globals is main and frame.f_code.co_name == "<module>")
+    return next((frame.f_lineno for frame in frames), None)
 
 
 def without_coding(text: str) -> str:

@@ -51,6 +51,7 @@ class Definitions:
         self.history = History(cells, end)
         self.scope, self.cells, self.all_values = scope, cells, all_values
         self.pieces: list[Piece] = []
+        self.copied: set[int] = set()  # the ids of their statements
         self.given = set(given)
         self.done = set(self.given)
         self.sources: dict[str, object] = {}  # the variables that are in the pieces, with their values
@@ -244,6 +245,7 @@ class Definitions:
 
     def copy(self, cell: Cell, node: ast.stmt) -> None:
         start = first_line(node)
+        self.copied.add(id(node))
         if isinstance(node, DEFINITIONS):
             text = "\n".join(cell.lines[start - 1:node.end_lineno])
         else:  # other statements may share its line

@@ -8,6 +8,7 @@ from __future__ import annotations
 import __future__
 import ast
 import linecache
+import re
 import sys
 import types
 from importlib.machinery import SourceFileLoader
@@ -17,6 +18,8 @@ from typing import Any, Iterator
 from .. import _runtime
 from .._uses import FUNCTIONS, has_docstring
 from .syntax import bound_by, changed_by, first_line
+
+INSTALL = '; add its package to the dependencies of your program: see "Use other packages" in docs/guide/scripts.md'
 
 
 class Missing:
@@ -89,24 +92,22 @@ class Loader(SourceFileLoader):
         text = decode_source(self.get_data(self.path))
         tree, flags = ast.parse(text, self.path), 0
         lines = [line + "\n" for line in text.split("\n")]
-        originals = {self.path: list(lines)}
+        original = list(lines)
         for index, node in enumerate(tree.body):
             if isinstance(node, ast.ImportFrom) and node.module == "__future__":
                 flags |= sum(getattr(__future__, alias.name).compiler_flag for alias in node.names)
             if has_docstring(ast.Module([node], [])) and index > 0:
                 continue
-            line, file = first_line(node), self.path
+            line = first_line(node)
             for start, count, label, origin in self.plan.get("places", ()):
-                if label is not None and start <= (node.end_lineno or 0) < start + count:
-                    file = label or self.path
+                if label == "" and start <= (node.end_lineno or 0) < start + count:  # for cells, see name_cells
                     ast.increment_lineno(node, origin - start)
                     node.lineno = max(node.lineno, 1)  # of the line "if True:" before a piece
-                    known = originals.setdefault(file, [])
-                    known += ["\n"] * (origin - 1 + count - len(known))
-                    known[origin - 1:origin - 1 + count] = lines[start - 1:start - 1 + count]
-                    linecache.cache[file] = 0, None, known, file
+                    original += ["\n"] * (origin - 1 + count - len(original))
+                    original[origin - 1:origin - 1 + count] = lines[start - 1:start - 1 + count]
+                    linecache.cache[self.path] = 0, None, original, self.path
                     break
-            yield line, node, compile(ast.Module([node], []), file, "exec", flags, dont_inherit=True)
+            yield line, node, compile(ast.Module([node], []), self.path, "exec", flags, dont_inherit=True)
 
     def define_without_defaults(
         self, node: ast.FunctionDef | ast.AsyncFunctionDef, code: types.CodeType, scope: dict[str, Any],
@@ -141,9 +142,22 @@ class Loader(SourceFileLoader):
 
     def missing(self, name: str, node: ast.stmt, err: BaseException) -> Missing:
         cause = err.__cause__ if isinstance(err, RuntimeError) and err.__cause__ else err
-        return Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s" % (
-            name, node.lineno, self.shown, type(cause).__name__, cause,
+        advice = INSTALL if isinstance(cause, ModuleNotFoundError) and ": " not in str(cause) else ""  # see LeftOut
+        return Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s%s" % (
+            name, node.lineno, self.shown, type(cause).__name__, cause, advice,
         ), cause)
+
+
+def name_cells(traceback: str, file: str, places: list[list[Any]]) -> str:
+    """Returns a traceback with the notebook's cells in place of its script. The code itself must keep the script as its
+    file, because numba's cache and others need a real one."""
+    def place_of(match: re.Match[str]) -> str:
+        for start, count, label, origin in places:
+            if label and start <= int(match[1]) < start + count:
+                return 'File "%s", line %d' % (label, int(match[1]) + origin - start)
+        return match[0]
+
+    return re.sub(r'File "%s", line (\d+)' % re.escape(file), place_of, traceback)
 
 
 def is_data(value: object) -> bool:

@@ -10,9 +10,11 @@ import os
 import sys
 import time
 
+from .notes import tell
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Dict, Iterator
+    from typing import AbstractSet, Any, Callable, Dict, Iterator
 
     Values = Dict[str, Any]
 
@@ -29,6 +31,7 @@ SKLEARN = {
     "pairwise_dist_chunk_size": 256, "enable_cython_pairwise_dist": True, "array_api_dispatch": False,
     "enable_metadata_routing": False, "skip_parameter_validation": False,
 }
+FORMATS = frozenset(("str", "repr", "format", "to_string", "to_html", "to_latex", "array2string", "array_str"))
 SETTERS = {  # words without which a program has not set the options of a library
     "decimal": ("getcontext", "setcontext"), "numpy": ("set_printoptions", "seterr"), "sklearn": ("set_config",),
     "pandas": ("set_option", ".options."), "csv": ("field_size_limit",), "sys": ("setrecursionlimit",),
@@ -113,6 +116,8 @@ class Options:
 
     def __init__(self, source: str, with_zone: bool) -> None:
         """source is that of the program."""
+        from .plots import Plots  # workers do not need it
+
         self.source = source
         self.libraries = [name for name in LIBRARIES if with_zone or name != "time"]
         if "setrecursionlimit" not in source:
@@ -120,9 +125,17 @@ class Options:
         self.values: dict[str, Values] = {}  # another object whenever they change
         self.left_out: set[str] = set()  # the options that are no data
         self.stamps: dict[str, Any] = {}
+        self.plots = Plots(source)
+        self.others: dict[str, Any] = {}  # the part of values that is for late.py
 
-    def read(self) -> dict[str, Values]:
-        for library in self.libraries:
+    def read(self, settings: dict[str, Any], is_own_thread: bool = True) -> dict[str, Values]:
+        """settings are those from setters.py. Some libraries have other options in each thread."""
+        plots = self.plots.read()
+        others = settings if plots is None else {**settings, "matplotlib": plots}
+        if others != self.others:
+            self.values = {**{name: self.values[name] for name in self.values if name in LIBRARIES}, **others}
+            self.others = others
+        for library in self.libraries if is_own_thread else ():
             module = sys.modules.get(library)
             if module is not None:
                 try:
@@ -133,6 +146,11 @@ class Options:
                 except (AttributeError, KeyError):
                     pass  # it is still being imported, or is a module of the program with this name
         return self.values
+
+    def warn(self, user: str, names: AbstractSet[str]) -> None:
+        """Tells about the options that are no data. names are those in the code that is sent."""
+        for name in sorted(self.plots.left_out | (self.left_out if not FORMATS.isdisjoint(names) else set())):
+            tell("%s does not get the option %s, which is no data: set it inside the function" % (user, name))
 
     def read_library(self, library: str, module: Any) -> None:
         found: Values = {}
@@ -146,7 +164,8 @@ class Options:
                 elif value != default:
                     self.left_out.add("%s of %s" % (name, library))
         if found != self.values.get(library, {}):
-            self.values = {name: values for name, values in {**self.values, library: found}.items() if values}
+            self.values = {name: values for name, values in {**self.values, library: found}.items()
+                           if values or name != library}
 
 
 def copy_of(stamp: Any) -> Any:

@@ -10,6 +10,7 @@ import types
 from typing import Any, Callable, Iterable, Iterator, cast
 
 from .._parts import chain_of
+from .._signature import annotations_of
 from .._uses import FUNCTIONS
 from .changes import Changes, changes_of, effects_of
 from .contents import memory_of
@@ -232,7 +233,7 @@ class Origins:
             bases = value.__mro__ if isinstance(value, type) and chain in targets else ()
             if any(base.__name__ == "BaseSettings" for base in bases):  # pydantic reads the environment
                 origin.computes_names = True
-                origin.words |= {field.upper() for base in bases for field in vars(base).get("__annotations__", ())}
+                origin.words |= {field.upper() for base in bases for field in annotations_of(base)}
             if isinstance(value, types.ModuleType) or chain[0].startswith("__"):
                 origin.machine |= not MACHINE.isdisjoint(chain) or value is sys and chain[-1] == "version"
             elif value is not UNSET and (chain in targets or is_called or not is_code(value)):
@@ -289,11 +290,14 @@ class Origins:
 
     def definitions_of(self, fn: types.FunctionType) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
         """Returns the statements that may have made a function. A notebook may have several."""
-        source = self.source(fn.__globals__)
+        return self.definitions_in(fn.__code__, fn.__globals__)
+
+    def definitions_in(self, code: types.CodeType, scope: Scope) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
+        source = self.source(scope)
         if id(source) not in self.functions:
             nodes = (node for cell in source.cells for top in cell.body for node in ast.walk(top))
             self.functions[id(source)] = [node for node in nodes if isinstance(node, FUNCTIONS)]
-        place = fn.__code__.co_name, fn.__code__.co_firstlineno
+        place = code.co_name, code.co_firstlineno
         return [node for node in self.functions[id(source)] if (node.name, first_line(node)) == place]
 
 

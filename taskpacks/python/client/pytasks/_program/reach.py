@@ -12,6 +12,7 @@ import sys
 import types
 from typing import Any, Callable, Dict, Iterable, Iterator
 
+from .._signature import annotations_of
 from .syntax import CURRENT, Chain
 from .texts import modules_named_by, named_by
 
@@ -232,7 +233,7 @@ class Reach:
                 self.todo.append((value, scope, (*path, name)))
             elif not name.startswith(("__", "_abc_")) and not issubclass(cls, enum.Enum):
                 self.note(scope, (*path, name), value)
-        self.todo += [(hint, None, ()) for hint in vars(cls).get("__annotations__", {}).values()]
+        self.todo += [(hint, None, ()) for hint in annotations_of(cls).values()]
 
     def visit_function(self, fn: types.FunctionType, scope: Scope | None, path: Chain) -> None:
         own = self.enter(fn.__globals__)

@@ -34,7 +34,8 @@ from .origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
 from .packing import NotData, Packer, Secret
 from .reach import UNSET, Reach, Scope, Variable, read_code
 from .resources import is_stale
-from .sources import in_order
+from .setters import Setters
+from .sources import in_order, is_own, main_frames
 from .syntax import CURRENT, DEFINITIONS, configures, same_scope
 from .texts import sources_of
 from .values import (
@@ -48,7 +49,6 @@ LOCAL_TIME = frozenset((
     "fromtimestamp", "timestamp", "astimezone", "now", "today", "localtime", "mktime", "ctime", "asctime", "strftime",
     "tzname", "timezone", "altzone", "tzlocal",
 ))
-FORMATS = frozenset(("str", "repr", "format", "to_string", "to_html", "to_latex", "array2string", "array_str"))
 
 
 class Settings:
@@ -60,6 +60,14 @@ class Settings:
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
         self.text, self.nodes, self.written_at = "", None, 0.0
+        self.setters: tuple[object, Setters] | None = None
+
+    def setters_for(self, reach: Reach) -> Setters:
+        """Keeps the analysis while only values change, as in a sweep."""
+        key = reach.functions, [frame.f_code for frame in main_frames() if is_own(frame.f_globals)]
+        if self.setters is None or self.setters[0] != key:
+            self.setters = key, Setters(self.origins, reach, set(), is_task=True)
+        return self.setters[1]
 
     def for_call(self, nodes: Any) -> str:
         """Returns the argument as JSON, or "" if there are no settings. nodes is a pytasks._http.Nodes."""
@@ -114,6 +122,7 @@ class Look:
         self.views = views_in(sent)
         self.check_environment()
         check_sharing(self.fn, self.reach, self.origins, list(sent.values()), self.explained)
+        self.setters = settings.setters_for(self.reach)
         self.libraries = self.follow_options()
         self.options = self.libraries.values
 
@@ -122,18 +131,15 @@ class Look:
         scopes = [vars(sys.modules["__main__"]), *self.reach.scopes.values()]
         has_zone = not LOCAL_TIME.isdisjoint(names) or "TZ" in os.environ and time.tzname != ("UTC", "UTC")
         options = Options("\n".join(text for scope in scopes for text in sources_of(scope)), has_zone)
-        options.read()
-        for name in sorted(options.left_out) if not FORMATS.isdisjoint(names) else ():
-            tell("%s does not get the option %s, which is no data: set it inside the function" % (
-                self.fn.__name__, name,
-            ))
+        options.read(self.setters.read())
+        options.warn(self.fn.__name__, names)
         return options
 
     def is_empty(self) -> bool:
         return not self.differing and not self.options
 
     def is_outdated(self) -> bool:
-        if self.reach.is_outdated() or self.libraries.read() is not self.options:
+        if self.reach.is_outdated() or self.libraries.read(self.setters.read()) is not self.options:
             return True
         for variable, read, known in self.watched:
             if read(variable.value) != known:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import ast
 import os
 import sys
+import threading
+import types
 import warnings
 from typing import Any, Iterable, Iterator
 
 from .. import _runtime
+from .._frames import ThreadFrames
 from .._parts import is_constant, is_main_check, statements
 from .._text import decode_source
 from . import project
@@ -93,6 +96,18 @@ def loaded_scopes() -> list[Scope]:
 
 def own_scopes() -> list[Scope]:
     return list(filter(is_own, loaded_scopes()))
+
+
+def main_frames() -> list[types.FrameType]:
+    """Returns the frames of the main thread, the outermost first."""
+    frames = []
+    with ThreadFrames():
+        frame: types.FrameType | None = sys._current_frames().get(threading.main_thread().ident or 0)
+        while frame is not None:
+            if frame.f_globals.get("__package__") != __package__:  # a frame that holds its own list would be a cycle
+                frames.append(frame)
+            frame = frame.f_back
+    return frames[::-1]
 
 
 def in_order(steps: Iterable[tuple[Scope, ast.stmt]]) -> list[tuple[Scope, ast.stmt]]:

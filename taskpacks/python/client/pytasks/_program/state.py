@@ -9,11 +9,12 @@ import sys
 import types
 
 from . import module_for, options
+from .late import Late
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import ast
-    from typing import Any, Sequence
+    from typing import Any, Callable, Sequence
 
 UNSET = object()
 CURRENT = "<current>"  # see syntax.CURRENT
@@ -50,7 +51,9 @@ class Layer:
 class Variables:
     """The variables that calls have set in this worker."""
 
-    def __init__(self) -> None:
+    def __init__(self, after_import: Callable[[str, Callable[[Any], None]], None]) -> None:
+        """after_import calls a function with a module, now or as soon as that is imported."""
+        self.late = Late(after_import)
         self.environment: dict[str, str] = {}  # of an Executor
         self.argv: list[str] | None = None  # the same
         self.context: dict[contextvars.ContextVar[Any], object] = {}  # the same; each call has a new context
@@ -86,6 +89,7 @@ class Variables:
         before, self.options = self.options, {}
         options.apply(before)
         self.options = options.apply(values)
+        self.late.set(values)
 
     def prepare(self, settings: Any) -> None:
         """Runs before each call. settings is its argument $settings, or None: see settings.py."""
@@ -94,7 +98,7 @@ class Variables:
             sys.argv[:] = self.argv
         for variable, value in self.context.items():
             variable.set(value)
-        if self.options and not self.has_state:
+        if (self.options or self.late.watched) and not self.has_state:
             self.set_options({})
         while self.active:
             self.active.pop().swap()
