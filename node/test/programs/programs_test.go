@@ -48,11 +48,11 @@ func TestPrograms(t *testing.T) {
 
 func TestHostsAndLibraries(t *testing.T) {
 	harness.SkipIfShort(t)
-	const modules = "ipykernel, joblib, nbclient, numpy, pandas, pytest, scipy"
+	const modules = "ipykernel, joblib, matplotlib, nbclient, numpy, pandas, pytest, scipy"
 	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
 		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
 	}
-	for _, file := range []string{"test_hosts.py", "test_inherited.py", "test_state.py"} {
+	for _, file := range []string{"test_hosts.py", "test_inherited.py", "test_libraries.py", "test_mistakes.py", "test_state.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			run(t, debianPython, debianPython, file)

@@ -184,6 +184,10 @@ def traceback_of(pack, err):
 
     if isinstance(err, ArgumentError) and err.__cause__ is not None:
         err = err.__cause__  # the pack's own code may have raised it, for example the constructor of a dataclass
+    elif err.__cause__ is not None:
+        from pytasks._tracebacks import drop_repeated_cause
+
+        drop_repeated_cause(err)
     asyncio = sys.modules.get("asyncio")
     machinery = (FOLDER, "<frozen importlib") + ((os.path.dirname(asyncio.__file__),) if asyncio else ())
     frames, last, frame = None, None, err.__traceback__

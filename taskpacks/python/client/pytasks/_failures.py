@@ -4,7 +4,7 @@ import os
 import re
 import reprlib
 
-from . import _own_errors, _runtime
+from . import _own_errors, _runtime, _tracebacks
 from ._exceptions import find_class, is_sent
 from ._json import loads
 from ._values import decode_typed
@@ -178,3 +178,5 @@ def failure_of(task, url):
 
 for _class in (ClusterError, InvalidCall, TaskFailed):
     _class.__module__ = "pytasks"
+if not hasattr(_runtime.runtime, "pack"):  # a program loads this file when it first uses the cluster
+    _tracebacks.install()

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 
 from . import _runtime
 
 log = logging.getLogger("pytasks")
+QUIET = 60  # how long the same loss is not logged again, in seconds
 
 
 class Loss:
@@ -20,6 +22,7 @@ class Loss:
         self.what, self.why, self.count = what, str(why), count
         self.in_task = bool(_runtime.current().id)
         self.scope = _runtime.scope()
+        self.logged_at = 0.0
         unknown[self] = None
 
     def acknowledge(self) -> None:
@@ -28,10 +31,18 @@ class Loss:
 
     def report(self) -> None:
         """Logs the loss, unless the program knows of it. A task also fails when it ends."""
-        if self in unknown:
-            if not self.in_task:
-                self.acknowledge()
+        if self not in unknown:
+            return
+        if not self.in_task:
+            self.acknowledge()
+        first, now = logged[0], time.monotonic()
+        if first is None or (first.what, first.why) != (self.what, self.why) or now - first.logged_at > QUIET:
+            logged[0], self.logged_at = self, now
             log.error("%s was not submitted: %s", self.what, self.why)
+        elif not self.in_task:  # a loop would fill pages, so the end of the program gives their number
+            rest = repeats.get(self.what)
+            self.count += rest.count if rest is not None and unknown.pop(rest, True) is None else 0
+            repeats[self.what], unknown[self] = self, None
 
 
 class Reporter:
@@ -47,6 +58,8 @@ class Reporter:
 # The losses that the program does not know of, oldest first. There is no lock, because __del__ can interrupt a thread
 # that holds one. Each use is a single operation of the dict.
 unknown: dict[Loss, None] = {}
+logged: list[Loss | None] = [None]  # the last one
+repeats: dict[str, Loss] = {}  # each counts the losses that were not logged
 
 
 def take() -> str:
@@ -55,10 +68,11 @@ def take() -> str:
     losses = [loss for loss in unknown.copy() if loss.scope is scope]
     for loss in losses:
         loss.acknowledge()
+    logged[0] = None
     if not losses:
         return ""
     first = losses[0]
-    if len(losses) == 1:
+    if len(losses) == 1 and (first.count == 1 or repeats.get(first.what) is not first):
         return "%s was not submitted: %s" % (first.what, first.why)
     return "%d tasks were not submitted, first %s: %s" % (sum(loss.count for loss in losses), first.what, first.why)
 
