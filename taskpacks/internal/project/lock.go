@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -119,12 +120,13 @@ func (d *dependencies) lockedOf(entry any) locked {
 		query, _ := url.ParseQuery(options)
 		p.commit, p.source = commit, map[string]any{
 			"git": address, "subdirectory": query.Get("subdirectory"),
-			"rev": cmp.Or(query.Get("rev"), query.Get("tag"), query.Get("branch")),
+			"tag": cmp.Or(query.Get("rev"), query.Get("tag"), query.Get("branch")),
 		}
 	case kind == "git" || repository != "":
 		p.commit = cmp.Or(text("source", "resolved_reference"), text("revision"), text("vcs", "commit-id"), text("ref"))
 		p.source = map[string]any{
 			"git":          cmp.Or(repository, text("source", "url")),
+			"tag":          cmp.Or(text("source", "reference"), text("vcs", "requested-revision"), text("ref")),
 			"subdirectory": cmp.Or(text("source", "subdirectory"), text("subdirectory"), text("vcs", "subdirectory")),
 		}
 	case kind == "legacy" || text("source", "registry") != "":
@@ -241,16 +243,24 @@ func (d *dependencies) addLock(l *lock, needed []string, ofGit map[string]bool) 
 	return nil
 }
 
+// gitParts matches the repository, the revision and the options in a URL.
+var gitParts = regexp.MustCompile(`^(git\+\w+://[^/]*/[^@#]*)(?:@([^#]*))?(#.*)?$`)
+
 // addLocked applies the source of a package that is not from an index. Unlike other tools, uv has sources that the
 // metadata of packages lacks, so an installer would look for these on its index.
 func (d *dependencies) addLocked(r pep508.Requirement, source map[string]any, isFollowed, isUV bool) error {
 	if lines := d.lineOf[r.Name]; lines != nil && source["git"] != nil && isFollowed {
 		for _, i := range lines {
 			r, _ := pep508.Parse(d.lines[i])
-			err := d.locate(&r, source, ".")
-			if d.lines[i] = r.String(); err != nil {
-				return err
+			m, tag := gitParts.FindStringSubmatch(r.URL), at[string](source, "tag")
+			if m == nil {
+				if err := d.locate(&r, source, "."); err != nil {
+					return err
+				}
+			} else if m[2] == "" || m[2] == tag || tag == at[string](source, "rev") { // otherwise, the lock is stale
+				r.URL = m[1] + "@" + at[string](source, "rev") + m[3] // the lock lacks the password
 			}
+			d.lines[i] = r.String()
 		}
 		return nil
 	}

@@ -74,9 +74,13 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 			files: files{pyprojectFile: needsA + uvIndex, uvLock: lockA + entry("b", "2", private)}, want: "a | a==1,b==2",
 		},
 		"commits": {files: files{
-			pyprojectFile: needsA + "[tool.uv.sources]\na.git = 'https://example.com/a'",
+			pyprojectFile: needsA + "[tool.uv.sources]\na = {git = 'https://u:p@example.com/a', branch = 'dev', subdirectory = 'x/y'}",
 			uvLock:        entry("a", "1", "source.git = 'https://example.com/a?subdirectory=x%2Fy&branch=dev#abc'"),
-		}, want: "a @ git+https://example.com/a@abc#subdirectory=x/y | "},
+		}, want: "a @ git+https://u:p@example.com/a@abc#subdirectory=x/y | "},
+		"the commit of an earlier tag": {files: files{
+			pyprojectFile: shop + "dependencies = ['a @ git+https://example.com/a@v2']",
+			uvLock:        entry("a", "1", "source.git = 'https://example.com/a?rev=v1#abc'"),
+		}, want: "a @ git+https://example.com/a@v2 | "},
 		"a source that only the lock has": {
 			files: files{pyprojectFile: needsA, uvLock: aNeedsB + entry("b", "2", "source.git = 'https://example.com/b#abc'")},
 			want:  "a,b @ git+https://example.com/b@abc | a==1",
