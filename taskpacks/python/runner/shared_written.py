@@ -47,4 +47,4 @@ class SharedWrites:
                         os.write(2, self.project.note(self.unclaimed, who="a task of this process"))
                     self.unclaimed = set()
         if own:
-            call.log(self.project.note(own, set(map(os.path.realpath, call.returned))))
+            call.log(self.project.note(own, {os.path.realpath(path) for path in call.returned}))
