@@ -59,7 +59,7 @@ class Everyday(unittest.TestCase):
                 want, got = got[0], describe(got[1])
             self.assertEqual(got, want)
         except Exception as err:
-            if IS_MIXED and "use the same version" in str(err).lower():
+            if IS_MIXED and "the same version" in str(err):
                 return "refused"
             if IS_MIXED and re.search(REDEFINED, call) and any(re.search(WARNED, str(w.message)) for w in caught):
                 return "warned"
