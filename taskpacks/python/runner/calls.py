@@ -25,6 +25,7 @@ from .imports import after_import
 from .observer import Generators, Observer
 from .records import Loggers
 
+NAME = "PytasksWorker-%d"
 MAX_BYTES = 32 << 20  # after results of this size, a task starts no more calls
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
 
@@ -63,6 +64,7 @@ class CallTask:
     def run(self, kwargs: Dict[str, Any]) -> Dict[str, Any]:
         if not hasattr(self.worker, "calls"):
             self.worker.calls = Process(self.worker)
+        self.worker.calls.take_number(kwargs["data"].get("worker"))
         return Batch(self.worker.calls, unseal(kwargs["data"])).run()
 
 
@@ -82,17 +84,26 @@ class Process:
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
-        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # the workers of an Executor cannot count together
-        self.name = "PytasksWorker-%d" % self.number
+        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
+        self.child: Any = None  # what multiprocessing.current_process returns
         after_import("multiprocessing.process", self.become_child)
         script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
-        self.loggers = Loggers(script, self.observer.add_record, self.name)
+        self.loggers = Loggers(script, self.observer.add_record, "")
 
     def become_child(self, module: Any) -> None:
         """Programs ask multiprocessing whether they are the main process, to do some things only once."""
-        process = module.current_process()
-        process.name, process._identity = self.name, (self.number,)
+        self.child = module.current_process()
+        self.child.name, self.child._identity = NAME % self.number, (self.number,)
         module._parent_process = module._ParentProcess("MainProcess", os.getppid(), os.pipe()[0])
+
+    def take_number(self, number: Optional[int]) -> None:
+        """The caller numbers its workers, because only it knows those on other nodes."""
+        old, self.number = self.number, number or self.number
+        self.loggers.process_name = NAME % self.number
+        if self.child is not None:
+            self.child._identity = (self.number,)
+            if self.child.name == NAME % old:  # the program may have chosen another
+                self.child.name = NAME % self.number
 
     def prepare(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
         self.tasks += 1

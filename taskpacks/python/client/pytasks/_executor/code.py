@@ -64,6 +64,7 @@ class CodeTracker:
         self.store, self.max_tasks = store, max_tasks
         self.lock = threading.RLock()
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
+        self.read_objects = 0  # how many of them self.code is for
         self.variables: Dict[Name, Variable] = {}
         self.digests: Dict[Name, bytes] = {}  # of the variables in self.code
         self.markers: object = None  # those that it names
@@ -131,8 +132,12 @@ class CodeTracker:
             arguments = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
             self.initializer, self.unsent = self.store.parcel(arguments, shared=True), None
         last = self.code
+        is_new = last is None or last.release != release or self.read_objects != count
+        reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
+        self.read_objects = count
         if last is not None and self.digests == digests and self.markers == (program.markers, program.nans):
-            return last if last.release == release else Code(pack, release, last.setup)
+            code = Code(pack, release, last.setup, reads_number)
+            return last if code == last else code
         state: Dict[str, Dict[str, Any]] = {}
         for module, name in digests:
             state.setdefault(module, {})[name] = variables[module, name].value
@@ -142,7 +147,13 @@ class CodeTracker:
         inherited = {**settings(), **self.inherited.read()}
         setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
         self.digests, self.markers = digests, (program.markers, program.nans)
-        return Code(pack, release, setup)
+        return Code(pack, release, setup, reads_number)
+
+    def reads_number(self, program: Any) -> bool:
+        """Reports whether the functions, or the modules of the program that they use, may ask for their process."""
+        texts = [text for scope in program.reach.scopes.values() for text in sources_of(scope)]
+        names = [obj.__code__.co_names for obj in self.objects.values() if isinstance(obj, types.FunctionType)]
+        return any("current_process" in words for words in (*texts, *names))
 
     def connect(self, values: Dict[Name, Any], program: Any) -> Connected:
         return Connected(values, self.store.inspect, program.markers, program.nans)

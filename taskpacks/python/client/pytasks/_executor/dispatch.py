@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import atexit
 import collections
+import heapq
 import json
 import os
 import sys
@@ -38,8 +39,9 @@ REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls 
 class Chunk:
     """The calls of one task."""
 
-    def __init__(self, job: Calls, calls: List[Call]) -> None:
+    def __init__(self, job: Calls, calls: List[Call], worker: int) -> None:
         self.job, self.calls = job, calls
+        self.worker = worker  # the number that its process has; no other running chunk has the same
         self.task: Any = None  # a TaskFuture
 
 
@@ -56,11 +58,13 @@ class Dispatcher:
         self.reader = reader
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
         self.streak = 0
+        self.pins_numbers = False  # each number has processes of its own
         self.loggers: Dict[str, Any] = {}  # as they were when the thread started
         self.wait_at_exit = True
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
         self.running: Set[Chunk] = set()
+        self.free: List[int] = []  # a heap of the numbers that chunks have given back
         self.finished: Deque[Chunk] = collections.deque()
         self.thread: Optional[threading.Thread] = None
         self.broken: Optional[BaseException] = None
@@ -153,15 +157,16 @@ class Dispatcher:
                 self.changed.wait(pause or None)
             if can_send:
                 job = self.jobs[0]
-                chunk = Chunk(job, job.take(self.slots))
+                calls = job.take(self.slots)
                 if not job.begin():
                     return True
+                chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
                 self.running.add(chunk)
             else:
                 chunk = self.finished.popleft()
         if can_send:
             self.send(chunk)
-            if self.max_workers is None and self.jobs and len(self.running) >= self.window:
+            if self.pins_numbers or self.max_workers is None and self.jobs and len(self.running) >= self.window:
                 self.resize()
         else:
             self.receive(chunk)
@@ -171,6 +176,8 @@ class Dispatcher:
         each = SHORT_TASKS_PER_SLOT if self.streak >= STREAK else TASKS_PER_SLOT
         self.slots = capacity.slots(self.store.nodes, self.options)
         self.window = each * self.slots
+        if self.pins_numbers:  # with more numbers than slots, nodes would replace processes all the time
+            self.slots = self.window = min(self.slots, self.max_workers or self.slots)
 
     def send(self, chunk: Chunk) -> None:
         try:
@@ -203,13 +210,15 @@ class Dispatcher:
             first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks,
             job.chunksize if job.joins_chunks else None,
         )
-        data = seal(request, Upload, self.store.place_once)
+        data = {**seal(request, Upload, self.store.place_once), "worker": chunk.worker}
+        self.pins_numbers = self.pins_numbers or first.code.reads_number
+        workers = "%s-%d" % (self.workers, chunk.worker) if self.pins_numbers else self.workers
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())
         if len(calls) > 1:
             preview += " (the first of %d calls)" % len(calls)
         task = {
             "type": "%s.call.%s" % (first.code.pack, display.type_name(job.name)),
-            "args": {"workers": self.workers, "call": preview, "data": data},
+            "args": {"workers": workers, "call": preview, "data": data},
             **self.options, "release": first.code.release,
         }
         return json.dumps(task, separators=(",", ":"), default=Upload.reference)
@@ -220,6 +229,7 @@ class Dispatcher:
             if chunk not in self.running:
                 return False
             self.running.remove(chunk)
+            heapq.heappush(self.free, chunk.worker)
             if rest:
                 chunk.job.waiting.extendleft(reversed(rest))
                 if not chunk.job.is_listed:

@@ -1,7 +1,8 @@
 """What an Executor and a worker send each other, and how that fits into the JSON of a task.
 
 An envelope is {"format": 1, "pickle": BASE64 or a file, "files": [...]}. Its pickle has only plain data and Parcels, so
-it always opens, and a value that cannot be unpickled fails only its own call."""
+it always opens, and a value that cannot be unpickled fails only its own call. That of a request also has "worker", a
+number. New fields belong there, because earlier releases cannot open a pickle with a longer Request."""
 
 from __future__ import annotations
 

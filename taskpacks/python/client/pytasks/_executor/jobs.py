@@ -39,6 +39,7 @@ class Code(NamedTuple):
     pack: str
     release: str
     setup: Setup
+    reads_number: bool  # it may ask for the number of its worker, and so rely on the worker keeping it
 
 
 class Call(NamedTuple):
