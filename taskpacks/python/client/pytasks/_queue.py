@@ -39,6 +39,7 @@ class Submitter:
 
     def __init__(self, queue):
         self.queue = queue
+        self.max_bytes = MAX_BATCH_BYTES  # of a batch; less after one was too large
         self.is_closed = False  # then the thread does not wait for work
         self.reset()
 
@@ -189,10 +190,12 @@ class Submitter:
     def take(self):
         """Returns the next futures that fit into one request."""
         batch, size = [], 0
-        while self.gathered and len(batch) < MAX_BATCH and size < MAX_BATCH_BYTES:
+        while self.gathered and len(batch) < MAX_BATCH:
+            size += len(self.gathered[0].request)
+            if batch and size > self.max_bytes:
+                break
             future = self.gathered.popleft()
             batch.append(future)
-            size += len(future.request)
             if future.direct is not None:  # it is the first one, and has a request of its own
                 break
         return batch
@@ -225,6 +228,8 @@ class Submitter:
             faults = [fault for fault in err.errors or () if isinstance(fault, dict) and "task" in fault]
             if len(batch) > 1 and not faults and (err.status in (409, 413) or err.code == "queue_full"):
                 # One task has an id that is taken, or the tasks are too large or too many together.
+                if err.status == 413:
+                    self.max_bytes = min(self.max_bytes, sum(len(future.request) for future in batch) // 2)
                 parts[0] = batch[len(batch) // 2:]
                 parts.appendleft(batch[: len(batch) // 2])
             elif err.status == 0 or err.status in TEMPORARY:  # do not wait again for each batch

@@ -9,6 +9,7 @@ import atexit
 import collections
 import heapq
 import json
+import math
 import os
 import sys
 import threading
@@ -21,6 +22,7 @@ from .. import _cancel, _queue, _runtime, _waits
 from .._failures import ClusterError
 from .._future import FINAL, TaskFuture
 from .._lost import Loss, log
+from .._refusals import is_too_large
 from . import answers, capacity, display, records
 from .envelope import Answer, Request, seal, unseal
 from .jobs import LONGEST, Call, Calls, take_unsent, unsent
@@ -58,6 +60,7 @@ class Dispatcher:
         self.reader = reader
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
         self.streak = 0
+        self.max_bytes = math.inf  # of the calls in a chunk; less after one was too large
         self.pins_numbers = False  # each number has processes of its own
         self.loggers: Dict[str, Any] = {}  # as they were when the thread started
         self.wait_at_exit = True
@@ -157,7 +160,7 @@ class Dispatcher:
                 self.changed.wait(pause or None)
             if can_send:
                 job = self.jobs[0]
-                calls = job.take(self.slots)
+                calls = job.take(self.slots, self.max_bytes)
                 if not job.begin():
                     return True
                 chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
@@ -184,8 +187,7 @@ class Dispatcher:
             task = TaskFuture(self.queue, self.request_for(chunk))
             self.queue.submitter.add(task)
         except Exception as err:
-            if self.claim(chunk):
-                self.fail(chunk, err)
+            self.fail(chunk, err)
             return
         with self.changed:
             chunk.task, is_aborted = task, chunk not in self.running
@@ -205,7 +207,7 @@ class Dispatcher:
         """Returns the JSON for POST /task."""
         job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
         arguments, seconds = [call.arguments for call in calls], None if job.has_fixed_tasks() else LONGEST
-        checks = job.guesses_chunks and first.number == 0
+        checks = job.guesses_chunks and first.number == 0 or job.is_cut
         request = Request(
             first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks,
             job.chunksize if job.joins_chunks else None,
@@ -245,8 +247,7 @@ class Dispatcher:
         with self.changed:
             chunk.task = None  # the task's callback refers to the chunk
         if answer is None:
-            if self.claim(chunk):
-                self.fail(chunk, error, task.is_queued())
+            self.fail(chunk, error, task.is_queued())
             return
         count = len(answer.values)
         job.measure(count, answer.seconds)
@@ -285,6 +286,12 @@ class Dispatcher:
 
     def fail(self, chunk: Chunk, error: BaseException, was_queued: bool = False) -> None:
         """Handles a task that has no answer."""
+        if is_too_large(error) and not was_queued and len(chunk.calls) > 1:
+            self.max_bytes = min(self.max_bytes, sum(call.size for call in chunk.calls) // 2)
+            self.claim(chunk, chunk.calls)
+            return
+        if not self.claim(chunk):
+            return
         if not was_queued and isinstance(error, ClusterError) and error.status not in REFUSES_ALL:
             is_refused = error.code not in ("", "no_such_path")  # by a node, and not by a proxy or a wrong address
             if is_refused and not self.store.nodes.takes_tags():
@@ -295,7 +302,7 @@ class Dispatcher:
         if not was_queued and len(unsent) < MAX_UNSENT:
             unsent[id(error)] = error.with_traceback(None), chunk.job.name, self.scope
         guard(chunk.job.fail, chunk.calls, crash or error)
-        if isinstance(error, ClusterError) and not was_queued:
+        if isinstance(error, ClusterError) and not was_queued and not is_too_large(error):
             self.drop(error, None if error.status in REFUSES_ALL else chunk.job)
 
 

@@ -5,7 +5,6 @@ since 1.5, that method is called submit. This module imports joblib only when it
 
 from __future__ import annotations
 
-import concurrent.futures
 import functools
 import importlib
 import mmap
@@ -17,8 +16,10 @@ import warnings
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, List, Optional, Set
 
+from .._refusals import is_too_large
 from .display import name_of
 from .joblib_worker import Caught, Outcome, current_settings, find_class, run_batch
+from .jobs import Future
 from .session import Session
 
 WATCHED_BATCHES = 4  # in so many batches, the worker checks whether a call only works by changing its inputs
@@ -125,7 +126,8 @@ class Backend:
 
     def compute_batch_size(self) -> int:
         base: Any = super()
-        return 1 if self._idle.never_chunks else int(base.compute_batch_size())
+        size = 1 if self._idle.never_chunks else int(base.compute_batch_size())
+        return min(size, self._loop.max_calls) if self._loop else size
 
     def batch_completed(self, batch_size: int, duration: float) -> None:
         """Does nothing. This duration includes the time in the queue, so Loop reports that on the worker instead."""
@@ -150,7 +152,8 @@ def new_backend(nesting_level: Optional[int], options: Dict[str, Any]) -> Any:
 class Batch:
     """What joblib gets for a batch that it has submitted."""
 
-    def __init__(self) -> None:
+    def __init__(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> None:
+        self.calls, self.callback, self.name = calls, callback, name_of(calls[0][0])  # calls that have no result yet
         self.ended = threading.Event()
         self.results: List[Any] = []
         self.error: Optional[BaseException] = None
@@ -175,36 +178,51 @@ class Loop:
         self.has_ended = False
         self.error: Optional[BaseException] = None  # one that joblib does not know of
         self.batches = 0
+        self.max_calls = sys.maxsize  # in one task; fewer after a batch was too large
         self.warnings: List[Caught] = []
         self.differences: Set[str] = set()  # sentences for the program
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
+        batch = Batch(calls, callback)
+        self.send(batch)
+        return batch
+
+    def send(self, batch: Batch) -> None:
         """Each function and argument is an argument of the task, so that the session finds those that calls share."""
-        batch, name = Batch(), name_of(calls[0][0])
+        calls = batch.calls[:self.max_calls]
         shapes = [(len(args), tuple(kwargs)) for _, args, kwargs in calls]
         values = [value for function, args, kwargs in calls for value in (function, *args, *kwargs.values())]
         self.batches += 1
-        finish = functools.partial(self.finish, batch, name, callback)
         future: Any
         try:
             future = self.session.submit(
-                run_batch, (self.settings, shapes, self.batches <= WATCHED_BATCHES, *values), {}, name=name
+                run_batch, (self.settings, shapes, self.batches <= WATCHED_BATCHES, *values), {}, name=batch.name
             )
         except Exception as err:  # joblib calls this in our callback, where nobody would see it
-            future = concurrent.futures.Future()
+            future = Future()
             future.set_exception(err)
-        future.add_done_callback(finish)
-        return batch
+        future.add_done_callback(functools.partial(self.receive, batch, len(calls)))
 
-    def finish(self, batch: Batch, name: str, callback: Optional[Callable[[Batch], None]], future: Any) -> None:
+    def receive(self, batch: Batch, count: int, future: Any) -> None:
         try:
             outcome: Outcome = future.result()
-            batch.results = outcome.values
+            batch.results += outcome.values
+            batch.calls = batch.calls[count:]
             self.warnings += outcome.warnings[:MAX_WARNINGS - len(self.warnings)]
-            self.differences.update(name + " " + text for text in outcome.differences)
-            self.measure(len(batch.results), future.seconds)
+            self.differences.update(batch.name + " " + text for text in outcome.differences)
+            self.measure(count, future.seconds)
         except BaseException as err:
-            batch.error = standard_error(err)
+            if is_too_large(err) and count > 1 and not future.seconds:  # else a call has raised it
+                self.max_calls = min(self.max_calls, count // 2)
+            else:
+                batch.error = standard_error(err)
+        if batch.calls and batch.error is None:
+            self.send(batch)
+        else:
+            self.finish(batch)
+
+    def finish(self, batch: Batch) -> None:
+        callback, batch.callback, batch.calls = batch.callback, None, []
         try:
             # joblib 1.2 would submit the next batch after an error, and learns of the error from get.
             if callback is not None and not self.has_ended and (batch.error is None or hasattr(callback, "status")):

@@ -72,6 +72,7 @@ class Calls:
     keywords: Tuple[str, ...] = ()
     fresh = False
     guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
+    is_cut = False  # a chunk was too large to be sent in one piece
     joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
 
     def __init__(self, name: str, deliver: Deliver, chunksize: Optional[int]) -> None:
@@ -115,8 +116,8 @@ class Calls:
         self.paused_at = self.paused_at or time.monotonic()
         return max(0.0, self.paused_at + SHORTEST - time.monotonic())
 
-    def take(self, slots: int) -> List[Call]:
-        """Removes the calls for the next task, and returns them."""
+    def take(self, slots: int, limit: float) -> List[Call]:
+        """Removes the calls for the next task, and returns them. Unless it is one, they have at most limit bytes."""
         count, waiting = self.next_size(slots), self.waiting
         first, self.paused_at = waiting.popleft(), 0.0
         calls, size, files = [first], first.size, first.files
@@ -127,6 +128,9 @@ class Calls:
                 if is_full or not self.joins_chunks or first.number % self.chunksize:
                     break
             if (size >= MAX_BYTES or files >= MAX_FILES) and (not self.chunksize or type(call.arguments) is Parcel):
+                break
+            if size + call.size > limit:
+                self.is_cut = self.is_cut or call.number % (self.chunksize or 1) > 0
                 break
             if call.number != first.number + len(calls) or call.code is not first.code:
                 break

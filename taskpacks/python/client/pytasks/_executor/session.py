@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optio
 from .. import _options, _runtime
 from .._cluster import cluster
 from .._failures import ClusterError
+from .._refusals import is_too_large
 from . import by_value, capacity, dispatch, display, sharing
 from .answers import Reader, Wrap
 from .code import CodeTracker
@@ -192,6 +193,7 @@ class Job(Calls):
         self.cost.jobs += 1
         self.code: Any = None
         self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
+        self.piece = chunksize or 1  # how many calls are pickled together; fewer after a chunk was too large
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
             pickled = session.dump([fn])
@@ -231,19 +233,30 @@ class Job(Calls):
         """Pickles the calls of a chunk in one piece, as a local pool does. Returns none if each must go by itself."""
         if self.error is not None or all(map(is_atom, itertools.chain.from_iterable(items))):
             return []
-        try:
-            shared = sharing.shared_by(items) or (self.shared if self.count == 0 else [])
-            pickled = by_value.dump([*shared, items], shared, self.session.store.inspect)
-            if len(pickled.files) > MAX_FILES:
-                return []
-            if not self.session.tracker.knows(pickled.named):
-                self.code = self.session.code_for(pickled.named)
-            parcel = self.session.store.parcel(pickled, unchanged=unchanged)
-        except Exception:
-            return []  # prepare finds the calls that cannot be sent, and says why
+        calls: List[Call] = []
+        while len(calls) < len(items):
+            piece = items[len(calls):len(calls) + self.piece]
+            try:
+                shared = sharing.shared_by(items) or (self.shared if self.count == 0 else [])
+                calls += self.prepare_piece(self.count + len(calls), piece, shared, unchanged)
+            except Exception as err:
+                if not is_too_large(err) or len(piece) == 1:
+                    return []  # prepare finds the calls that cannot be sent, and says why
+                self.piece, self.is_cut = len(piece) // 2, True
+        return calls
+
+    def prepare_piece(
+        self, start: int, items: Sequence[Tuple[Any, ...]], shared: List[Any], unchanged: Optional[Dict[Any, Any]]
+    ) -> List[Call]:
+        pickled = by_value.dump([*shared, items], shared, self.session.store.inspect)
+        if len(pickled.files) > MAX_FILES:
+            raise ValueError("too many files for one task")
+        if not self.session.tracker.knows(pickled.named):
+            self.code = self.session.code_for(pickled.named)
+        parcel = self.session.store.parcel(pickled, unchanged=unchanged)
         preview = display.preview_arguments(items[0])
-        first = Call(self.count, self.code, Part(parcel, 0), preview, *weigh(parcel))
-        return [first, *(Call(self.count + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
+        first = Call(start, self.code, Part(parcel, 0), preview, *weigh(parcel))
+        return [first, *(Call(start + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
 
     def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:
         if self.error is not None:

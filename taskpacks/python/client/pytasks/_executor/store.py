@@ -8,7 +8,9 @@ import threading
 import time
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
+from .._failures import ClusterError
 from .._files import File
+from .._refusals import is_too_large, refused_by_proxy
 from . import by_value
 from .envelope import MAX_INLINE
 from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom
@@ -26,7 +28,12 @@ class Upload:
 
     def __init__(self, nodes: Any, file: File) -> None:
         self.nodes, self.file, self.sent_at = nodes, file, time.monotonic()
-        self.json: Dict[str, Any] = file._as_json() if file._source is not None else nodes.upload(file)
+        try:
+            self.json: Dict[str, Any] = file._as_json() if file._source is not None else nodes.upload(file)
+        except ClusterError as err:
+            if is_too_large(err) and not err.code:
+                raise refused_by_proxy("The data of a call", file.size, err) from None
+            raise
 
     def reference(self) -> Dict[str, Any]:
         """Returns the JSON for a task. A call may have waited here for so long that the file must be sent again."""
