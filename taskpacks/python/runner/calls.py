@@ -81,6 +81,7 @@ class Process:
         self.is_initialized = False
         self.inherited = Applied()
         self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
+        self.texts: Dict[str, Any] = {}  # the large strings and bytes of the latest call
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
@@ -165,8 +166,8 @@ def initialize(function: Any, *args: Any) -> None:
         tempfile.tempdir = usual
 
 
-def unpack(parcel: Parcel, notes: Dict[str, List[str]]) -> List[Any]:
-    values = load(parcel, is_worker=True)
+def unpack(parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str, Any]] = None) -> List[Any]:
+    values = load(parcel, is_worker=True, texts=texts)
     for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
         if difference not in notes.setdefault("versions", []):
             notes["versions"].append(difference)
@@ -208,7 +209,7 @@ class Batch:
             self.process.loggers.apply(request.loggers)
             self.process.prepare(request.setup, self.notes)
             if request.function is not None:
-                self.function = unpack(request.function, self.notes)[0]
+                self.function = self.unpack(request.function)[0]
         except BaseException as err:
             if not self.process.is_initialized:
                 self.worker.process.retire("its initializer has failed")
@@ -236,6 +237,9 @@ class Batch:
             self.note_change("" if is_cut else ", or set chunksize")
         return seconds
 
+    def unpack(self, parcel: Parcel) -> List[Any]:
+        return unpack(parcel, self.notes, self.process.texts)
+
     def note_change(self, advice: str) -> None:
         if self.has_changed():
             self.notes["changed"] = advice
@@ -259,14 +263,14 @@ class Batch:
         try:
             if type(arguments) is Part:
                 if arguments.position == 0 or not self.chunk:
-                    self.parcel, self.chunk = arguments.chunk, unpack(arguments.chunk, self.notes)
+                    self.parcel, self.chunk = arguments.chunk, self.unpack(arguments.chunk)
                 arguments = self.chunk[-1][arguments.position]
             elif type(arguments) is not tuple:
-                arguments = unpack(arguments, self.notes)
+                arguments = self.unpack(arguments)
             if request.function is None:
                 self.function, *arguments = arguments
             elif renews:
-                self.function = unpack(request.function, self.notes)[0]
+                self.function = self.unpack(request.function)[0]
         except BaseException as err:
             return self.failure(err, is_fatal=not isinstance(err, Incompatible))
         try:

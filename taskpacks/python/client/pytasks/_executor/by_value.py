@@ -20,11 +20,11 @@ ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__
 
 def dump(
     values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None,
-    names: Optional[Dict[int, Tuple[str, str]]] = None,
+    names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None,
 ) -> Pickled:
     """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name."""
     try:
-        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler)
+        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head)
     except NeedsCode as err:
         nameless = err.args[0]
     pickler = cloud_pickler()
@@ -33,7 +33,7 @@ def dump(
             "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
             " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
         )
-    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler)
+    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head)
 
 
 def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:

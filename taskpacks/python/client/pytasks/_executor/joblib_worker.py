@@ -15,6 +15,8 @@ import zlib
 from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._program import module_for
+from .._program.views import is_array
+from . import arrays
 
 MAX_WARNINGS = 100  # of one batch
 NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
@@ -190,6 +192,8 @@ class Checksum(pickle.Pickler):
         self.value = zlib.crc32(data, self.value)
 
     def reducer_override(self, obj: Any) -> Any:
+        if is_array(obj):
+            return arrays.reduce(obj)
         if obj is tuple or not isinstance(obj, (type, types.FunctionType, types.ModuleType)):
             return NotImplemented
         cells = () if id(obj) in self.seen or not isinstance(obj, types.FunctionType) else obj.__closure__ or ()

@@ -14,8 +14,9 @@ from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Se
 from .._files import File
 from .._program import module_for
 from .._program.state import marker
+from .._program.views import is_array
 from .._stdlib import is_library_file
-from . import shared_memory
+from . import arrays, shared_memory
 
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
@@ -29,6 +30,8 @@ SINGLETON_TYPES = (type(None), type(...), type(NotImplemented))  # pickle knows 
 PYTHON = "%s %d.%d" % (sys.implementation.name, *sys.version_info[:2])
 CLOUDPICKLES = ("cloudpickle", "joblib.externals.cloudpickle")
 MOVED = {"pathlib._local": "pathlib", "numpy._core": "numpy.core"}  # new names of modules, and their old ones
+TEXT_OPCODES = pickle.BINBYTES + pickle.BINBYTES8 + pickle.BINUNICODE + pickle.BINUNICODE8
+KEPT_TEXT = pickle.PERSID + b"%s\n" + pickle.MEMOIZE + pickle.STOP  # replaces the pickle of a text: see load
 LOCAL_MODULES = frozenset(
     "multiprocessing." + name
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
@@ -98,6 +101,8 @@ class Recorder:
         cls = type(obj)
         if cls in self.ordinary:
             return NotImplemented
+        if is_array(obj):
+            return arrays.reduce(obj) if obj.nbytes >= LARGE_BUFFER else NotImplemented
         if issubclass(cls, (types.FunctionType, type)):
             if has_name(obj) and obj.__module__ not in without_source:
                 self.named.append(obj)
@@ -155,12 +160,14 @@ class Pickled:
     """Values that have been pickled. The buffers still point at their memory."""
 
     def __init__(
-        self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any = Pickler
+        self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any = Pickler,
+        head: Optional[Pickled] = None,
     ) -> None:
         """Each value in apart gets a pickle of its own, in that order. Its bytes do not depend on the values after it,
-        so that it can be recognised in the next call."""
+        so that it can be recognised in the next call. The pickles continue those of head, and refer to its objects."""
         parts: List[Any] = []
-        self.buffers: List[memoryview] = []
+        self.head = head
+        self.buffers: List[memoryview] = list(head.buffers) if head else []
         self.segments: List[List[Any]] = []
         buffers = self.buffers
 
@@ -172,18 +179,26 @@ class Pickled:
 
         writer = pickler(types.SimpleNamespace(write=parts.append), PROTOCOL, buffer_callback=stays_inside)
         writer.begin(inspect)
+        if head is not None:
+            writer.memo = dict(head.memo) if type(head.memo) is dict else head.memo  # the C pickler makes a copy
+            writer.named, writer.files = list(head.named), list(head.files)
         for value in (*apart, list(values)):
             writer.dump(value)  # remembers what it has written
             self.segments.append([part if type(part) is bytes else bytes(memoryview(part)) for part in parts])
             parts.clear()
         self.named: List[Any] = writer.named
         self.files: List[File] = writer.files
-        self.versions = {**versions_of(self.named), **getattr(writer, "versions", {})}
+        self.memo: Any = writer.memo
+        self.blobs: List[Any] = []  # of the segments, once this is the head of a parcel
+        self.versions: Dict[str, str] = {
+            **(head.versions if head else {}), **versions_of(self.named), **getattr(writer, "versions", {})
+        }
 
     def parcel(self, place: Place, apart: int = MAX_APART) -> Parcel:
         """apart is how many buffers get a blob of their own."""
         buffers = place_buffers(self.buffers, place, apart) if self.buffers else []
-        return Parcel(list(map(place, self.segments)), buffers, self.files, self.versions)
+        segments = [*(self.head.blobs if self.head else ()), *map(place, self.segments)]
+        return Parcel(segments, buffers, self.files, self.versions)
 
 
 def place_buffers(buffers: List[memoryview], place: Place, apart: int) -> List[Tuple[Any, int, int]]:
@@ -267,10 +282,11 @@ class Segments(io.RawIOBase):
 
 class Unpickler(pickle.Unpickler):
     files: List[File]
+    texts: Dict[str, Any]
     here = ""  # what errors call this side
 
-    def persistent_load(self, name: Tuple[str, str]) -> Any:
-        return marker(*name)
+    def persistent_load(self, name: Any) -> Any:
+        return self.texts[name] if type(name) is str else marker(*name)
 
     def find_class(self, module: str, name: str) -> Any:
         if name == "file_at" and module == __name__:
@@ -299,8 +315,9 @@ def import_module(name: str, here: str) -> Any:
         raise Incompatible("the module %s is not installed %s" % (err.name or name, here)) from None
 
 
-def load(parcel: Parcel, is_worker: bool) -> List[Any]:
-    """Returns new copies of the values in a parcel. This runs whatever code the sender has chosen."""
+def load(parcel: Parcel, is_worker: bool, texts: Optional[Dict[str, Any]] = None) -> List[Any]:
+    """Returns new copies of the values in a parcel. This runs whatever code the sender has chosen. texts keeps large
+    strings and bytes for the next parcel, by the SHA-256 of their segment: they need no copy."""
     here = "on the cluster" if is_worker else "in your program"
     if "python" in parcel.versions:
         check_code(parcel.versions["python"], is_worker, here)
@@ -313,20 +330,28 @@ def load(parcel: Parcel, is_worker: bool) -> List[Any]:
             contents[key] = memoryview(bytearray(blob) if type(blob) is bytes else blob._buffer())
         buffers.append(contents[key][offset:offset + size])
     source: Any
+    texts, digests = {} if texts is None else texts, [getattr(blob, "sha256", None) for blob in parcel.segments]
     if all(type(blob) is bytes for blob in parcel.segments):
         source = io.BytesIO(b"".join(parcel.segments))
     else:
-        source = io.BufferedReader(Segments(parcel.segments))
+        for digest in texts.keys() - digests:
+            del texts[digest]
+        blobs = [KEPT_TEXT % key.encode() if key in texts else blob for key, blob in zip(digests, parcel.segments)]
+        source = io.BufferedReader(Segments(blobs))
     reader = Unpickler(source, buffers=buffers)
-    reader.files, reader.here = parcel.files, here
+    reader.files, reader.texts, reader.here = parcel.files, texts, here
     try:
-        values: List[Any] = [reader.load() for _ in parcel.segments][-1]
+        loaded: List[Any] = [reader.load() for _ in parcel.segments]
     except Exception as err:
         differing = differences(parcel.versions, is_worker)
         if not differing:
             raise
         text = "a value cannot be unpickled (%s: %s), and %s: use the same version on both sides"
         raise Incompatible(text % (type(err).__name__, err, ", and ".join(differing))) from err
+    for digest, blob, value in zip(digests, parcel.segments, loaded):
+        if digest and digest not in texts and type(value) in (str, bytes) and blob._buffer()[2] in TEXT_OPCODES:
+            texts[digest] = value
+    values: List[Any] = loaded[-1]
     return values
 
 

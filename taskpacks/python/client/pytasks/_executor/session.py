@@ -14,13 +14,13 @@ from .. import _options, _runtime
 from .._cluster import cluster
 from .._failures import ClusterError
 from .._refusals import is_too_large
-from . import by_value, capacity, dispatch, display, sharing
+from . import capacity, dispatch, display, sharing
 from .answers import Reader, Wrap
 from .code import CodeTracker
 from .envelope import MAX_FILES, Part, weigh
 from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
 from .pickling import Inspect, Pickled, is_atom
-from .store import Store
+from .store import Store, Unchanged
 
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
@@ -145,9 +145,9 @@ class Session:
         self.check_open()
         return Job(self, fn, deliver, chunksize or (1 if self.never_chunks else None), name, fresh)
 
-    def dump(self, values: Sequence[Any]) -> Pickled:
+    def dump(self, values: Sequence[Any], unchanged: Optional[Unchanged] = None) -> Pickled:
         try:
-            return self.store.dump(values)
+            return self.store.dump(values, unchanged)
         except Exception as err:
             wrapped = self.wrap(err, "arguments", display.preview_arguments(values))
             if wrapped is err:
@@ -158,7 +158,7 @@ class Session:
         return self.tracker.current(named, is_busy=bool(self.dispatcher.running or self.dispatcher.jobs))
 
     def call(
-        self, number: int, code: Code, pickled: Pickled, preview: str, unchanged: Optional[Dict[Any, Any]] = None
+        self, number: int, code: Code, pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None
     ) -> Call:
         parcel = self.store.parcel(pickled, unchanged=unchanged)
         return Call(number, code, parcel, preview, *weigh(parcel))
@@ -207,9 +207,11 @@ class Job(Calls):
         """Adds a call for each tuple of arguments, as they are now. stable says that no code of the program runs
         between the items, so that an object that comes again has not changed."""
         ready: List[Call] = []
-        unchanged: Optional[Dict[Any, Any]] = {} if stable else None
+        unchanged = Unchanged() if stable else None
         began, self.is_growing, is_joined = time.monotonic(), True, (self.chunksize or 1) > 1 or bool(self.shared)
         try:
+            if unchanged is not None:
+                items = self.look_ahead(iter(items), unchanged)
             for group in groups(items, self.chunksize or 1) if is_joined else zip(items):
                 calls = self.prepare_chunk(group, unchanged) if is_joined else []
                 ready += calls
@@ -229,7 +231,14 @@ class Job(Calls):
             if ready or self.waiting:  # also ends a pause
                 self.session.dispatcher.add(self, ready)
 
-    def prepare_chunk(self, items: Sequence[Tuple[Any, ...]], unchanged: Optional[Dict[Any, Any]]) -> List[Call]:
+    def look_ahead(self, items: Iterator[Tuple[Any, ...]], unchanged: Unchanged) -> Iterator[Tuple[Any, ...]]:
+        """Shows the store the first two items, and returns all."""
+        first = list(itertools.islice(items, 2))
+        if len(first) == 2 and not all(map(is_atom, first[0])):
+            self.session.store.expect(first[0], first[1], unchanged)
+        return itertools.chain(first, items)
+
+    def prepare_chunk(self, items: Sequence[Tuple[Any, ...]], unchanged: Optional[Unchanged]) -> List[Call]:
         """Pickles the calls of a chunk in one piece, as a local pool does. Returns none if each must go by itself."""
         if self.error is not None or all(map(is_atom, itertools.chain.from_iterable(items))):
             return []
@@ -246,9 +255,9 @@ class Job(Calls):
         return calls
 
     def prepare_piece(
-        self, start: int, items: Sequence[Tuple[Any, ...]], shared: List[Any], unchanged: Optional[Dict[Any, Any]]
+        self, start: int, items: Sequence[Tuple[Any, ...]], shared: List[Any], unchanged: Optional[Unchanged]
     ) -> List[Call]:
-        pickled = by_value.dump([*shared, items], shared, self.session.store.inspect)
+        pickled = self.session.store.dump([*shared, items], unchanged, [*shared, *items[0]])
         if len(pickled.files) > MAX_FILES:
             raise ValueError("too many files for one task")
         if not self.session.tracker.knows(pickled.named):
@@ -258,13 +267,13 @@ class Job(Calls):
         first = Call(start, self.code, Part(parcel, 0), preview, *weigh(parcel))
         return [first, *(Call(start + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
 
-    def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Dict[Any, Any]]) -> Call:
+    def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Unchanged]) -> Call:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if all(map(is_atom, item)):
             return Call(number, self.code, tuple(item))
         try:
-            pickled = self.session.dump(item)
+            pickled = self.session.dump(item, unchanged)
             if not self.session.tracker.knows(pickled.named):
                 self.code = self.session.code_for(pickled.named)
             return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged)

@@ -5,17 +5,20 @@ where chunks begin."""
 
 from __future__ import annotations
 
+import copyreg
 import functools
 import itertools
 import types
 from typing import Any, Dict, Iterable, Iterator, List
 
 from .._files import File
-from .pickling import ATOMS, MAX_APART
+from .pickling import ATOMS, MAX_APART, is_atom
 
 DEPTH = 3  # how far below an argument it looks
 WIDTH = 20  # at so many items of each container
 SAMPLE = 256  # and at so many calls
+PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__")
+NAMED = (type, types.FunctionType, types.ModuleType)
 FIXED = (str, bytes, range, frozenset, type, types.ModuleType, File)
 
 
@@ -40,6 +43,25 @@ def changeable(value: Any, depth: int = DEPTH) -> Iterator[Any]:
     for part in itertools.islice(parts, WIDTH) if depth else ():
         if type(part) not in ATOMS:
             yield from changeable(part, depth - 1)
+
+
+def members(value: Any, depth: int = DEPTH) -> Iterator[Any]:
+    """Yields the objects in small containers that a pickle of the value is sure to have, the innermost first."""
+    cls: Any = type(value)
+    parts: Any = ()
+    if cls is functools.partial:
+        parts = [value.func, *value.args, *value.keywords.values()]
+    elif cls is types.MethodType:
+        parts = [value.__self__]
+    elif cls not in copyreg.dispatch_table and not isinstance(value, NAMED) and all(
+        getattr(cls, name, None) is getattr(object, name, None) for name in PICKLING
+    ):
+        state = value if isinstance(value, (tuple, list, dict)) else getattr(value, "__dict__", ())
+        parts = state.values() if type(state) is dict else state if isinstance(state, tuple) or cls is list else ()
+    for part in parts if depth and len(parts) <= WIDTH else ():
+        if not is_atom(part) and not isinstance(part, NAMED):
+            yield from members(part, depth - 1)
+            yield part
 
 
 def contents(function: types.FunctionType) -> Iterator[Any]:

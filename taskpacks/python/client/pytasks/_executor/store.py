@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import collections
+import itertools
+import pickle
 import sys
 import threading
 import time
@@ -11,13 +13,13 @@ from typing import Any, Dict, List, Optional, Sequence, Tuple
 from .._failures import ClusterError
 from .._files import File
 from .._refusals import is_too_large, refused_by_proxy
-from . import by_value
+from . import by_value, sharing
 from .envelope import MAX_INLINE
 from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom
 
 SMALL = 8 << 10  # such a blob is sent with every call that has it, in bytes
-CHEAP_COPY = 32 << 20  # a larger blob gets a copy only when it has come more often, in bytes
-MAX_COPIES = 512 << 20  # of all copies together, in bytes
+MAX_COPIES = 512 << 20  # of all copies together, unless one call has more; in bytes
+MAX_HEADS = 8
 MAX_SEEN = 1000
 SAMPLE = 32  # bytes
 KEPT = 30 * 60  # the cluster keeps an upload at least this long, in seconds
@@ -56,6 +58,14 @@ class Seen:
         self.copy: Optional[Tuple[bytes, Upload]] = None
 
 
+class Unchanged:
+    """What has been prepared for a caller that knows that no value changes between its calls."""
+
+    def __init__(self) -> None:
+        self.heads: Dict[Tuple[int, ...], Pickled] = {}  # of the values that calls share, by their ids
+        self.buffers: Dict[Tuple[int, int], Any] = {}
+
+
 class Store:
     """It is safe to use from several threads."""
 
@@ -65,31 +75,83 @@ class Store:
         self.lock = threading.Lock()
         self.seen: collections.OrderedDict[Any, Seen] = collections.OrderedDict()  # oldest first; guarded by lock
         self.large: set[int] = set()  # the ids of values whose pickles were large; only a hint
+        self.has_large = False  # there has been one, so it pays to look inside of containers
+        self.has_cycles = False  # then it does not: see has_cycle
+        self.room = MAX_COPIES
 
-    def dump(self, values: Sequence[Any]) -> Pickled:
-        """Pickles values so that a large one has the same bytes whatever the others are."""
-        apart = [value for value in values if not is_atom(value)] if len(values) > 1 else []
-        apart.sort(key=lambda value: (id(value) not in self.large, -size_of(value)))
-        pickled = by_value.dump(values, apart[:MAX_APART], self.inspect)
+    def dump(
+        self, values: Sequence[Any], unchanged: Optional[Unchanged] = None, likely: Sequence[Any] = ()
+    ) -> Pickled:
+        """Pickles values so that a large one has the same bytes whatever the others are. likely has the objects in
+        them that may come again, if those are not the values themselves."""
+        apart = self.apart(likely or values, self.has_large) if len(values) > 1 or likely or self.has_large else []
+        known = [value for value in apart if id(value) in self.large] if unchanged else []
+        head = self.head_of(known, unchanged) if unchanged and known else None
+        apart = [value for value in apart if id(value) not in self.large] if head else apart
+        pickled = by_value.dump(values, apart, self.inspect, head=head)
+        if not self.has_cycles and has_cycle(known + apart, (head.segments[:-1] if head else []) + pickled.segments):
+            self.has_cycles = True
+            return self.dump(values, unchanged, likely)
         if len(self.large) > MAX_SEEN:
             self.large = set()
-        for value, parts in zip(apart[:MAX_APART], pickled.segments):
-            if sum(map(len, parts)) >= SMALL:
-                self.large.add(id(value))
-        return pickled
+        sizes = [sum(map(len, parts)) for parts in pickled.segments]
+        large = [value for value, size in zip(apart, sizes) if size >= SMALL]
+        if self.has_large or max(sizes) < SMALL:
+            self.large.update(map(id, large))
+            return pickled
+        self.has_large = True  # later calls get other pickles, and this one must have the same
+        self.large.update(id(value) for value in large if not any(True for _ in sharing.members(value)))
+        is_same = list(map(id, self.apart(likely or values, True))) == list(map(id, apart))
+        return pickled if is_same else self.dump(values, None, likely)
 
-    def parcel(self, pickled: Pickled, shared: bool = False, unchanged: Optional[Dict[Any, Any]] = None) -> Parcel:
+    def apart(self, values: Sequence[Any], looks_inside: bool) -> List[Any]:
+        """Returns the objects that get a pickle of their own, in order."""
+
+        def rank(value: Any) -> Tuple[bool, int]:
+            return id(value) not in self.large, 0 if self.has_cycles else -size_of(value)
+
+        outer = sorted({id(value): value for value in values if not is_atom(value)}.values(), key=rank)[:MAX_APART]
+        if self.has_cycles or not looks_inside:
+            return outer
+        inner = {id(part): part for value in outer for part in sharing.members(value)}
+        chosen = {id(value): value for value in (*sorted(inner.values(), key=rank)[:MAX_APART], *outer)}
+        return sorted(chosen.values(), key=rank)
+
+    def expect(self, first: Sequence[Any], second: Sequence[Any], unchanged: Unchanged) -> None:
+        """Pickles what the first two calls of a map have in common, and keeps that if it is large."""
+        again = set(map(id, self.apart(second, True)))
+        common = [value for value in self.apart(first, True) if id(value) in again]
+        try:
+            head = self.head_of(common, unchanged)
+        except Exception:
+            return  # each call gets the error
+        if sum(map(len, itertools.chain(head.buffers, *head.segments))) >= SMALL:
+            self.has_large = True
+            self.large.update(map(id, common))
+
+    def head_of(self, values: List[Any], unchanged: Unchanged) -> Pickled:
+        key = tuple(map(id, values))  # the memo of the head keeps them from being used again
+        if key not in unchanged.heads:
+            if len(unchanged.heads) >= MAX_HEADS:
+                del unchanged.heads[next(iter(unchanged.heads))]
+            unchanged.heads[key] = by_value.dump([], values, self.inspect)
+        return unchanged.heads[key]
+
+    def parcel(self, pickled: Pickled, shared: bool = False, unchanged: Optional[Unchanged] = None) -> Parcel:
         """Sends the large parts now, because the program may change them. shared says that many tasks will have the
-        parcel. unchanged remembers buffers for a caller that knows that none changes between its calls."""
+        parcel."""
 
         def place(parts: List[Any]) -> Any:
             if unchanged is None or len(parts) > 1 or type(parts[0]) is bytes or len(parts[0]) <= MAX_INLINE:
                 return self.place(parts, shared)
-            key = id(parts[0].obj), len(parts[0])
-            if key not in unchanged:
-                unchanged[key] = self.place(parts, shared), parts  # the parts keep their id from being used again
-            return unchanged[key][0]
+            key, placed = (id(parts[0].obj), len(parts[0])), unchanged.buffers
+            if key not in placed:
+                placed[key] = self.place(parts, shared), parts  # the parts keep their id from being used again
+            return placed[key][0]
 
+        self.room = max(MAX_COPIES, sum(map(len, itertools.chain(pickled.buffers, *pickled.segments))))
+        if pickled.head is not None and not pickled.head.blobs:
+            pickled.head.blobs = [self.place(parts, shared=True) for parts in pickled.head.segments]
         parcel = pickled.parcel(place)
         return parcel._replace(files=[Upload(self.nodes, file) for file in parcel.files]) if parcel.files else parcel
 
@@ -105,7 +167,7 @@ class Store:
         seen.count += 1
         if seen.count == 1 and size <= MAX_INLINE and not shared:
             return b"".join(parts)
-        if seen.count < (2 if size <= CHEAP_COPY else 4) or size > MAX_COPIES:
+        if seen.count < (2 if size <= MAX_COPIES else 3):
             return Upload(self.nodes, File._of_buffers(parts, "argument"))
         content = b"".join(parts)
         upload = Upload(self.nodes, File._of_buffers([content], "argument"))
@@ -134,7 +196,7 @@ class Store:
         with self.lock:
             for (size, _), seen in reversed(self.seen.items()):
                 total += size if seen.copy else 0
-                if total > MAX_COPIES:
+                if total > self.room:
                     seen.copy = None
 
     def clear(self) -> None:
@@ -145,6 +207,16 @@ class Store:
 def size_of(value: Any) -> int:
     """Guesses the size of a value. The __sizeof__ of other classes, such as a frame, may read all their data."""
     return sys.getsizeof(value) if type(value) in (list, tuple, dict, set, str, bytes) else 1000
+
+
+def has_cycle(values: List[Any], segments: List[List[Any]]) -> bool:
+    """Reports whether the pickle of a value's member has taken the value along, so that its own is only a reference.
+    Such a cycle must be entered where pickle would enter it, or a set may get an object that has no attributes yet."""
+    return any(
+        (len(data) == 5 or len(data) == 17 and data[11:12] == pickle.LONG_BINGET)
+        and not set(map(id, values[:index])).isdisjoint(map(id, sharing.members(value)))
+        for index, (value, (data, *_)) in enumerate(zip(values, segments))
+    )
 
 
 def is_equal(content: bytes, parts: List[Any]) -> bool:
