@@ -4,6 +4,10 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,8 +17,8 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// debianPython has the modules of Debian's packages.
-const debianPython = "/usr/bin/python3"
+// python returns the Python that has the libraries, by default Debian's.
+func python() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
 
 // program returns the command for a program in testdata that uses these nodes.
 func program(t *testing.T, python string, nodes harness.Cluster, file string, args ...string) *exec.Cmd {
@@ -46,8 +50,8 @@ func run(t *testing.T, cmd *exec.Cmd) {
 
 func needModules(t *testing.T, modules string) {
 	t.Helper()
-	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
-		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
+	if exec.Command(python(), "-c", "import "+modules).Run() != nil {
+		t.Skipf("%s lacks one of the modules %s", python(), modules)
 	}
 }
 
@@ -56,8 +60,9 @@ func needModules(t *testing.T, modules string) {
 func TestCallerWithAnotherPython(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	python := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
-	run(t, program(t, python, harness.StartCluster(t, 1), "values.py"))
+	caller := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
+	nodes := harness.StartCluster(t, 1, "--python", cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "python3"))
+	run(t, program(t, caller, nodes, "values.py"))
 }
 
 // TestExecutor runs the other programs in testdata, which are tests in Python.
@@ -68,10 +73,44 @@ func TestExecutor(t *testing.T) {
 	for _, file := range []string{"differences.py", "interface.py", "large.py", "programs.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", debianPython)
-			run(t, program(t, debianPython, ps, file))
+			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", python())
+			run(t, program(t, python(), ps, file))
 		})
 	}
+}
+
+// TestWorkerNumbers has more nodes than a pool has workers, so that calls move between them.
+func TestWorkerNumbers(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	ps := harness.StartCluster(t, 3, "--slots", "2", "--python", python())
+	ps.WaitAllRunTasks()
+	run(t, program(t, python(), ps, "worker_numbers.py"))
+}
+
+// TestBehindProxy has a proxy that refuses bodies above 1 MiB with a page of its own, as nginx does by default.
+func TestBehindProxy(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	needModules(t, "joblib")
+	p := harness.StartCluster(t, 1, "--slots", "2", "--python", python())[0]
+	node, err := url.Parse(p.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	forward := httputil.NewSingleHostReverseProxy(node)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.ContentLength > 1<<20 {
+			http.Error(w, "<html>Request Entity Too Large</html>", http.StatusRequestEntityTooLarge)
+			return
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	cmd := program(t, python(), harness.Cluster{{URL: proxy.URL}}, "behind_proxy.py")
+	cmd.Env = append(cmd.Env, "PYTASKS_TOKEN="+p.Login("admin", harness.Cluster{p}.AdminPassword()))
+	run(t, cmd)
 }
 
 // TestExecutorWithTestsOfCPython has enough slots that no call waits for that of another test.
@@ -79,8 +118,8 @@ func TestExecutorWithTestsOfCPython(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, test.test_concurrent_futures")
-	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", debianPython)
-	run(t, program(t, debianPython, ps, "cpython.py"))
+	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", python())
+	run(t, program(t, python(), ps, "cpython.py"))
 }
 
 // TestCallOutlastsDefaultTimeout has a node of its own: on a busy machine, no other task could finish there.

@@ -11,9 +11,9 @@ import (
 func TestManyLargeValues(t *testing.T) {
 	harness.SkipIfShort(t)
 	needModules(t, "numpy")
-	nodes := harness.StartCluster(t, 3, "--python", debianPython, "--cpus", "1",
+	nodes := harness.StartCluster(t, 3, "--python", python(), "--cpus", "1",
 		"--max-user-upload-bytes", "8MiB", "--max-finished-file-bytes", "48MiB")
-	run(t, program(t, debianPython, nodes, "large_values.py"))
+	run(t, program(t, python(), nodes, "large_values.py"))
 }
 
 // TestDroppedValueIsSentAgain: a program goes on using a value whose upload has ended to make room, and whose
@@ -21,7 +21,7 @@ func TestManyLargeValues(t *testing.T) {
 func TestDroppedValueIsSentAgain(t *testing.T) {
 	harness.SkipIfShort(t)
 	needModules(t, "numpy")
-	nodes := harness.StartCluster(t, 1, "--python", debianPython,
+	nodes := harness.StartCluster(t, 1, "--python", python(),
 		"--max-user-upload-bytes", "8MiB", "--max-finished-file-bytes", "8MiB")
-	run(t, program(t, debianPython, nodes, "dropped_value.py"))
+	run(t, program(t, python(), nodes, "dropped_value.py"))
 }

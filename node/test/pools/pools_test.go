@@ -1,6 +1,7 @@
 package pools
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,8 +14,8 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// python has Debian's modules.
-const python = "/usr/bin/python3"
+// python has the libraries, by default in Debian's versions.
+var python = cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3")
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -73,6 +74,13 @@ func TestJoblib(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	run(t, start(t, 1, "2", "sklearn")[0], "joblib_cases.py")
+}
+
+// TestEstimators compares each estimator of scikit-learn that has n_jobs with joblib's own workers, and logs the counts.
+func TestEstimators(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	run(t, start(t, 1, "3", "sklearn")[0], "estimators.py")
 }
 
 func TestJoblibWithItsOwnTests(t *testing.T) {

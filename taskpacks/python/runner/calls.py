@@ -24,6 +24,7 @@ from .files import ResultFiles
 from .imports import after_import
 from .observer import Generators, Observer
 from .records import Loggers
+from .sockets import Sockets
 
 NAME = "PytasksWorker-%d"
 MAX_BYTES = 32 << 20  # after results of this size, a task starts no more calls
@@ -76,7 +77,7 @@ class Process:
     """What lasts from one task of an Executor to the next."""
 
     def __init__(self, worker: Any) -> None:
-        self.worker, self.observer = worker, Observer()
+        self.worker, self.observer, self.sockets = worker, Observer(), Sockets()
         self.tasks = 0
         self.is_initialized = False
         self.inherited = Applied()
@@ -195,7 +196,7 @@ class Batch:
             seconds = self.run_calls()
         finally:
             output = observer.stop()
-        self.notes.update(files=self.worker.process.file_notes())
+        self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
         if self.error is not None:
             raise CallsFailed(with_answer(self.worker, self.error, answer))
@@ -289,7 +290,7 @@ class Batch:
             return self.failure(err)._replace(result=display.preview(result))
 
     def pack(self, value: Any) -> Parcel:
-        pickled = by_value.dump([value])
+        pickled = by_value.dump([value], like_joblib=type(value).__module__ == "pytasks._executor.joblib_worker")
         self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
         is_last = len(self.values) + 1 == len(self.request.calls) or self.size > MAX_BYTES

@@ -2,6 +2,8 @@
 
 import functools
 import itertools
+import pickle
+import tempfile
 import unittest
 from concurrent.futures import ProcessPoolExecutor
 import unittest.mock
@@ -38,6 +40,55 @@ def refill(value, array=numpy.zeros(50_000)):
 
 def echo(value):
     return value
+
+
+class Tagged(numpy.ndarray):
+    def __array_finalize__(self, source):
+        self.tag = getattr(source, "tag", "new")
+
+
+class Counted:
+    pickled = 0
+
+    def __init__(self):
+        self.words = [str(n) for n in range(60_000)]
+
+    def __getstate__(self):
+        Counted.pickled += 1
+        return vars(self)
+
+
+class Link:
+    def __init__(self, name, parent=None):
+        self.name, self.parent = name, parent
+
+    def __hash__(self):
+        return hash(self.name)
+
+
+def describe(array):
+    layout = array.flags.c_contiguous, array.flags.f_contiguous, array.flags.writeable
+    return type(array), array.dtype, array.shape, layout, getattr(array, "tag", None), repr(array.ravel()[::997])
+
+
+def is_mapped(array):
+    while isinstance(array, numpy.ndarray):
+        array = array.base
+    return type(getattr(array, "obj", array)).__name__ == "mmap"
+
+
+def add_word(counted, words):
+    words.append("more")
+    return len(counted.words)
+
+
+def add_own_word(pair):
+    return add_word(pair[0], pair[0].words) + pair[1]
+
+
+def is_last_text(text, _, last=[]):
+    last.append(text)
+    return len(last) > 1 and last[-2] is text, text[-1:]
 
 
 class LargeTest(unittest.TestCase):
@@ -82,6 +133,60 @@ class LargeTest(unittest.TestCase):
         futures = [self.pool.submit(count, {"n": n ** 5}, words) for n in range(10)]
         self.assertEqual([future.result() for future in futures], [100_000 + n ** 5 for n in range(10)])
         self.assertEqual(len(self.sent), 1)
+
+    def test_arrays_of_any_class_are_mapped(self):
+        plain = numpy.arange(100_000.0).reshape(500, 200)
+        with tempfile.NamedTemporaryFile() as file:
+            plain.tofile(file.name)
+            mapped = numpy.memmap(file.name, plain.dtype, "r", shape=plain.shape)
+        for array in (
+            mapped, mapped.T, mapped[::2], plain[:, ::2], plain.view(Tagged), plain.astype("int64").view("M8[s]"),
+            plain.view([("a", "f8"), ("b", "f8")]).view(numpy.recarray), numpy.ma.masked_less(plain, 5000),
+        ):
+            with self.subTest(describe(array)[:4]):
+                want = describe(pickle.loads(pickle.dumps(array, 4)))
+                self.assertEqual(self.pool.submit(describe, array).result(), want)
+                self.assertTrue(self.pool.submit(is_mapped, array).result())
+
+    def test_a_memmap_whose_file_changes(self):
+        with tempfile.NamedTemporaryFile() as file:
+            writer = numpy.memmap(file.name, "float64", "w+", shape=100_000)
+            reader, futures = numpy.memmap(file.name, "float64", "r"), []
+            for index in range(8):
+                writer[1234] = index // 4
+                futures.append(self.pool.submit(total, reader))
+        self.assertEqual(([future.result() for future in futures], len(self.sent)), ([0] * 4 + [1] * 4, 2))
+
+    def test_a_map_pickles_a_shared_object_once(self):
+        counted, Counted.pickled = Counted(), 0
+        self.assertEqual(list(self.pool.map(add_word, [counted] * 4, [counted.words] * 4)), [60_001] * 4)
+        self.assertEqual(Counted.pickled, 1)
+        counted.words.pop()
+        pairs = [(counted, n) for n in range(4)]
+        self.assertEqual(list(self.pool.map(add_own_word, pairs)), [60_000 + n for n in range(4)])
+        with pytasks.Pool(2) as pool:
+            self.assertEqual(pool.map(add_own_word, pairs, 2), [60_000, 60_002, 60_002, 60_004])
+        self.assertEqual(Counted.pickled, 3)
+
+    def test_a_large_value_inside_of_changing_arguments(self):
+        words = [str(n) for n in range(100_000)]
+        for wrap in (lambda n: (n, words)), (lambda n: {"n": n, "all": [words]}), (lambda n: Link(n, words)):
+            for n in range(4):
+                self.pool.submit(type, wrap(n ** 9)).result()
+        self.assertEqual(len(self.sent), 1)
+
+    def test_a_large_cycle_is_entered_where_pickle_would(self):
+        root = Link("root")
+        root.all = [Link(n, root) for n in range(3000)]
+        root.children = set(root.all)
+        for _ in range(2):
+            self.assertEqual(len(self.pool.submit(getattr, root, "name").result()), 4)
+
+    def test_a_worker_keeps_a_large_text(self):
+        with pytasks.Executor(1) as pool:
+            for text in b"a" * 400_000, "\xe4" * 400_000, b"a" * 399_999 + b"b":
+                got = [pool.submit(is_last_text, text, [n]).result() for n in range(2)]
+                self.assertEqual(got, [(False, text[-1:]), (True, text[-1:])])
 
     def test_a_global_array(self):
         global shared

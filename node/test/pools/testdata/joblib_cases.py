@@ -1,9 +1,12 @@
 """Tests of pytasks.joblib_backend that joblib's own do not cover."""
 
 import faulthandler
+import math
 import os
+import socket
 import tempfile
 import time
+import types
 import unittest
 import warnings
 
@@ -14,10 +17,13 @@ import sklearn
 from joblib import Parallel, delayed
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 from sklearn.datasets import load_iris
-from sklearn.ensemble import RandomForestClassifier
+from sklearn.decomposition import LatentDirichletAllocation
+from sklearn.ensemble import BaggingClassifier, RandomForestClassifier
 from sklearn.exceptions import ConvergenceWarning
 from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import GridSearchCV, cross_val_score
+
+import constants
 
 FACTOR = 1
 collected = []
@@ -61,6 +67,14 @@ def nested():
     return [type(Parallel(n_jobs=2)._backend).__name__, *Parallel(n_jobs=2)(delayed(abs)(x) for x in (-1, -2))]
 
 
+def report(family, address):
+    with socket.socket(family) as sock:
+        try:
+            sock.connect(address)
+        except OSError:
+            pass
+
+
 def tasks(tag):
     return [task.info() for task in pytasks.cluster.tasks(tag=tag)]
 
@@ -92,6 +106,45 @@ class Backend(unittest.TestCase):
         with joblib.parallel_backend("sequential"):
             want = run()
         self.assertEqual(run(), want)
+
+    def test_values_that_need_cloudpickle(self):
+        calls = [
+            delayed(getattr)(math, "pi"), delayed(getattr)(constants, "ANSWER"), delayed(list)({"a": 1}.keys()),
+            delayed(dict)(types.MappingProxyType({"a": 1})), delayed(__import__)("math"), delayed(dict.keys)({"b": 2}),
+        ]
+        for call, want in zip(calls, [math.pi, 42, ["a"], {"a": 1}, math, {"b"}]):
+            self.assertEqual(Parallel()([call]), [want])
+
+    def test_random_work_is_divided_as_without_the_block(self):
+        counts = numpy.random.RandomState(0).poisson(2, (40, 6))
+        model = LatentDirichletAllocation(n_components=2, random_state=0, max_iter=2)
+        with joblib.parallel_backend("sequential", n_jobs=1):
+            want = model.fit_transform(counts).tolist()
+        self.assertEqual(model.fit_transform(counts).tolist(), want)
+        with pytasks.joblib_backend(tags=["bagging"]):
+            BaggingClassifier(random_state=0).fit(*load_iris(return_X_y=True))
+        self.assertEqual(len(tasks("bagging")), 2)
+
+    def test_shared_generator_is_reported(self):
+        generator, draw = numpy.random.RandomState(0), delayed(numpy.random.RandomState.rand)
+        with self.assertWarnsRegex(RuntimeWarning, "the same random generator"):
+            Parallel()(draw(generator) for _ in range(3))
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", RuntimeWarning)
+            Parallel()(draw(numpy.random.RandomState(seed)) for seed in range(3))
+            cross_val_score(RandomForestClassifier(2, random_state=generator), *load_iris(return_X_y=True), cv=2)
+
+    def test_unreachable_socket_is_reported(self):
+        """The sockets do not listen, so that calls cannot reach them although they run on this machine."""
+        with tempfile.TemporaryDirectory() as folder:
+            for family, address in (socket.AF_UNIX, folder + "/socket"), (socket.AF_INET, ("127.0.0.1", 0)):
+                with socket.socket(family) as sock:
+                    sock.bind(address)
+                    with self.assertWarnsRegex(RuntimeWarning, "report could not connect to"):
+                        Parallel()([delayed(report)(family, sock.getsockname())])
+            with warnings.catch_warnings():
+                warnings.simplefilter("error", RuntimeWarning)
+                Parallel()([delayed(report)(socket.AF_UNIX, folder + "/none")])
 
     def test_nested_loops_stay_in_their_worker(self):
         self.assertEqual(Parallel()([delayed(nested)()]), [["ThreadingBackend", 1, 2]])

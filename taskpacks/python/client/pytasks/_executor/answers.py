@@ -4,6 +4,10 @@ This is the only place where a client unpickles. It gets only tasks that its own
 
 from __future__ import annotations
 
+import errno
+import os
+import socket
+import stat
 import sys
 import warnings
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
@@ -95,6 +99,13 @@ class Reader:
             warnings.warn(message, RuntimeWarning)
         for message in filter(self.is_new, notes.get("threads", ())):
             warnings.warn(message, RuntimeWarning)
+        for address in notes.get("sockets", ()):
+            if is_listening(address) and self.is_new(("socket", name)):
+                warnings.warn(
+                    "%s could not connect to %r, which is a socket of this machine, not of the cluster. What it would"
+                    " have sent or received there is missing, such as the records of a callback: return the values, or"
+                    " run these calls on this machine" % (name, address), RuntimeWarning
+                )
         if "changed" in notes and self.is_new(("changed", name)):
             warnings.warn(
                 "the calls of %s change an object that they share, such as a random generator, so the results depend on"
@@ -123,6 +134,22 @@ class Reader:
         known = warning in self.warned
         self.warned.add(warning)
         return not known
+
+
+def is_listening(address: Any) -> bool:
+    """Reports whether this machine has a socket at an address. It does not connect, which might disturb the server."""
+    try:
+        if type(address) is tuple:
+            family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        elif os.fsdecode(address).startswith("\0"):  # an abstract name of Linux
+            family = getattr(socket, "AF_UNIX")
+        else:
+            return stat.S_ISSOCK(os.stat(address).st_mode)
+        with socket.socket(family) as probe:
+            probe.bind(address)
+    except (AttributeError, OSError) as err:
+        return getattr(err, "errno", None) == errno.EADDRINUSE
+    return False
 
 
 def exception_of(failure: Failure, id: str, url: str) -> BaseException:

@@ -25,7 +25,7 @@ def reduce(array: Any) -> Any:
     if any(getattr(cls, name) is not getattr(numpy.ndarray, name) for name in PICKLING):
         return NotImplemented
     plain = numpy.asarray(array)
-    by_stride = plain.transpose(sorted(range(plain.ndim), key=lambda axis: -plain.strides[axis]))
+    by_stride = plain.transpose(sorted(range(plain.ndim), key=lambda axis: -int(plain.strides[axis])))
     if cls is numpy.ndarray and by_stride.flags.c_contiguous and has_buffer(plain):
         return NotImplemented
     plain = plain if plain.flags.forc else plain.copy("C")

@@ -20,13 +20,17 @@ ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__
 
 def dump(
     values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None,
-    names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None,
+    names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None, like_joblib: bool = False,
 ) -> Pickled:
-    """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name."""
+    """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name.
+    With like_joblib, it also takes what only cloudpickle does, such as modules and the views of a dict."""
     try:
         return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head)
     except NeedsCode as err:
         nameless = err.args[0]
+    except (pickle.PicklingError, TypeError):
+        if not like_joblib or cloud_pickler() is None:
+            raise
     pickler = cloud_pickler()
     if pickler is None:
         raise pickle.PicklingError(
@@ -51,10 +55,19 @@ def cloud_pickler() -> Optional[type]:
     base: Any = cloudpickle.CloudPickler
 
     class CloudPickler(Recorder, base):  # type: ignore[misc]
-        versions = {"python": PYTHON}
+        versions: Dict[str, str] = {}
+
+        def reducer_override(self, obj: Any) -> Any:
+            if isinstance(obj, types.CodeType):
+                self.versions = {"python": PYTHON}
+            elif isinstance(obj, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
+                self.named.append(types.SimpleNamespace(__module__=obj.__name__, __qualname__="<module>"))
+                return import_module, (obj.__name__, "on the other side")
+            return super().reducer_override(obj)
 
         def by_value(self, obj: Any) -> Any:
             self.named.append(obj)
+            self.versions = {"python": PYTHON}
             if isinstance(obj, types.FunctionType):
                 module = str(obj.__globals__.get("__name__"))
                 scope = getattr(sys.modules.get(module), "__dict__", None)

@@ -16,9 +16,10 @@ import warnings
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, List, Optional, Set
 
+from .._program.seeds import is_generator
 from .._refusals import is_too_large
 from .display import name_of
-from .joblib_worker import Caught, Outcome, current_settings, find_class, run_batch
+from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .jobs import Future
 from .session import Session
 
@@ -27,6 +28,13 @@ MAX_WARNINGS = 10_000  # that are kept for the end of a loop
 
 workers: Dict[str, str] = {}  # by options: the workers of earlier loops, which have imported what the next one needs
 registries: Dict[str, Any] = {}  # by file: the warnings that have been shown
+
+
+class Unset(int):
+    """The n_jobs of a with block that has none, for a joblib that needs a number."""
+
+
+UNSET = Unset(-1)
 
 
 def joblib_backend(n_jobs: Optional[int] = None, **options: Any) -> Any:
@@ -42,7 +50,7 @@ def joblib_backend(n_jobs: Optional[int] = None, **options: Any) -> Any:
     if n_jobs is not None:
         check_n_jobs(n_jobs)
     elif not hasattr(backend, "retrieve_result"):  # before 1.3, joblib does not ask for default_n_jobs
-        n_jobs = -1
+        n_jobs = UNSET
     return importlib.import_module("joblib").parallel_backend(backend, n_jobs=n_jobs)
 
 
@@ -60,6 +68,17 @@ def backend_class() -> Any:
 def check_n_jobs(n_jobs: int) -> None:
     if n_jobs == 0:
         raise ValueError("n_jobs == 0 in Parallel has no meaning")
+
+
+def divides_random_work(frame: Any) -> bool:
+    """Reports whether code that holds a random generator has called joblib.effective_n_jobs. It divides its draws by
+    the answer, so only 1 gives the result that it has outside of our block. frame has called the backend."""
+    if frame.f_code is not sys.modules["joblib"].effective_n_jobs.__code__ or frame.f_back is None:
+        return False
+    variables = frame.f_back.f_locals
+    attributes = getattr(variables.get("self"), "__dict__", {})
+    is_function = variables is not frame.f_back.f_globals
+    return is_function and any(map(is_generator, [*variables.values(), *attributes.values()]))
 
 
 class Backend:
@@ -85,6 +104,8 @@ class Backend:
 
     def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
         """Returns n_jobs if it is positive. -1 and None mean all calls that fit on the cluster, -2 one less."""
+        if (n_jobs is None or n_jobs is UNSET) and divides_random_work(sys._getframe(1)):
+            return 1
         n_jobs = self.default_n_jobs if n_jobs is None else n_jobs
         check_n_jobs(n_jobs)
         if n_jobs > 0:
@@ -107,7 +128,7 @@ class Backend:
         key = repr(sorted(self.options.items()))
         session = Session(
             max_workers=self._limit, options=self.options, breaks=False, workers=workers.get(key),
-            inspect=refuse_shared_array, wrap=pickling_error,
+            inspect=refuse_shared_array, wrap=pickling_error, like_joblib=True,
         )
         session.wait_at_exit = False  # only a generator that nobody reads can have calls then
         workers[key] = session.workers
@@ -180,10 +201,17 @@ class Loop:
         self.batches = 0
         self.max_calls = sys.maxsize  # in one task; fewer after a batch was too large
         self.warnings: List[Caught] = []
+        self.generators: Dict[int, Any] = {}  # among the arguments of the first calls, by id
         self.differences: Set[str] = set()  # sentences for the program
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
         batch = Batch(calls, callback)
+        if self.batches < WATCHED_BATCHES and self.session.dispatcher.max_workers is None:
+            for _, args, kwargs in calls:
+                found = {id(value): value for value in (*args, *kwargs.values()) if is_generator(value)}
+                if found.keys() & self.generators.keys():
+                    self.differences.add(batch.name + " " + SHARED_GENERATOR)
+                self.generators.update(found)
         self.send(batch)
         return batch
 

@@ -31,6 +31,10 @@ LOST_SEED = (
     "drew from the global generator of numpy.random. Your seed does not reach the workers, so the results differ from "
     "run to run: pass a seed or a random_state"
 )
+SHARED_GENERATOR = (
+    "gets the same random generator in several calls. On the cluster, each batch has a copy, so they draw the same "
+    "numbers: pass a seed to each call, or set n_jobs=1"
+)
 
 ClassName = Tuple[str, str]  # a module and a qualified name; the other side may lack the class
 Shape = Tuple[int, Tuple[str, ...]]  # of a call: the number of its positional arguments, and the names of the others

@@ -330,7 +330,7 @@ def load(parcel: Parcel, is_worker: bool, texts: Optional[Dict[str, Any]] = None
             contents[key] = memoryview(bytearray(blob) if type(blob) is bytes else blob._buffer())
         buffers.append(contents[key][offset:offset + size])
     source: Any
-    texts, digests = {} if texts is None else texts, [getattr(blob, "sha256", None) for blob in parcel.segments]
+    texts, digests = {} if texts is None else texts, [getattr(blob, "sha256", "") for blob in parcel.segments]
     if all(type(blob) is bytes for blob in parcel.segments):
         source = io.BytesIO(b"".join(parcel.segments))
     else:

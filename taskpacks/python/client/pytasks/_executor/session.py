@@ -41,11 +41,11 @@ class Session:
         self, max_workers: Optional[int] = None, initializer: Optional[Callable[..., object]] = None,
         initargs: Iterable[Any] = (), max_tasks_per_child: Optional[int] = None,
         options: Optional[Mapping[str, Any]] = None, breaks: bool = True, workers: Optional[str] = None,
-        inspect: Optional[Inspect] = None, wrap: Wrap = lambda error, stage, preview: error,
+        inspect: Optional[Inspect] = None, wrap: Wrap = lambda error, stage, preview: error, like_joblib: bool = False,
     ) -> None:
         """With breaks, a crash or a failed initializer fails all calls, and not only those of its task. workers is
         the attribute of an earlier session whose processes this one continues to use. inspect gets the objects that
-        are pickled, other than built-in containers and atoms, and may raise an error."""
+        are pickled, other than built-in containers and atoms, and may raise an error. For like_joblib, see by_value."""
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
@@ -63,7 +63,7 @@ class Session:
         self.workers = workers or os.urandom(16).hex()
         self.closed, self.process, self.wrap = False, os.getpid(), wrap
         self.costs: Dict[str, Cost] = {}  # by the name of the function: an optimiser maps it again and again
-        self.store = Store(inspect)
+        self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child
         )

@@ -51,7 +51,7 @@ def members(value: Any, depth: int = DEPTH) -> Iterator[Any]:
     parts: Any = ()
     if cls is functools.partial:
         parts = [value.func, *value.args, *value.keywords.values()]
-    elif cls is types.MethodType:
+    elif isinstance(value, types.MethodType):
         parts = [value.__self__]
     elif cls not in copyreg.dispatch_table and not isinstance(value, NAMED) and all(
         getattr(cls, name, None) is getattr(object, name, None) for name in PICKLING

@@ -69,8 +69,8 @@ class Unchanged:
 class Store:
     """It is safe to use from several threads."""
 
-    def __init__(self, inspect: Optional[Inspect] = None) -> None:
-        self.inspect = inspect
+    def __init__(self, inspect: Optional[Inspect] = None, like_joblib: bool = False) -> None:
+        self.inspect, self.like_joblib = inspect, like_joblib
         self.nodes: Any = None  # set before the first call
         self.lock = threading.Lock()
         self.seen: collections.OrderedDict[Any, Seen] = collections.OrderedDict()  # oldest first; guarded by lock
@@ -88,7 +88,7 @@ class Store:
         known = [value for value in apart if id(value) in self.large] if unchanged else []
         head = self.head_of(known, unchanged) if unchanged and known else None
         apart = [value for value in apart if id(value) not in self.large] if head else apart
-        pickled = by_value.dump(values, apart, self.inspect, head=head)
+        pickled = by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib)
         if not self.has_cycles and has_cycle(known + apart, (head.segments[:-1] if head else []) + pickled.segments):
             self.has_cycles = True
             return self.dump(values, unchanged, likely)
@@ -212,11 +212,13 @@ def size_of(value: Any) -> int:
 def has_cycle(values: List[Any], segments: List[List[Any]]) -> bool:
     """Reports whether the pickle of a value's member has taken the value along, so that its own is only a reference.
     Such a cycle must be entered where pickle would enter it, or a set may get an object that has no attributes yet."""
-    return any(
-        (len(data) == 5 or len(data) == 17 and data[11:12] == pickle.LONG_BINGET)
-        and not set(map(id, values[:index])).isdisjoint(map(id, sharing.members(value)))
-        for index, (value, (data, *_)) in enumerate(zip(values, segments))
-    )
+    for index, (value, (data, *_)) in enumerate(zip(values, segments)):
+        if len(data) == 5 or len(data) == 17 and data[11:12] == pickle.LONG_BINGET:
+            inner = set(map(id, sharing.members(value)))
+            others = [other for other in values[:index] if id(other) not in inner]
+            if len(others) < index and not any(part is value for other in others for part in sharing.members(other)):
+                return True
+    return False
 
 
 def is_equal(content: bytes, parts: List[Any]) -> bool:

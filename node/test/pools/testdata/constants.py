@@ -1,0 +1,3 @@
+"""A module that calls get only as an argument."""
+
+ANSWER = 42
