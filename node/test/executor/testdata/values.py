@@ -103,6 +103,9 @@ class ValuesTest(unittest.TestCase):
         self.assertEqual(list(self.pool.map(Model([1]).predict, range(300))), list(range(1, 301)))
         self.assertEqual(list(self.pool.map(Model.predict, [Model([1])] * 300, range(300))), list(range(1, 301)))
 
+    def test_modules_go_by_name(self):
+        self.assertEqual(self.pool.submit(dict, module=unittest).result(), {"module": unittest})
+
     def test_arguments_keep_their_identity(self):
         one = []
         self.assertEqual(list(self.pool.map(same, [one, one], [one, []])), [True, False])

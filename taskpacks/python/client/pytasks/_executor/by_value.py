@@ -23,7 +23,7 @@ def dump(
     names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None, like_joblib: bool = False,
 ) -> Pickled:
     """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name.
-    With like_joblib, it also takes what only cloudpickle does, such as modules and the views of a dict."""
+    With like_joblib, it also takes what only cloudpickle does, such as the views of a dict."""
     try:
         return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head)
     except NeedsCode as err:
@@ -60,9 +60,6 @@ def cloud_pickler() -> Optional[type]:
         def reducer_override(self, obj: Any) -> Any:
             if isinstance(obj, types.CodeType):
                 self.versions = {"python": PYTHON}
-            elif isinstance(obj, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
-                self.named.append(types.SimpleNamespace(__module__=obj.__name__, __qualname__="<module>"))
-                return import_module, (obj.__name__, "on the other side")
             return super().reducer_override(obj)
 
         def by_value(self, obj: Any) -> Any:

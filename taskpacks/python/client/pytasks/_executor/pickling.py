@@ -1,6 +1,6 @@
 """Pickles values for a process that may have another Python, and other names for the modules of the program.
 
-Functions and classes go by name. Large parts stay outside the pickle, so that they can travel as files."""
+Functions, classes and modules go by name. Large parts stay outside the pickle, so that they can travel as files."""
 
 from __future__ import annotations
 
@@ -108,6 +108,9 @@ class Recorder:
                 self.named.append(obj)
             elif obj not in SINGLETON_TYPES:
                 return self.by_value(obj)
+        elif issubclass(cls, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
+            self.named.append(types.SimpleNamespace(__module__=obj.__name__, __qualname__="<module>"))
+            return import_module, (obj.__name__, "on the other side")
         elif cls is File:
             self.files.append(obj)
             return file_at, (len(self.files) - 1,)
@@ -118,7 +121,7 @@ class Recorder:
                 "a %s of multiprocessing connects the processes of one machine, so it cannot go to the cluster: pass"
                 " values as arguments, and return the results" % cls.__name__
             )
-        elif not callable(obj):
+        elif not callable(obj) and not issubclass(cls, types.ModuleType):
             self.ordinary.add(cls)
         elif has_name(obj):  # for example, a function with lru_cache
             self.named.append(obj)
