@@ -33,7 +33,7 @@ SCIENCE: Tests = {
     "taskpacks/python/client": ["TestExactLibraries", "TestExactResultsOfSciPy"],
 }
 MIXED: Tests = {"node/test/values": ["TestEverydayValues"]}
-COUNTS = r"\d+ (values are right|estimators)"  # the lines of tests that are worth printing
+COUNTS = r"\d+ (values are right|estimators|equal)"  # the lines of tests that are worth printing
 
 
 def print_versions(python: str, modules: List[str]) -> bool:
