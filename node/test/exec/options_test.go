@@ -24,8 +24,8 @@ func testHalt(t *testing.T, nodes harness.Cluster, token string) {
 	u.want(result{0, "b y\tok now\nc z\tok\n", ""}, append([]string{"--resume-failed"}, args...)...)
 
 	two := []string{"-j2", "--cpu", "0.1", "--halt"}
-	u.want(result{4, "", "after 1 of 3"}, append(two, "now,fail=1", ":::", "sleep 600", "exit 4", "echo never")...)
-	u.want(result{0, "won\n", "halted"}, append(two, "now,success=1", ":::", "sleep 600", "echo won", "echo never")...)
+	u.want(result{4, "", "after 1 of 3"}, append(two, "now,fail=1", ":::", "exec sleep 600", "exit 4", "echo never")...)
+	u.want(result{0, "won\n", "halted"}, append(two, "now,success=1", ":::", "exec sleep 600", "echo won", "echo never")...)
 	u.want(result{4, "late\n", "after 2 of 3"},
 		append(two, "soon,fail=1", ":::", "sleep 3; echo late", "sleep 1; exit 4", "echo never")...)
 
