@@ -92,6 +92,14 @@ func (m *model) isRevoked(a *Actor) bool {
 }
 
 func (m *model) refuseRevoked(c *Command) *Outcome {
+	if m.removed[m.sub] && c.GetUserRemove().GetName() == m.sub {
+		return &Outcome{Code: Code_NOT_FOUND}
+	}
+	if u, put := m.users[m.sub], c.GetUserPut(); u != nil && put.GetName() == u.Name &&
+		cmp.Or(put.PasswordHash, u.PasswordHash) == u.PasswordHash &&
+		(put.KeepRights || slices.Equal(put.Scopes, u.Scopes) && slices.Equal(put.AllowedTasks, u.AllowedTasks)) {
+		return &Outcome{}
+	}
 	tasks := c.GetSubmit().GetTasks()
 	if len(tasks) == 0 || m.tasks[keyOf(tasks[0].Key)] == nil {
 		return &Outcome{Code: Code_ACTOR_REVOKED}

@@ -43,6 +43,7 @@ func TestRepeatedCommands(t *testing.T) {
 			case second.Code == Code_OK && slices.Equal(second.Ids, first.Ids):
 			case second.Code == Code_NOT_FOUND && commands[c.number()].removes: // Queue treats it as a success
 			case second.Code == Code_FINISHED && second.Status == Status_REVOKED: // a cancelled task; the API does the same
+			case second.Code == Code_ACTOR_REVOKED && c.GetSigningKeysPut() != nil: // no user can drop the key of their token
 			default:
 				rt.Fatalf("%v gave %v, and again %v", c, first, second)
 			}

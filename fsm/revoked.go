@@ -22,8 +22,18 @@ func (a *applier) isRevoked() bool {
 }
 
 // refuseRevoked returns the outcome of a command for which isRevoked is true. A Submit that was applied before the
-// revocation keeps its outcome. For other commands, see Queue.send.
+// revocation keeps its outcome, and so does a command with which its sender has revoked themselves. For other
+// commands, see Queue.send.
 func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
+	self, put, revoke := a.users[a.actor.User], c.GetUserPut(), c.GetApiKeyRevoke()
+	switch {
+	case self == nil:
+	case self.Removed && c.GetUserRemove().GetName() == self.Name,
+		revoke.GetUser() == self.Name && self.KeyWithHash(revoke.Hash) == nil:
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	case !self.Removed && put.GetName() == self.Name && a.updatedUser(self, put).changesFrom(self) == "":
+		return &Outcome{}, nil
+	}
 	if tasks := c.GetSubmit().GetTasks(); len(tasks) > 0 && len(tasks[0].Key) == len(Key{}) {
 		if old, err := a.task(Key(tasks[0].Key)); err != nil {
 			return nil, err

@@ -61,6 +61,22 @@ func TestRevoked(t *testing.T) {
 	}
 }
 
+// TestRevokeOneself applies commands twice that end the credential with which they were sent.
+func TestRevokeOneself(t *testing.T) {
+	m := newMachine(t)
+	m.ok(levelRaise(Level4), userPut("ann", scopes("users:write")), apiKeyAdd("ann", "web", "1"))
+	for _, c := range []*Command{apiKeyRevoke("ann", "1"), userPut("ann", hashed("h2")), userRemove("ann")} {
+		c.Actor = withKey(m, "1")
+		c.Actor.ByPassword = true
+		m.ok(c)
+		if commands[c.number()].removes {
+			m.gives(Code_NOT_FOUND, c) // Queue treats it as a success
+		} else {
+			m.ok(c)
+		}
+	}
+}
+
 func TestLevelOfActor(t *testing.T) {
 	if got := RequiredLevel(from(&Actor{User: "ann", Epoch: 1}, tick(1))); got != Level4 {
 		t.Errorf("an actor with an epoch needs level %d, want 4", got)
