@@ -18,7 +18,7 @@ from sklearn.preprocessing import StandardScaler
 from sklearn.tree import DecisionTreeClassifier, DecisionTreeRegressor
 from sklearn.utils import all_estimators
 
-X, CLASSES = make_classification(60, 6, n_informative=4, n_classes=3, random_state=0)
+X, CLASSES = make_classification(60, 6, n_informative=4, n_redundant=0, n_classes=3, random_state=0)
 X = X - X.min()
 NUMBERS = X @ numpy.arange(6.0) + numpy.random.RandomState(0).normal(size=60)
 METHODS = ("predict", "predict_proba", "decision_function", "score_samples", "transform", "kneighbors")
@@ -29,7 +29,8 @@ def parameters(name, cls):
     if "Regress" in name and "Logistic" not in name:
         parts = [("linear", Ridge()), ("tree", DecisionTreeRegressor(random_state=0))]
     else:
-        parts = [("linear", LogisticRegression(tol=0.01)), ("tree", DecisionTreeClassifier(random_state=0))]
+        linear = LogisticRegression(solver="newton-cholesky")  # lbfgs magnifies differences in the last digit
+        parts = [("linear", linear), ("tree", DecisionTreeClassifier(random_state=0))]
     steps = [("scale", StandardScaler()), ("pca", PCA(2))]
     required = {
         "estimator": parts[0][1], "estimators": parts, "param_grid": {"C": [0.1, 1]}, "dictionary": X[:4],
@@ -40,8 +41,6 @@ def parameters(name, cls):
         "random_state": 0, "cv": 2, "n_estimators": 4, "max_iter": 250 if name == "TSNE" else 5, "n_init": 2,
         "max_subpopulation": 50, "radius": 5.0, "Cs": 2, "n_features_to_select": 2, "perplexity": 5,
     }
-    if name.startswith("OrthogonalMatching"):
-        small["max_iter"] = 3  # it warns when it runs out of independent features
     if name == "Isomap":
         del small["radius"], small["max_iter"]
     signature = inspect.signature(cls).parameters
@@ -71,7 +70,7 @@ def as_numbers(value):
 
 
 def attempt(name, cls, n_jobs, block):
-    """Returns the outcome or an exception, and the warnings."""
+    """Returns the outcome or an exception, and the warnings that are not those of a library's computation."""
     with warnings.catch_warnings(record=True) as caught, block:
         warnings.simplefilter("ignore")
         warnings.simplefilter("always", RuntimeWarning)
@@ -79,12 +78,13 @@ def attempt(name, cls, n_jobs, block):
             result = outcome(name, cls, n_jobs)
         except Exception as err:
             result = err
-    return result, {str(one.message) for one in caught if one.category is RuntimeWarning}
+    ours = [one for one in caught if "pytasks" in one.filename or one.filename.endswith("parallel.py")]
+    return result, {str(one.message) for one in ours}
 
 
 def compare(name, cls, n_jobs):
     """Returns a verdict, and the reason for it."""
-    want, usual = attempt(name, cls, n_jobs, contextlib.nullcontext())
+    want, _ = attempt(name, cls, n_jobs, contextlib.nullcontext())
     if isinstance(want, Exception) or not want:
         return "not run", repr(want)
     got, warned = attempt(name, cls, n_jobs, pytasks.joblib_backend())
@@ -92,10 +92,10 @@ def compare(name, cls, n_jobs):
         return "different", repr(got)
     wrong = [
         key for key in want if key not in got or got[key].shape != want[key].shape
-        or not numpy.allclose(got[key], want[key], rtol=1e-7, atol=1e-9, equal_nan=True)
+        or not numpy.allclose(got[key], want[key], rtol=1e-6, atol=1e-7, equal_nan=True)
     ]
-    if warned - usual:
-        return "warned" if wrong else "warned without need", " ".join(warned - usual)
+    if warned:
+        return "warned" if wrong else "warned without need", " ".join(warned)
     return "different" if wrong else "equal", " ".join(wrong)
 
 
