@@ -1,11 +1,11 @@
 package python
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"pytasks/taskpacks"
@@ -17,7 +17,7 @@ import (
 const (
 	maxScriptSize  = 64 << 20  // bytes
 	maxScriptLines = 2_000_000 // of a script with a header
-	maxHeader      = 256 << 10 // bytes of all headers of a script
+	maxHeader      = 256 << 10 // bytes
 )
 
 // CheckLimits returns an error if a file that Open reads is too large or too complex. Open does not check that, so
@@ -43,7 +43,7 @@ func CheckLimits(dir string, m *taskpacks.Manifest) error {
 	}
 	source, err := textfile.ReadAtMost(filepath.Join(dir, m.Script), maxScriptSize)
 	if err == nil {
-		err = checkHeaders(textfile.DecodeASCII(source))
+		err = checkHeaders(string(textfile.DecodeASCII(source)))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // which Open reports
 		return fmt.Errorf("%s: %w", m.Script, err)
@@ -51,34 +51,24 @@ func CheckLimits(dir string, m *taskpacks.Manifest) error {
 	return nil
 }
 
-// checkHeaders checks the text that parseMetadata may decode.
-func checkHeaders(source []byte) error {
-	if !bytes.Contains(source, []byte(headerStart)) {
+// header matches the comments that parseMetadata may decode, up to the last line that looks like their end.
+var header = regexp.MustCompile(`(?m)^# /// script[ \t]*\n((?:#(?: .*)?\n)*)# ///[ \t]*$`)
+
+func checkHeaders(source string) error {
+	if !strings.Contains(source, headerStart) {
 		return nil
 	}
-	text := lineEnds.Replace(string(source))
-	if strings.Count(text, "\n") > maxScriptLines {
+	if source = lineEnds.Replace(source); strings.Count(source, "\n") > maxScriptLines {
 		return textfile.Limitf("a script with a header has more than %d lines", maxScriptLines)
 	}
-	lines, size := strings.Split(text, "\n"), 0
-	for start, line := range lines {
-		if strings.TrimRight(line, " \t") != headerStart {
-			continue
+	for _, m := range header.FindAllStringSubmatch(source, 2) { // parseMetadata refuses a second one
+		if len(m[1]) > maxHeader || strings.Count(m[1], headerStart) > maxHeaderEnds {
+			return textfile.Limitf("the header has more than %d KiB or %d beginnings", maxHeader>>10, maxHeaderEnds)
 		}
-		var block []byte
-		for _, line := range lines[start+1:] {
-			if !isHeaderLine(line) {
-				break
+		for text, more := m[1], true; more; _, text, more = strings.Cut(text, headerStart) { // each may begin a block
+			if err := tomlfile.Check([]byte(strings.ReplaceAll("\n"+text, "\n#", "\n"))); err != nil {
+				return fmt.Errorf("in the header: %w", err)
 			}
-			if size += len(line) + 1; size > maxHeader {
-				return textfile.Limitf("the header has more than %d KiB", maxHeader>>10)
-			}
-			block = append(append(block, line[min(2, len(line)):]...), '\n')
-		}
-		// Comments that follow the header are not TOML.
-		block = block[:max(0, bytes.LastIndex(block, []byte("\n///")))]
-		if err := tomlfile.Check(block); err != nil {
-			return fmt.Errorf("in the header that begins at line %d: %w", start+1, err)
 		}
 	}
 	return nil

@@ -198,7 +198,7 @@ func parseMetadata(source string) (m metadata, err error) {
 func readBlock(lines []string, start int) (block *metadata, end int, problem error) {
 	var text strings.Builder
 	ends := 0
-	for end = start + 1; end < len(lines) && isHeaderLine(lines[end]); end++ {
+	for end = start + 1; end < len(lines) && (lines[end] == "#" || strings.HasPrefix(lines[end], "# ")); end++ {
 		// A string of several lines may contain what looks like the end.
 		if strings.TrimRight(lines[end], " \t") == headerEnd && ends < maxHeaderEnds {
 			block, ends = new(metadata), ends+1
@@ -212,8 +212,6 @@ func readBlock(lines []string, start int) (block *metadata, end int, problem err
 	}
 	return nil, end - 1, problem
 }
-
-func isHeaderLine(line string) bool { return line == "#" || strings.HasPrefix(line, "# ") }
 
 // tomlLine matches the line number at the start of the library's errors.
 var tomlLine = regexp.MustCompile(`^toml: line (\d+):? ?`)

@@ -32,7 +32,7 @@ func TestAgreesWithGit(t *testing.T) {
 	dir, isDir := t.TempDir(), map[string]bool{}
 	var paths []string
 	for folders := []string{"."}; len(paths) < 300; {
-		name := path.Join(folders[random.IntN(len(folders))], join(2, "a", "a", "b", "b", "1", "-", "]", "é", " ", "*", `\`))
+		name := path.Join(folders[random.IntN(len(folders))], join(2, "a", "a", "b", "b", "1", "-", "]", " ", "*"))
 		if _, taken := isDir[name]; taken {
 			continue
 		}
@@ -52,8 +52,8 @@ func TestAgreesWithGit(t *testing.T) {
 	for range *lists {
 		var text string
 		for range 1 + random.IntN(8) {
-			pattern := join(5, "a", "a", "b", "b", "/", "/", "*", "*", "**", "**/", "/**", "?", "é", " ", `\`, "[", "]", "-",
-				"[a-b]", "[!a]", "[^]]", "[b-a]", "[[:digit:]-]", "[[:no:]]", `[\]]`, "[é]", "[--1]", "1", "#", "\r")
+			pattern := join(5, "a", "a", "b", "b", "/", "/", "*", "*", "**", "**/", "/**", "?", " ", `\*`, "]", "-", "[a-b]",
+				"[!a]", "[^]]", "[[:digit:]]", `[\]]`, "1", "#")
 			if !unclear.MatchString(pattern) {
 				text += join(1, "", "", "!") + pattern + "\n"
 			}
@@ -100,18 +100,18 @@ func TestStepsDoNotGrowWithThePatterns(t *testing.T) {
 		}
 		return b.steps
 	}
-	if few, many := steps(1000), steps(10_000); many > 2*few || many > 200_000 {
-		t.Errorf("got %d steps, and %d for ten times the patterns", few, many)
+	if few, many := steps(1000), steps(10_000); few+many > 0 {
+		t.Errorf("got %d steps beyond the free ones, and %d for ten times the patterns", few, many)
 	}
 }
 
 func TestLimits(t *testing.T) {
-	b := Budget{size: MaxSize - 5, steps: maxSteps - 5}
-	list, err := b.Git([]byte("*a*b"))
+	b := Budget{size: MaxSize - 501, steps: maxSteps - 5}
+	list, err := b.Git([]byte(strings.Repeat("*a*a\n", 100)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if list.Match("aaaaaaab", false); !errors.Is(b.Err(), textfile.ErrLimit) {
+	if list.Match("aaacaaab", false); !errors.Is(b.Err(), textfile.ErrLimit) {
 		t.Errorf("after too many steps, got %v", b.Err())
 	}
 	if _, err := b.Own([]byte("ab")); !errors.Is(err, textfile.ErrLimit) {

@@ -86,18 +86,11 @@ func SplitFile(data []byte) (lines []Line) {
 		if !isComment(physical[i]) {
 			joined.WriteString(strings.TrimRight(physical[i], `\`))
 		}
-		if line.Text = strings.TrimSpace(withoutComment(joined.String())); line.Text != "" {
+		if line.Text = strings.TrimSpace(commentPattern.ReplaceAllString(joined.String(), "")); line.Text != "" {
 			lines = append(lines, line)
 		}
 	}
 	return lines
-}
-
-func withoutComment(line string) string {
-	if !strings.Contains(line, "#") { // saves the search in long lists of hashes
-		return line
-	}
-	return commentPattern.ReplaceAllString(line, "")
 }
 
 func isComment(line string) bool { return strings.HasPrefix(strings.TrimSpace(line), "#") }

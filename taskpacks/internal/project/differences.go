@@ -14,8 +14,10 @@ import (
 
 // This file finds the files that tasks see differently on a node: those that are left out, and those that are copies.
 
-// maxInspected is how many entries of an ignored folder may be clutter before the folder counts as needed.
-const maxInspected = 1000
+const (
+	maxInspected = 1000 // entries of an ignored folder
+	maxLine      = 2000 // bytes; longer lines of code are data
+)
 
 var (
 	// clutter matches the names of what people ignore on purpose: the state of tools, build output, logs and secrets.
@@ -72,31 +74,17 @@ func (p *project) findMentions() mentions {
 			continue
 		}
 		for line := range strings.Lines(p.source(f.Path)) {
-			var names []string
-			for _, name := range namesInStrings(line) {
-				if known[name] && name != "*" {
-					names = append(names, name)
-				}
+			if len(line) > maxLine || !strings.ContainsAny(line, `"'`) || strings.HasPrefix(strings.TrimSpace(line), "#") {
+				continue
 			}
-			isWrite := names != nil && writes.MatchString(line)
-			for _, name := range names {
-				m.all[name], m.written[name] = true, m.written[name] || isWrite
+			for _, name := range strings.Split(strings.Join(quoted.FindAllString(line, -1), "/"), "/") {
+				if name = strings.Trim(name, `"'`); known[name] && name != "*" {
+					m.all[name], m.written[name] = true, m.written[name] || writes.MatchString(line)
+				}
 			}
 		}
 	}
 	return m
-}
-
-// namesInStrings returns the parts of the paths that the strings in a line of code may be.
-func namesInStrings(line string) (names []string) {
-	const maxLine = 2000 // bytes; longer lines are data
-	if len(line) > maxLine || !strings.ContainsAny(line, `"'`) || strings.HasPrefix(strings.TrimSpace(line), "#") {
-		return nil
-	}
-	for _, text := range quoted.FindAllString(line, -1) {
-		names = append(names, strings.Split(text[1:len(text)-1], "/")...)
-	}
-	return names
 }
 
 // isForDevelopers reports whether a path belongs to the tests, the manual or the like.

@@ -1,7 +1,7 @@
 // Package project turns an ordinary Python project into the archive of an application.
 //
 // IsApplication has the rule for which folders are applications. Pack chooses the files (files.go), reads the options
-// (options.go), finds the modules (layout.go) and the dependencies (dependencies.go, sources.go, lock.go), names what
+// (options.go), finds the modules (layout.go) and the dependencies (dependencies.go, lock.go), names what
 // tasks will see differently (differences.go), and adds what it has found to the
 // archive as taskpacks.ApplicationDir. It runs none of the project's code.
 //

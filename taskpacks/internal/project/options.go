@@ -21,7 +21,8 @@ import (
 const (
 	pyprojectFile  = "pyproject.toml"
 	maxConcurrency = 10_000
-	maxListed      = 1000 // folders in path, and extras, groups and libraries in use
+	maxWeight      = 5000 // of the tables that we read, whose entries refer to each other
+	maxListed      = 100  // groups in use
 )
 
 // pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.
@@ -64,14 +65,26 @@ func parsePyproject(data []byte) (*pyproject, error) {
 	if err := tomlfile.Decode(data, file, &file.all); err != nil {
 		return nil, fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
-	for _, list := range []any{
-		file.Tool.Pytasks["path"], file.Tool.Poetry["packages"], at[any](file.Tool.Setuptools, "packages", "find", "where"),
-	} {
-		if len(listOf(list)) > maxListed {
-			return nil, textfile.Limitf("%s has a list of more than %d folders", pyprojectFile, maxListed)
-		}
+	tool := &file.Tool
+	if weight([]any{file.all["project"], file.Groups, tool.Pytasks, tool.Poetry, tool.PDM, tool.Setuptools, tool.UV}) > maxWeight {
+		return nil, textfile.Limitf("the tables about the project in %s have more than %d values", pyprojectFile, maxWeight)
 	}
 	return file, nil
+}
+
+// weight counts the values in a value. Each 100 bytes of a text count as another one.
+func weight(value any) int {
+	sum := 1 + len(at[string](value))/100
+	if table, ok := value.(map[string]any); ok {
+		for key, inner := range table {
+			sum += len(key)/100 + weight(inner)
+		}
+	} else if _, isList := value.([]any); isList || at[[]map[string]any](value) != nil {
+		for _, item := range listOf(value) {
+			sum += weight(item)
+		}
+	}
+	return sum
 }
 
 // misspeltTables returns a warning for each table that looks like [tool.pytasks], and has one of its keys. There is

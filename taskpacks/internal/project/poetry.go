@@ -12,50 +12,30 @@ import (
 	"pytasks/taskpacks/internal/pep508"
 )
 
-// This file reads the dependencies of Poetry and of Pipenv, which have almost the same form.
+// This file reads the dependencies of Poetry.
 
-// addTable adds the requirements in a table such as [tool.poetry.dependencies]: the optional ones with these names, or
-// for nil the others.
-func (d *dependencies) addTable(all map[string]any, optional []string) error {
-	names := slices.Sorted(maps.Keys(all))
-	if optional != nil {
-		names = pep508.SplitExtras(strings.Join(optional, ","))
-	}
-	for _, name := range names {
+// fromPoetry returns the requirements in a table such as [tool.poetry.dependencies]: the optional ones with these names, or for nil
+// the others.
+func (d *dependencies) fromPoetry(all map[string]any, optional []string) (lines []string, err error) {
+	named := pep508.SplitExtras(strings.Join(optional, ","))
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		isNamed := slices.Contains(named, pep508.Normalize(name))
 		for _, entry := range listOf(all[name]) {
-			if err := d.count(); err != nil {
-				return err
-			}
-			if name == "python" || optional == nil && at[bool](entry, "optional") {
+			if name == "python" || !isNamed && (optional != nil || at[bool](entry, "optional")) {
 				continue
 			}
 			r, err := poetryRequirement(name, entry)
 			if err != nil {
-				return fmt.Errorf("the dependency %s: %w", name, err)
+				return nil, fmt.Errorf("the dependency %s: %w", name, err)
 			}
-			if err := d.locate(&r, entry, "."); err != nil {
-				return err
+			line, err := d.located(&r, entry)
+			if err != nil {
+				return nil, err
 			}
-			if err := d.add(r.String(), &d.lines); err != nil {
-				return err
-			}
+			lines = append(lines, line)
 		}
 	}
-	return nil
-}
-
-// addPoetryVersions adds the versions with which Poetry 2 narrows a dependency under [project].
-func (d *dependencies) addPoetryVersions(name string) error {
-	for _, entry := range listOf(d.poetry[name]) {
-		r, err := poetryRequirement(name, entry)
-		if r.Extras = nil; err == nil && r.Versions != "" {
-			err = d.add(r.String(), &d.constraints)
-		}
-		if err = cmp.Or(err, d.count()); err != nil {
-			return fmt.Errorf("the dependency %s: %w", name, err)
-		}
-	}
-	return nil
+	return lines, nil
 }
 
 // poetryRequirement converts an entry, which is a text with versions or a table.
@@ -80,11 +60,6 @@ func poetryRequirement(name string, entry any) (r pep508.Requirement, err error)
 	if platform := at[string](entry, "platform"); platform != "" {
 		markers = append(markers, fmt.Sprintf("sys_platform == %q", platform))
 	}
-	for _, variable := range []string{"os_name", "sys_platform", "platform_machine", "platform_system", "python_version"} {
-		if test := at[string](entry, variable); test != "" { // Pipenv
-			markers = append(markers, variable+" "+test)
-		}
-	}
 	if marker := at[string](entry, "markers"); marker != "" {
 		markers = append(markers, "("+marker+")")
 	}
@@ -100,9 +75,6 @@ var (
 
 // poetryClauses converts versions such as "^4.2" to clauses that installers know.
 func poetryClauses(text string) (clauses []string, err error) {
-	if err := pep508.CheckSize(text); err != nil {
-		return nil, err
-	}
 	if strings.Trim(poetryClause.ReplaceAllString(text, ""), ", ") != "" {
 		return nil, fmt.Errorf("installers cannot follow the versions %q; write one range, or export a requirements "+
 			"file and name it with --requirements", text)

@@ -13,6 +13,7 @@ import (
 )
 
 const (
+	uvLock       = "uv.lock"
 	needsA       = shop + "dependencies = ['a']\n"
 	public       = "source = {registry = 'https://pypi.org/simple'}\n"
 	private      = "source = {registry = 'https://example.com/simple'}\n"
@@ -46,14 +47,9 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 			files:  files{pyprojectFile: workspace, uvLock: lockA, "apps/alone/pyproject.toml": needsA},
 			folder: "apps/alone", want: "a | ",
 		},
-		"a member outside": {files: files{
-			pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA, uvLock: entry("a", "1", "source.editable = 'apps/a'"),
-		}, folder: "apps/x", refusal: "install the folder that has both"},
-		"a member without a lock": {files: files{pyprojectFile: needsA + workspace + member}, refusal: "uv lock"},
-		"members and their sources": {files: files{
-			pyprojectFile: needsA + workspace + member, "apps/b/setup.py": "", "apps/x/setup.py": "",
-			uvLock: entry("a", "1", "source.editable = 'apps/x'\ndependencies = [{name = 'b'}]") + entry("b", "1", "source.directory = 'apps/b'"),
-		}, want: "./apps/x,./apps/b | "},
+		"a member as a source": {
+			files: files{pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA}, folder: "apps/x", refusal: "member of a workspace",
+		},
 		"a library's index": {files: files{
 			pyprojectFile:        needsA + "[tool.uv.sources]\na.path = 'lib'",
 			"lib/pyproject.toml": "[project]\ndependencies = ['b']\n[tool.uv.sources]\nb.index = 'own'",
@@ -68,66 +64,42 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 			files: files{pyprojectFile: shop + uvIndex, requirementsFile: "-i https://example.com\na"}, want: "-i https://example.com,a | ",
 		},
 		"a private package in the lock": {
-			files: files{pyprojectFile: needsA, uvLock: aNeedsB + entry("b", "2", private)}, refusal: "takes b " + ownIndex,
+			files: files{pyprojectFile: needsA, uvLock: aNeedsB + entry("b", "2", private)}, refusal: "take b " + ownIndex,
 		},
 		"a private tool of developers": {
-			files: files{pyprojectFile: needsA + uvIndex, uvLock: lockA + entry("b", "2", private)}, want: "a | a==1,b==2",
+			files: files{pyprojectFile: needsA + uvIndex, uvLock: lockA + entry("b", "2", private)}, want: "a | a==1",
 		},
-		"commits": {files: files{
-			pyprojectFile: needsA + "[tool.uv.sources]\na = {git = 'https://u:p@example.com/a', branch = 'dev', subdirectory = 'x/y'}",
-			uvLock:        entry("a", "1", "source.git = 'https://example.com/a?subdirectory=x%2Fy&branch=dev#abc'"),
-		}, want: "a @ git+https://u:p@example.com/a@abc#subdirectory=x/y | "},
-		"the commit of an earlier tag": {files: files{
-			pyprojectFile: shop + "dependencies = ['a @ git+https://example.com/a@v2']",
-			uvLock:        entry("a", "1", "source.git = 'https://example.com/a?rev=v1#abc'"),
-		}, want: "a @ git+https://example.com/a@v2 | "},
 		"a source that only the lock has": {
-			files: files{pyprojectFile: needsA, uvLock: aNeedsB + entry("b", "2", "source.git = 'https://example.com/b#abc'")},
-			want:  "a,b @ git+https://example.com/b@abc | a==1",
+			files:   files{pyprojectFile: needsA, uvLock: aNeedsB + entry("b", "2", "source.git = 'https://example.com/b#abc'")},
+			refusal: "a source for b",
 		},
-		"pins that fit the lock": {
-			files: files{pyprojectFile: shop, requirementsFile: "a==1", uvLock: aNeedsB + entry("b", "2", public)}, want: "a==1 | a==1,b==2",
-		},
-		"pins that do not": {
-			files: files{pyprojectFile: shop, requirementsFile: "a==2", uvLock: lockA}, want: "a==2 | ", warning: "other versions of a",
+		"a file without pins": {
+			files: files{pyprojectFile: shop, requirementsFile: "a", uvLock: aNeedsB + entry("b", "2", public)}, want: "a | a==1,b==2",
 		},
 		"constraints": {files: files{pyprojectFile: needsA + "[tool.uv]\nconstraint-dependencies = ['b<2']"}, want: "a | b<2"},
-		"overrides":   {files: files{pyprojectFile: needsA + "[tool.uv]\noverride-dependencies = ['b<2']"}, refusal: "uv lock"},
-		"locked overrides": {
-			files: files{pyprojectFile: needsA + "[tool.uv]\noverride-dependencies = ['a<2']", uvLock: lockA},
-			want:  "a | a==1", warning: "cannot override",
-		},
-		"exclusions": {files: files{pyprojectFile: needsA + "[tool.uv]\nexclude-dependencies = ['b']"}, refusal: "excludes"},
+		"overrides":   {files: files{pyprojectFile: needsA + "[tool.uv]\noverride-dependencies = ['b<2']"}, refusal: "cannot override"},
+		"exclusions":  {files: files{pyprojectFile: needsA + "[tool.uv]\nexclude-dependencies = ['b']"}, refusal: "or exclude"},
 		"Poetry 2's index": {
 			files:   files{pyprojectFile: needsA + "[tool.poetry.dependencies]\nA.source = 'own'\n" + poetrySource + "priority = 'explicit'"},
-			refusal: "takes a " + ownIndex,
+			refusal: "take a " + ownIndex,
 		},
 		"Poetry 2's versions": {files: files{pyprojectFile: needsA + "[tool.poetry.dependencies]\na = '^1.2'"}, want: "a | a>=1.2,<2"},
 		"Poetry's lock": {files: files{
 			pyprojectFile: needsA,
 			"poetry.lock": entry("a", "1", "dependencies.B = '*'") + entry("b", "1", "source = {type = 'legacy', url = 'https://example.com'}"),
-		}, refusal: "takes b " + ownIndex},
-		"Poetry's markers": {files: files{
-			pyprojectFile: needsA, "poetry.lock": entry("a", "1", `markers = 'os_name == "nt"'`) + entry("a", "2", `markers.main = 'os_name != "nt"'`),
-		}, want: `a | a==1 ; os_name == "nt",a==2 ; os_name != "nt"`},
+		}, refusal: "take b " + ownIndex},
+		"the index of a group": {
+			files: files{pyprojectFile: "[tool.poetry.group.w.dependencies]\na.source = 'own'"}, groups: []string{"w"}, refusal: ownIndex,
+		},
 		"Poetry's groups": {files: files{
 			pyprojectFile: "[tool.poetry.dev-dependencies]\nc = '*'\n[tool.poetry.group.Worker]\ninclude-groups = ['dev']\ndependencies.b = '1'",
 		}, groups: []string{"main", "worker"}, want: "b==1,c | "},
 		"PDM's index": {files: files{
 			pyprojectFile: needsA + "[[tool.pdm.source]]\nname = 'pypi'\nurl = 'https://example.com'", "pdm.lock": entry("a", "1", ""),
 		}, refusal: ownIndex},
-		"PDM's paths": {
-			files: files{pyprojectFile: shop + "dependencies = ['a @ file:///${PROJECT_ROOT}/lib']", "lib/setup.py": ""}, want: "./lib | ",
-		},
-		"Pipenv": {files: files{
-			pipfileName: "[packages]\nA = '*'\nw = {version = '>=1', os_name = \"== 'nt'\"}\n[dev-packages]\nc = '*'",
-			pipenvLock:  `{"default": {"a": {"version": "==1", "index": "pypi"}, "b": {"version": "==2"}}}`,
-		}, want: "a,w>=1 ; os_name == 'nt' | a==1,b==2"},
-		"Pipenv's index": {files: files{pipfileName: "[packages]\na.index = 'own'"}, refusal: ownIndex},
-		"pylock.toml":    {files: files{pyprojectFile: needsA, "pylock.toml": "[[packages]]\nname = 'a'\nversion = '1'"}, want: "a | a==1"},
-		"pylock.toml's files": {files: files{
-			pyprojectFile: needsA, "pylock.toml": "[[packages]]\nname = 'a'\nversion = '1'\nwheels = [{url = 'https://example.com/a.whl'}]",
-		}, refusal: ownIndex},
+		"Pipenv's index":   {files: files{requirementsFile: "a==1", "Pipfile": "[[source]]\nurl = 'https://example.com'"}, refusal: ownIndex},
+		"Pipfile.lock":     {files: files{pyprojectFile: needsA, "Pipfile.lock": "{}"}, refusal: "cannot follow Pipfile.lock"},
+		"pylock.toml":      {files: files{pyprojectFile: needsA, "pylock.toml": ""}, refusal: "cannot follow pylock.toml"},
 		"a misspelt table": {files: files{pyprojectFile: "[tool.pytask]\nenv.A = '1'"}, want: " | ", warning: "env under [tool.pytask]"},
 		"without tool":     {files: files{pyprojectFile: "[pytasks]\ncelery = 'a'"}, want: " | ", warning: "mean [tool.pytasks]?"},
 		"another tool":     {files: files{pyprojectFile: "[tool.pytask.ini_options]\npaths = 'src'"}, want: " | "},
@@ -188,7 +160,8 @@ func TestNothingOverALimitIsIgnored(t *testing.T) {
 		chain[fmt.Sprint(i)] = fmt.Sprint("-r ", i+1)
 	}
 	for name, c := range map[string]files{
-		"pyproject.toml": {pyprojectFile: deep}, "lock": {pyprojectFile: needsA, uvLock: deep}, "Pipfile": {pipfileName: deep},
+		"pyproject.toml": {pyprojectFile: deep}, "lock": {pyprojectFile: needsA, uvLock: deep},
+		"dependencies": {pyprojectFile: shop + "dependencies = [" + strings.Repeat("'a',", maxWeight) + "]"},
 		"requirements": {requirementsFile: strings.Repeat("a\n", 10_001)}, "includes": chain,
 		"marker":     {pyprojectFile: shop + "dependencies = ['a; " + strings.Repeat("(", 101) + "']"},
 		".gitignore": {"sub/.gitignore": large[:5<<20]}, "module": {"a.py": large + oneTask},

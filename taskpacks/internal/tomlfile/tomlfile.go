@@ -5,7 +5,6 @@ package tomlfile
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/BurntSushi/toml"
@@ -100,21 +99,13 @@ func Check(text []byte) error {
 		case inKey && c > ' ':
 			at.bytes++
 		}
-		if at.depth > maxDepth || values > maxValues || names > maxNames {
-			return textfile.ErrorAt(text, int64(i), textfile.Limitf("%s", excess(at.depth, values)))
+		if at.depth > maxDepth {
+			return textfile.ErrorAt(text, int64(i), textfile.Limitf("keys and values are nested more than %d levels deep", maxDepth))
+		} else if values > maxValues || names > maxNames {
+			return textfile.Limitf("the text has more than %d keys and values, or %d MiB of their full names", maxValues, maxNames>>20)
 		}
 	}
 	return nil
-}
-
-func excess(depth, values int) string {
-	switch {
-	case depth > maxDepth:
-		return fmt.Sprintf("keys and values are nested more than %d levels deep", maxDepth)
-	case values > maxValues:
-		return fmt.Sprintf("the text has more than %d keys and values", maxValues)
-	}
-	return fmt.Sprintf("the full names of all keys have more than %d MiB", maxNames>>20)
 }
 
 // stringSize returns the size of the string at the start of a text, with its quotes.
