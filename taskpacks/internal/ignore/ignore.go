@@ -66,7 +66,9 @@ func (b *Budget) Own(data []byte) (*List, error) {
 	return b.parse(text, false)
 }
 
-var wildcards = regexp.MustCompile(`(?s)\[.*\]|\\.|[*?/]`)
+const class = `\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]`
+
+var wildcards = regexp.MustCompile(`(?s)` + class + `|\\.|[*?/]`)
 
 func (b *Budget) parse(data []byte, isGit bool) (*List, error) {
 	l, number := &List{budget: b, byPiece: map[string][]int{}}, 0
@@ -141,7 +143,7 @@ func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
 }
 
 // patternPart matches the parts of a name in a pattern: stars, a class, an escaped character, or any other one.
-var patternPart = regexp.MustCompile(`(?s)\*+|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]|\\.|.`)
+var patternPart = regexp.MustCompile(`(?s)\*+|` + class + `|\\.|.`)
 
 // expressionOf returns the regular expression for a pattern. It is not valid if the pattern is not.
 func expressionOf(pattern string) string {
