@@ -176,16 +176,14 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		return usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
 	case cmd.Flags().Changed("retries") && cmd.Flags().Changed("max-attempts"):
 		return usagef("use only one of --retries and --max-attempts")
-	case o.run.MaxArgs < 0:
-		return usagef("--max-args: use a number without a sign")
+	case o.run.MaxArgs < 1:
+		return usagef("--max-args: use a number from 1")
 	case cmd.Flags().Changed("header") && o.header != ":":
 		return usagef("only --header : is supported, which takes the names from the first line")
 	case o.header != "" && o.replace != "":
 		return usagef("use only one of --header and -I")
 	case cmd.Flags().Changed("colsep") && o.colsep == "":
 		return usagef("--colsep needs a separator")
-	case o.run.JobLog == "+":
-		return usagef("--joblog needs the name of a file after +")
 	}
 	if task.Timeout == "" || task.Timeout == "0s" {
 		task.Timeout = noTimeout
@@ -194,8 +192,9 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		task.Retry = cmp.Or(task.Retry, &wire.Retry{})
 		task.Retry.MaxAttempts, task.Retry.Initial = o.retries, "0s" // GNU parallel does not wait
 	}
-	o.run.NoArgs = o.run.MaxArgs == 0
-	o.run.JobLog, o.run.AppendLog = strings.CutPrefix(o.run.JobLog, "+")
+	if len(o.run.JobLog) > 1 {
+		o.run.JobLog, o.run.AppendLog = strings.CutPrefix(o.run.JobLog, "+")
+	}
 	o.run.Task, o.run.Getenv, o.run.Environ = *task, c.getenv, os.Environ()
 	if o.run.Env, o.run.Locale, err = c.execEnv(o.env); err != nil {
 		return err
@@ -282,7 +281,7 @@ func (o *execOptions) readRows(sources []cmdline.Source, stdin io.Reader, option
 		if reader.Table != nil && s.Width == 0 { // an empty sheet lacks no column
 			width = cmdline.MaxColumns
 		}
-		options.Sources += width * min(max(1, o.run.MaxArgs), cmdline.MaxCommands)
+		options.Sources += width * min(o.run.MaxArgs, cmdline.MaxCommands)
 		options.Names = append(options.Names, s.Names...)
 	}
 	o.run.Single = len(sources) == 0
@@ -327,10 +326,6 @@ func (c *cli) execEnv(flags []string) (env, locale []string, err error) {
 	}
 	for _, text := range flags {
 		name, _, hasValue := strings.Cut(text, "=")
-		if function := execrun.FunctionVariable(text); c.getenv(function) != "" && c.getenv(text) == "" {
-			env = append(env, function+"="+c.getenv(function))
-			continue
-		}
 		if !variableName.MatchString(name) || name == "_" {
 			return nil, nil, usagef("--env %q: write NAME or NAME=VALUE, once for each variable", name)
 		}

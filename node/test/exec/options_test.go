@@ -41,7 +41,6 @@ func testShell(t *testing.T, nodes harness.Cluster, token string) {
 		"BASH_FUNC_unused%%=() { :\n}", "PATH="+u.dir+"/../bin:"+os.Getenv("PATH"))
 	u.want(result{0, "a\nb\n", ""}, "sum", ":::", "in")
 	u.want(result{0, "0\n", ""}, "declare -F | grep -c unuse[d] || true")
-	u.want(result{0, "1\n", ""}, "--env", "unused", "declare -F | grep -c unuse[d]")
 	u.want(result{0, "a\n", "nodes use their own PATH"}, "tac in")
 }
 
@@ -60,12 +59,12 @@ func testProxy(t *testing.T, nodes harness.Cluster, token string) {
 		pass.ServeHTTP(w, r)
 	}))
 	defer proxy.Close()
-	u := newUser(t, nodes, token, map[string]string{"data/tight": strings.Repeat("x", limit), "big": strings.Repeat("x", limit+1)})
+	u := newUser(t, nodes, token, map[string]string{"big": strings.Repeat("x", limit+1)})
 	u.start[3] = proxy.URL
 	for i := range 50 {
 		u.write(fmt.Sprint("data/", i), fmt.Sprintf("%4000d", i))
 	}
-	u.want(result{0, fmt.Sprintln(50*4000 + limit), ""}, "cat data/* | wc -c; test -d data")
+	u.want(result{0, fmt.Sprintln(50*4000), ""}, "cat data/* | wc -c; test -d data")
 	long := strings.Fields(strings.Repeat(strings.Repeat("y", 20_000)+" ", 8))
 	u.want(result{0, strings.Repeat("20001\n", 8), ""}, append([]string{"echo {} | wc -c", ":::"}, long...)...)
 	u.want(result{255, "", "send big: "}, "cat big")

@@ -98,7 +98,6 @@ func TestLikeParallel(t *testing.T) {
 		{args: []string{"--tag", "--colsep", ",", "wc -c <{1}; ./show.sh {2} {-1} {3}", "::::", "sheet.csv", ":::", "x, y"}},
 		{args: []string{"-n", "2", "./show.sh {#} x{.}y {2} {-1}; cat {}", ":::", "plain.txt", "it's", "list"}},
 		{args: []string{"-n2", "-C,", "--dry-run", "echo {3} {}", ":::", "a,b", "c,d", "e,f"}},
-		{args: []string{"-n0", "./show.sh {#}", ":::", "a", "b"}},
 		{args: []string{"./show.sh", ":::", "a", "b", "::::", "empty"}},
 		{args: []string{"-r", "./show.sh {#} {}", ":::", "a", "", "b", ":::", "1", " "}},
 		{args: []string{"--retries", "2", "echo {}; exit {}", ":::", "0", "3"}},

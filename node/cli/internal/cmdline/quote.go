@@ -43,8 +43,9 @@ type place struct {
 	script      string // the command of sh -c that it is part of, with the markers; "" if there is none
 	inner       *place // where it stands in script
 
-	only *regexp.Regexp // the values that are safe; nil means all
-	why  string         // why others are not
+	only     *regexp.Regexp // the values that are safe; nil means all
+	why      string         // why others are not
+	suspects []string       // patterns for the values that a program may run
 }
 
 // write returns shell code for a value. variable stores a value, and returns its expansion.
@@ -80,10 +81,10 @@ func (t *Template) findPlaces() error {
 		text += markerOf(i) + t.texts[i+1]
 	}
 	for i := range t.placeholders {
-		p := &t.placeholders[i]
+		p, patterns := &t.placeholders[i], []string{asWord}
 		for at, script := &p.place, text; ; at, script = at.inner, at.script {
 			*at = findPlace(script, markerOf(i))
-			p.exposure.trace(script, markerOf(i))
+			patterns = append(patterns, at.suspects...)
 			before, after, _ := strings.Cut(script, markerOf(i))
 			if err := at.checkNeighbours(p.text, before, after); err != nil {
 				return err
@@ -93,6 +94,7 @@ func (t *Template) findPlaces() error {
 			}
 			at.inner = &place{}
 		}
+		p.suspect = regexp.MustCompile(strings.Join(patterns, "|"))
 	}
 	return nil
 }
@@ -104,26 +106,21 @@ func findPlace(script, mark string) place {
 		return place{only: plainText, why: "the command is not valid for bash: " + marker.ReplaceAllString(err.Error(), "{}")}
 	}
 	found := place{only: plainText, why: "it cannot be quoted in this place"}
-	eachNode(file, func(stack []syntax.Node) {
-		if strings.Contains(textOf(stack[len(stack)-1]), mark) {
-			found = placeOf(stack)
-		}
-	})
-	return found
-}
-
-// eachNode calls visit with each node, which is last in the stack of those that contain it.
-func eachNode(top syntax.Node, visit func(stack []syntax.Node)) {
 	var stack []syntax.Node
-	syntax.Walk(top, func(n syntax.Node) bool {
+	syntax.Walk(file, func(n syntax.Node) bool {
 		if n == nil {
 			stack = stack[:len(stack)-1]
-		} else {
-			stack = append(stack, n)
-			visit(stack)
+			return true
+		}
+		if stack = append(stack, n); strings.Contains(textOf(n), mark) {
+			found = placeOf(stack)
+			if found.suspects = suspects(stack, mark); hasEval.MatchString(script) { // of a variable, or of $1
+				found.suspects = append(found.suspects, afterWords)
+			}
 		}
 		return true
 	})
+	return found
 }
 
 // textOf returns the text of a node that has no children.

@@ -1,7 +1,6 @@
 package cmdline
 
 import (
-	"cmp"
 	"fmt"
 	"os/exec"
 	"path"
@@ -12,243 +11,137 @@ import (
 	"mvdan.cc/sh/v3/syntax"
 )
 
-// This file warns where quotes do not help: bash hands the argument over as text, and a program runs it.
-//
-// Any program may do that, so there is no list of interpreters. The rule looks at the argument and at its
-// neighbours: the more the text around it looks like code, the less the argument may look like code.
+// This file warns where quotes do not help: bash hands the argument over as text, and a program runs it. Any
+// program may, so the rule is: the more the text around an argument looks like code, the less the argument may.
 
-// risk says how an argument reaches a program. Each value includes the dangers of those before it.
-type risk int
-
+// These match the arguments that are suspect in a place. Each matches more than the one before it.
 const (
-	asWord       risk = iota // as a word of its own: gzip {}
-	afterWords               // after words that the program may join to a command: ssh host tool {}
-	afterCommand             // after the name of a command: watch cat {}
-	inText                   // inside a longer text: sed s/a/{}/
-	inString                 // between quotes in that text: python3 -c 'print("{}")'
-	inCode                   // in a text that looks like code, without quotes: flock lock -c 'cat {}'
+	asWord       = "^\\w+\\[.*(?:\\$\\(|`)"         // gzip {}; bash runs these as names, as in read {}
+	afterWords   = asWord + "|[;|`<>\n]|&&|\\$[({]" // ssh host tool {}
+	afterCommand = afterWords + `|[&$]`             // watch cat {}
+	// sed s/a/{}/; names such as "Ann's talk (2).pdf" pass
+	inText   = afterWords + `|[\x00-\x1f"$*\\^{}#]|\pL\s*\(\s*['(]|\pL\(\D|'\s*[-+,.)]`
+	inString = inText + `|&`                     // python3 -c 'print("{}")'
+	inCode   = `[^-\w.+/,:=@%\x{80}-\x{10ffff}]` // flock lock -c 'cat {}'
 )
 
 var (
-	shellCode = regexp.MustCompile("[;|`<>\n]|&&|\\$[({]")
-	// runsAsName matches what bash runs wherever it expects the name of a variable, as in read {} or test -v {}.
-	runsAsName = regexp.MustCompile("^\\w+\\[.*(?:\\$\\(|`)")
-	// unlikeName matches what ordinary names such as "Ann's talk (2).pdf" do not have.
-	unlikeName = regexp.MustCompile("[\\x00-\\x1f\"$*;<>\\\\^`{|}#]|&&|\\pL\\s*\\(\\s*['(]|\\pL\\(\\D|'\\s*[-+,.)]")
-	unlikeWord = regexp.MustCompile(`[^-\w.+/,:=@%\x{80}-\x{10ffff}]`)
-	// ownWord matches words that only add a name or an extension to the argument.
-	ownWord     = regexp.MustCompile(`^(?:-[-\w.]+=)?[-\w.]*$`)
+	ownWord     = regexp.MustCompile(`^(?:-[-\w.]+=)?[-\w.]*$`) // adds only a name or an extension
+	option      = regexp.MustCompile(`^[-\w.]+=`)
+	hasEval     = regexp.MustCompile(`\beval\s`)
 	codeSigns   = regexp.MustCompile(`[;|&<>={}$]|\w[(\[]`)
 	innerString = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|'[^']*'`)
+	// textOnly programs never run their arguments or their input. One that is missing only gets a warning too many.
+	textOnly = strings.Fields(`: [ basename cat cd chmod cmp cp cut date diff dirname du echo exit grep gzip head ln ls
+		md5sum mkdir mv printf read rm seq sha256sum sleep sort stat tail tee test touch tr true uniq wc xz zcat`)
 )
-
-// textOnly are programs that never run their arguments or their input. One that is missing here only gets a
-// warning too many.
-var textOnly = strings.Fields(`: [ basename bzip2 cat cd chmod cksum cmp cp cut date diff dirname du echo exit false
-	grep gunzip gzip head ln ls md5sum mkdir mv paste printf read realpath rm seq sha256sum sleep sort stat tail tee
-	test touch tr true uniq wc xz zcat`)
-
-// exposure is the greatest risk of a placeholder.
-type exposure struct {
-	risk
-	program string // that gets the argument
-	quote   string // around it, for inString
-}
-
-func (e *exposure) raise(to exposure) {
-	if to.risk > e.risk {
-		*e = to
-	}
-}
-
-func (e exposure) atMost(limit risk) exposure {
-	return exposure{min(e.risk, limit), e.program, e.quote}
-}
-
-func (e exposure) mayRun(value string) bool {
-	return runsAsName.MatchString(value) || e.risk >= afterWords && shellCode.MatchString(value) ||
-		(e.risk == afterCommand || e.risk == inString) && strings.ContainsAny(value, "&$") ||
-		e.risk >= inText && unlikeName.MatchString(value) ||
-		e.risk == inString && strings.Contains(value, e.quote) ||
-		e.risk == inCode && unlikeWord.MatchString(value)
-}
 
 // CodeWarning returns a warning if a program may run an argument of the command with this number, or else "".
 func (t *Template) CodeWarning(number int, args []string) string {
 	for _, p := range t.placeholders {
 		values := p.values(number, args)
-		if i := slices.IndexFunc(values, p.exposure.mayRun); i >= 0 {
-			return fmt.Sprintf("%s may run the argument %.100q of command %d as code; if it reads code there, "+
-				"hand the argument over in a variable instead, as in X=%s %[1]s ...",
-				cmp.Or(p.exposure.program, "bash"), values[i], number, strings.Replace(p.text, "the argument", "{}", 1))
+		if i := slices.IndexFunc(values, p.suspect.MatchString); i >= 0 {
+			return fmt.Sprintf("a program may run the argument %.100q of command %d as code; if it reads code there, "+
+				"hand the argument over in a variable instead, as in X={} PROGRAM ...", values[i], number)
 		}
 	}
 	return ""
 }
 
-// trace raises e to the exposure of a marker in a script. With the mark "$", it takes each variable for the
-// argument. That is a guess, so ordinary names pass.
-func (e *exposure) trace(script, mark string) {
-	file, err := parse(script)
-	if err != nil {
-		return // findPlace allows only plain text
-	}
-	isStored := false
-	eachNode(file, func(stack []syntax.Node) {
-		var found exposure
-		switch n := stack[len(stack)-1]; {
-		case mark != "$" && strings.Contains(textOf(n), mark):
-			isStored = e.follow(stack, mark) || isStored
-		case mark == "$" && computes(n):
-			found = exposure{risk: inText, program: "bash"}
-		case mark == "$":
-			if v, ok := n.(*syntax.ParamExp); ok && v.Param != nil {
-				found.follow(stack, v.Param.Value)
-			}
-		}
-		e.raise(found.atMost(inText))
-	})
-	if isStored {
-		e.trace(script, "$")
-	}
-}
-
-// computes reports whether bash may read the values of variables as arithmetic in a node.
-func computes(n syntax.Node) bool {
-	var p place
-	_, isExpansion := n.(*syntax.ParamExp)
-	if d, ok := n.(*syntax.DeclClause); ok {
-		return len(d.Args) > 0 && d.Args[0].Value != nil && d.Args[0].Value.Lit() == "-i"
-	} else if !isExpansion {
-		p.inside(n, nil)
-	}
-	return p.only == number
-}
-
-// follow goes outwards from the last node, which has the argument where its text has mark; what a program prints
-// may contain what it got. follow reports whether a variable may get the argument.
-func (e *exposure) follow(stack []syntax.Node, mark string) (isStored bool) {
-	var text exposure // how the argument stands in the text so far
-	isSaved := false
-	limit := inCode // less once the argument has passed through a program such as wc
+// suspects returns patterns for the arguments that are suspect in the last node, whose text has their mark.
+func suspects(stack []syntax.Node, mark string) (all []string) {
+	passed, goesOn := afterWords, false // for what is printed or stored, and whether something may read that
 	for i := len(stack) - 2; i >= 0; i-- {
 		word, _ := stack[i+1].(*syntax.Word)
-		var p place
-		if p.inside(stack[i], stack[i+1]); p.only == number {
-			e.raise(exposure{risk: inText, program: "bash"})
-		} else if word != nil && (p.script == "" || !marker.MatchString(mark)) { // findPlaces quotes it for sh -c
-			text.raise(pasted(constant(word), mark).atMost(limit))
-		}
 		switch n := stack[i].(type) {
+		case *syntax.CmdSubst, *syntax.ProcSubst: // the output may go anywhere, but it is rarely the argument itself
+			passed, goesOn, i = inText, true, 0
 		case *syntax.Assign, *syntax.WordIter:
-			isStored, isSaved = true, true
-		case *syntax.CallExpr:
-			if word != nil {
-				text, limit = e.inCall(n, word, mark, text), inText
-				isStored = isStored || hasNode[*syntax.FuncDecl](stack[0])
+			if call, ok := stack[i-1].(*syntax.CallExpr); !ok || len(call.Args) == 0 { // X={} tool is safe
+				passed, goesOn = inText, true
 			}
 		case *syntax.Redirect:
-			if word != n.Hdoc && n.Op != syntax.WordHdoc && !hasNode[*syntax.ProcSubst](n) {
-				return isStored // it is the name of a file
+			if word == n.Hdoc || n.Op == syntax.WordHdoc {
+				passed, goesOn = pasted(constant(word), mark), true
 			}
-			isStored = e.feed(stack[i-1], text) || isStored
 		case *syntax.BinaryCmd:
-			if (n.Op == syntax.Pipe || n.Op == syntax.PipeAll) && stack[i+1] == n.X {
-				isStored, isSaved = e.feed(n.Y, text) || isStored, true // perhaps by tee
-			}
+			goesOn = goesOn || (n.Op == syntax.Pipe || n.Op == syntax.PipeAll) && stack[i+1] == n.X
 		case *syntax.Stmt:
-			if text.risk > asWord && (isSaved || slices.ContainsFunc(n.Redirs, writesFile)) {
-				e.feed(stack[0], text.atMost(inText)) // any program may run the file or the variable
+			if !goesOn && passed != afterWords && len(n.Redirs) > 0 { // a script, but more often a log
+				passed, goesOn = inText, true
+			}
+		case *syntax.CallExpr:
+			if program, args := programOf(n.Args); word != nil && (program == "echo" || program == "printf") {
+				passed = afterWords + "|" + pasted(strings.Join(slices.DeleteFunc(args, isOption), " "), mark)
+			} else if word != nil && !slices.Contains(textOnly, program) {
+				all = append(all, inCall(n, word, mark)...)
 			}
 		}
 	}
-	return isStored
+	if goesOn && mayRunText(stack[0]) {
+		all = append(all, passed)
+	}
+	return all
 }
 
-func writesFile(r *syntax.Redirect) bool { return r.Op == syntax.RdrOut || r.Op == syntax.AppOut }
-
-func hasNode[T syntax.Node](top syntax.Node) bool {
-	return slices.ContainsFunc(slices.Collect(syntax.Preorder(top)), func(n syntax.Node) bool { _, ok := n.(T); return ok })
-}
-
-// inCall notes what the program of a call may do with a word, and returns how the argument stands in its output.
-func (e *exposure) inCall(call *syntax.CallExpr, word *syntax.Word, mark string, text exposure) (printed exposure) {
+// inCall returns the patterns for a word that goes to an unknown program.
+func inCall(call *syntax.CallExpr, word *syntax.Word, mark string) (all []string) {
+	var p place
 	program, before := programOf(call.Args[:slices.Index(call.Args, word)])
-	if program == "" && word != call.Args[0] && !option.MatchString(constant(word)) {
-		program = constant(call.Args[0]) // env -S
+	if p.inCall(call, word); p.script == "" && (program != "" || !option.MatchString(constant(word))) { // not env X={}
+		all = append(all, pasted(constant(word), mark))
 	}
 	switch {
-	case program == "echo" || program == "printf":
-		_, all := programOf(call.Args)
-		if all = slices.DeleteFunc(all, isOption); program == "printf" && len(all) > 0 {
-			all = []string{strings.ReplaceAll(strings.TrimSuffix(all[0], `\n`), "%s", mark)}
-		}
-		text.raise(pasted(strings.Join(all, " "), mark))
-		return text
-	case program == "" || slices.Contains(textOnly, program):
-		return printed
-	case slices.Contains(shells, program): // its command has the following words as $1, $2 ...
-		for _, code := range before {
-			e.trace(code, "$")
-		}
-	case interpreter.MatchString(program): // it hands them to its script
+	case slices.Contains(shells, program), interpreter.MatchString(program): // they hand their arguments to a script
 	case slices.ContainsFunc(before, isCommand):
-		text.raise(exposure{risk: afterCommand})
+		all = append(all, afterCommand)
 	case slices.ContainsFunc(call.Args, isShell), // find -exec sh -c
 		slices.ContainsFunc(before, func(w string) bool { return !isOption(w) && !marker.MatchString(w) }):
-		text.raise(exposure{risk: afterWords})
+		all = append(all, afterWords)
 	}
-	text.program = program
-	e.raise(text)
-	return printed
+	return all
 }
 
-// feed notes that the programs in a node read a text with the argument, and reports whether one stores it.
-func (e *exposure) feed(reader syntax.Node, text exposure) (isStored bool) {
-	text.risk = max(text.risk, afterWords)
-	for n := range syntax.Preorder(reader) {
-		if call, ok := n.(*syntax.CallExpr); ok {
-			if text.program, _ = programOf(call.Args); text.program != "" && !slices.Contains(textOnly, text.program) {
-				e.raise(text)
-			}
-			isStored = isStored || text.program == "read"
+// mayRunText reports whether a script has arithmetic, or a program that is not known to be harmless.
+func mayRunText(script syntax.Node) bool {
+	return slices.ContainsFunc(slices.Collect(syntax.Preorder(script)), func(n syntax.Node) bool {
+		switch n := n.(type) {
+		case *syntax.CallExpr:
+			program, _ := programOf(n.Args)
+			return program != "" && !slices.Contains(textOnly, program)
+		case *syntax.ArithmExp, *syntax.ArithmCmd, *syntax.LetClause, *syntax.BinaryTest, *syntax.DeclClause:
+			return true
 		}
-	}
-	return isStored
+		return false
+	})
 }
 
-// pasted returns how a mark stands in a text that a program gets.
-func pasted(text, mark string) exposure {
+// pasted returns the pattern for a mark in a text that a program gets.
+func pasted(text, mark string) string {
 	if ownWord.MatchString(text) {
-		return exposure{}
+		return asWord
 	}
-	e, rest := exposure{risk: inText}, text
+	text = option.ReplaceAllString(text, "") // as in --command='cat {}'
+	pattern, rest := inText, text
 	for _, s := range innerString.FindAllString(text, -1) {
 		if strings.Contains(s, mark) {
-			e, rest = exposure{risk: inString, quote: s[:1]}, strings.Replace(rest, s, "", 1)
+			pattern, rest = inString+"|"+s[:1], strings.Replace(rest, s, "", 1)
 		}
 	}
 	first, _, hasWords := strings.Cut(strings.TrimSpace(text), " ")
-	if _, value, ok := strings.Cut(first, "="); ok { // as in --command='cat {}'
-		first = value
+	if strings.Contains(rest, mark) && (hasWords && isCommand(first) || codeSigns.MatchString(text)) {
+		return inCode
 	}
-	isCode := hasWords && isCommand(first) || codeSigns.MatchString(option.ReplaceAllString(text, ""))
-	if isCode && strings.Contains(rest, mark) {
-		e.risk = inCode
-	}
-	return e
+	return pattern
 }
-
-var option = regexp.MustCompile(`^[-\w.]+=`)
 
 // programOf returns the program in the words of a call, and the words after it.
 func programOf(words []*syntax.Word) (program string, args []string) {
 	for _, word := range words {
-		switch text := constant(word); {
-		case program != "":
+		if text := constant(word); program != "" {
 			args = append(args, text)
-		case !wrapper.MatchString(text) && !option.MatchString(text):
-			program = marker.ReplaceAllString(path.Base(text), "{}")
+		} else if !wrapper.MatchString(text) && !option.MatchString(text) {
+			program = path.Base(text)
 		}
 	}
 	return program, args
@@ -256,9 +149,6 @@ func programOf(words []*syntax.Word) (program string, args []string) {
 
 // isCommand reports whether a word starts a shell command on this machine.
 func isCommand(word string) bool {
-	if strings.Contains(word, "/") {
-		return strings.HasPrefix(word, "./") || strings.Contains(word, "bin/")
-	}
 	_, err := exec.LookPath(word)
-	return err == nil || slices.Contains(textOnly, word)
+	return err == nil
 }

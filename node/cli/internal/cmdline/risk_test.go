@@ -57,6 +57,7 @@ func TestOrdinaryUseIsQuiet(t *testing.T) {
 			`convert {} -resize 50% small/{/.}.png`, `./tool align {} --out=out/{/.}/x.bam`, `timeout 5 nice gzip {}`,
 			`sed s/NAME/{/.}/ template`, `convert {} -label "File: {/}" out.png`, `cat {} | ./tool | sort >{.}.out`,
 			`echo "start {}" >>log; ./tool {} >>log`, `awk -v name={} '{ print name, $1 }' {}`, `echo {} | ./tool`,
+			`echo "file {}" >&2; ./tool {}`,
 			`./tool --out="$(dirname {})/x"`, `f={}; ./tool "$f" "${f%.*}.out"`, `./tool "my results/{/}"`,
 			`n=$(wc -l <{}); echo $((n * 2))`, `echo $(($(stat -c %s {}) / 4))`,
 		},

@@ -1,7 +1,6 @@
 package cmdline
 
 import (
-	"bufio"
 	"cmp"
 	"encoding/csv"
 	"errors"
@@ -20,23 +19,19 @@ type Table struct {
 	trims     bool
 	separator *regexp.Regexp // nil for CSV
 	comma     rune
-	buffer    *bufio.Reader // for CSV; one for each line would be slow
 }
 
 // NewTable returns the table for the flags --colsep, --csv and --header. separator may be "".
 func NewTable(separator string, isCSV, header bool) (*Table, error) {
-	t := &Table{header: header, trims: separator != "", comma: ',', buffer: bufio.NewReader(nil)}
+	t := &Table{header: header, trims: separator != "", comma: ','}
 	switch chars := []rune(strings.Replace(separator, `\t`, "\t", 1)); {
 	case isCSV && len(chars) > 1:
 		return nil, errors.New("with --csv, --colsep is one character")
 	case isCSV && len(chars) == 1:
 		t.comma = chars[0]
 	case !isCSV:
-		if separator == "" {
-			separator = "\t"
-		}
 		var err error
-		if t.separator, err = regexp.Compile(separator); err != nil || t.separator.MatchString("") ||
+		if t.separator, err = regexp.Compile(cmp.Or(separator, "\t")); err != nil || t.separator.MatchString("") ||
 			t.separator.NumSubexp() > 0 {
 			return nil, fmt.Errorf(`--colsep %s: use a regular expression without groups that matches at least one `+
 				`character, such as , or '\t' or '\|' or ' +'`, Quote(separator))
@@ -100,8 +95,7 @@ func (t *Table) cells(line string) (cells []string, err error) {
 	case t.separator != nil:
 		cells = t.separator.Split(line, MaxColumns+1)
 	case strings.Count(line, string(t.comma)) < MaxColumns:
-		t.buffer.Reset(strings.NewReader(line))
-		r := csv.NewReader(t.buffer)
+		r := csv.NewReader(strings.NewReader(line))
 		r.Comma = t.comma
 		if cells, err = r.Read(); err != nil {
 			return nil, fmt.Errorf("it is not CSV with the separator %q: %w", t.comma, cmp.Or(errors.Unwrap(err), err))

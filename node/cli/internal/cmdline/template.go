@@ -30,7 +30,7 @@ type placeholder struct {
 	source int    // from 1, or from -1 for the last; 0 means all
 	part   string // ".", "/", "//", "/.", "#" for the number of the command, or ""
 	place
-	exposure exposure
+	suspect *regexp.Regexp // the values that a program may run
 }
 
 var (

@@ -18,15 +18,11 @@ type Halt struct {
 	percent bool
 }
 
-var (
-	haltText    = regexp.MustCompile(`^(now|soon),(fail|success|done)[=,]0*([1-9]\d{0,8})(%?)$`)
-	haltPercent = regexp.MustCompile(`^\d+%$`)
-)
+var haltText = regexp.MustCompile(`^(now|soon),(fail|success|done)=([1-9]\d{0,8})(%?)$`)
 
 // ParseHalt reads a text such as now,fail=1 or soon,done=10%.
 func ParseHalt(text string) (Halt, error) {
-	old := map[string]string{"1": "soon,fail=1", "2": "now,fail=1", "-1": "soon,success=1", "-2": "now,success=1"}
-	m := haltText.FindStringSubmatch(cmp.Or(old[text], haltPercent.ReplaceAllString(text, "soon,fail=$0")))
+	m := haltText.FindStringSubmatch(cmp.Or(map[string]string{"1": "soon,fail=1", "2": "now,fail=1"}[text], text))
 	switch {
 	case text == "never" || text == "0":
 		return Halt{}, nil
@@ -52,18 +48,15 @@ type halter struct {
 
 // openSlots sets how many commands are queued at once. view is empty if the user may not see the nodes.
 func (r *run) openSlots(view *client.Cluster) {
-	if r.Halt.limit == 0 {
-		return
-	}
-	fit := 0
+	fit, cpu := 0, cmp.Or(*cmp.Or(r.Task.CPU, new(float64)), 1)
 	for _, n := range view.Nodes {
-		if cpu := r.Task.CPU; n.Status == "alive" && cpu != nil && *cpu > 0 {
-			fit += int(float64(n.Slots) / *cpu)
-		} else if n.Status == "alive" {
-			fit += n.Slots
+		if n.Status == "alive" {
+			fit += int(float64(n.Slots) / cpu)
 		}
 	}
-	r.slots, r.halted = make(chan struct{}, cmp.Or(r.Jobs, fit, transfers)), make(chan struct{})
+	if r.Halt.limit > 0 {
+		r.slots, r.halted = make(chan struct{}, max(1, cmp.Or(r.Jobs, fit, transfers))), make(chan struct{})
+	}
 }
 
 // freeSlots waits until a command may start, and returns how many may, up to most. After a halt, that is 0.

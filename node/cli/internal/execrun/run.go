@@ -30,7 +30,6 @@ type Config struct {
 	Task     client.Submission // the options of all tasks
 	Jobs     int               // how many commands may run at once; 0 means no limit
 	MaxArgs  int               // how many rows a command takes, if they fit; 0 means one
-	NoArgs   bool              // a command takes a row, but does not get its values
 	Halt     Halt
 	Tag      bool // start each line of output with the arguments
 	DryRun   bool // only print the commands
@@ -192,7 +191,7 @@ func (r *run) fill(j *job, first int) (args []string, rows int, err error) {
 	rows = max(1, min(r.MaxArgs, r.Rows.Len()-first, command.MaxCommand))
 	for ; ; rows = max(1, rows*command.MaxCommand/len(j.command)) {
 		args = nil
-		for i := 0; i < rows && !r.NoArgs; i++ {
+		for i := range rows {
 			args = append(args, r.Rows.At(first+i)...)
 		}
 		if j.command, err = r.Template.Command(j.number, args); err != nil || len(j.command) <= command.MaxCommand {

@@ -141,7 +141,7 @@ func (f *finder) readScript(run cmdline.Script, dir string) *script {
 func (f *finder) newScript(run cmdline.Script, dir, text string) *script {
 	s := &script{Needs: f.scanner.ScanScript(run, text), name: cmdline.Quote(run.Path)}
 	s.words = slices.DeleteFunc(functionName.FindAllString(text, -1), func(word string) bool {
-		return f.Getenv(FunctionVariable(word)) == ""
+		return f.Getenv(functionVariable(word)) == ""
 	})
 	s.dirs = []string{".", dir, path.Dir(run.Path)}
 	for _, to := range s.Dirs {

@@ -14,8 +14,8 @@ import (
 // This file deals with what a command takes from the user's shell without a $: functions, programs in PATH, and
 // variables that a program reads by itself.
 
-// FunctionVariable returns the variable in which bash exports a function.
-func FunctionVariable(name string) string { return "BASH_FUNC_" + name + "%%" }
+// functionVariable returns the variable in which bash exports a function.
+func functionVariable(name string) string { return "BASH_FUNC_" + name + "%%" }
 
 var (
 	// nodeFolders hold the programs of a machine. Others are the user's own.
@@ -30,7 +30,7 @@ var (
 // function returns the exported function that a word may call, and lets it go along; or nil. As in a local shell,
 // bash then decides whether the word means the function.
 func (f *finder) function(j *job, word string) *script {
-	variable := FunctionVariable(word)
+	variable := functionVariable(word)
 	body := f.Getenv(variable)
 	if body == "" {
 		return nil
@@ -48,16 +48,13 @@ func (f *finder) function(j *job, word string) *script {
 
 // checkProgram warns if a word starts another program on the node, or the same one with other settings.
 func (f *finder) checkProgram(name string, scripts []*script) {
-	if f.checked[name] || f.Getenv(FunctionVariable(name)) != "" {
+	if f.checked[name] || f.Getenv(functionVariable(name)) != "" {
 		return
 	}
 	f.checked[name] = true
 	local, _ := exec.LookPath(name) // also if PATH has a relative folder
 	if local == "" {
 		return
-	}
-	if !filepath.IsAbs(local) {
-		local = filepath.Join(f.Dir, local)
 	}
 	isIn := func(dir string) bool { return isInside(local, dir) }
 	if !f.OnlyInputs && !slices.ContainsFunc(nodeFolders, isIn) && !slices.ContainsFunc(f.Shared, isIn) &&

@@ -128,7 +128,7 @@ func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job)
 		switch err := r.submitBatch(ctx, batch); {
 		case errors.Is(err, errHalted):
 			return nil
-		case errors.Is(err, errBatchTooLarge):
+		case isTooLarge(err) && len(batch) > 1:
 			most = len(batch) / 2
 			continue
 		case err != nil:
@@ -173,11 +173,7 @@ func nextBatch(jobs []*job, most int) []*job {
 	return jobs
 }
 
-// Why submitBatch has queued nothing, although the run has not failed.
-var (
-	errHalted        = errors.New("the run has halted")
-	errBatchTooLarge = errors.New("the batch is too large")
-)
+var errHalted = errors.New("the run has halted") // while submitBatch was uploading
 
 // isTooLarge reports whether a node or a proxy has refused a request for its size.
 func isTooLarge(err error) bool {
@@ -204,8 +200,6 @@ func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 		}
 		answer, err := r.queue(ctx, tasks)
 		switch {
-		case isTooLarge(err) && len(batch) > 1:
-			return errBatchTooLarge
 		case err == nil && len(answer.IDs) != len(batch):
 			return fmt.Errorf("the node has returned %d ids for %d tasks", len(answer.IDs), len(batch))
 		case err == nil:

@@ -87,14 +87,8 @@ func (u *uploader) send(ctx context.Context, entries []command.Entry) (t command
 		switch {
 		case isTooLarge(err) && len(group) > 1: // for a proxy, or for --max-file
 			archives = slices.Insert(archives, 0, group[:len(group)/2], group[len(group)/2:])
-		case isTooLarge(err):
-			alone, err := u.send(ctx, group) // it may fit without the archive; if not, the error has its name
-			if err != nil {
-				return t, err
-			}
-			t.Entries = append(t.Entries, alone.Entries...)
 		case err != nil:
-			return t, err
+			return t, fmt.Errorf("%s: %w", group[0].Path, err)
 		default:
 			t.Archives = append(t.Archives, file)
 		}
