@@ -98,7 +98,7 @@ func missedDeadline(t *Task) *Failure {
 		last := t.PastAttempts[n-1]
 		message = fmt.Sprintf(
 			"the deadline passed before another attempt could start; attempt %d ended with the reason %s",
-			last.Attempt, last.Reason,
+			last.Number(), last.Reason,
 		)
 		if last.Message != "" {
 			message += ": " + last.Message

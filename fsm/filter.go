@@ -68,7 +68,7 @@ func (f *Filter) matches(t *Task) bool {
 		(f.UntilMs == 0 || t.CreatedMs < f.UntilMs) &&
 		(f.Type == "" || MatchesType(t.Type, f.Type)) &&
 		(f.Tag == "" || slices.Contains(t.Tags, f.Tag)) &&
-		(f.Node == "" || t.Attempt > 0 && f.hasNode(t.NodeBoot.GetNode())) &&
+		(f.Node == "" || t.Attempts() > 0 && f.hasNode(t.NodeBoot.GetNode())) &&
 		(f.Prefix == "" || strings.HasPrefix(t.ID(), f.Prefix)) &&
 		(f.Parent == "" || t.Parent == f.Parent) &&
 		(f.Cause == "" || t.hasCause(f.Cause)) &&

@@ -6700,6 +6700,7 @@ type Task struct {
 	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // see NewTask
 	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                   // the newest checkpoint; absent once the task has finished
 	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`               // lease of the current attempt, if its node has extended it
+	GivenBack     uint32                 `protobuf:"varint,74,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"`         // how many of the assignments that attempt counts never started, see attempts.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7129,6 +7130,13 @@ func (x *Task) GetSaved() *Saved {
 func (x *Task) GetLeaseMs() int64 {
 	if x != nil {
 		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *Task) GetGivenBack() uint32 {
+	if x != nil {
+		return x.GivenBack
 	}
 	return 0
 }
@@ -7805,7 +7813,8 @@ type PastAttempt struct {
 	EndMs         int64                  `protobuf:"varint,4,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`
 	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	Message       string                 `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
-	Log           []byte                 `protobuf:"bytes,7,opt,name=log,proto3" json:"log,omitempty"` // the end of its output; absent if its node was lost
+	Log           []byte                 `protobuf:"bytes,7,opt,name=log,proto3" json:"log,omitempty"`                               // the end of its output; absent if its node was lost
+	GivenBack     uint32                 `protobuf:"varint,8,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"` // as in Task, before this attempt
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7887,6 +7896,13 @@ func (x *PastAttempt) GetLog() []byte {
 		return x.Log
 	}
 	return nil
+}
+
+func (x *PastAttempt) GetGivenBack() uint32 {
+	if x != nil {
+		return x.GivenBack
+	}
+	return 0
 }
 
 // Node is the record of one node. Nodes are numbered in the order in which they first registered.
@@ -10357,7 +10373,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xd5\x0f\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xf4\x0f\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -10424,7 +10440,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tprotected\x18F \x01(\bR\tprotected\x12\"\n" +
 	"\rlost_after_ms\x18G \x01(\x03R\vlostAfterMs\x12(\n" +
 	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\x12\x19\n" +
-	"\blease_ms\x18I \x01(\x03R\aleaseMs\"\x8c\x01\n" +
+	"\blease_ms\x18I \x01(\x03R\aleaseMs\x12\x1d\n" +
+	"\n" +
+	"given_back\x18J \x01(\rR\tgivenBack\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -10479,7 +10497,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"NodeReason\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb1\x01\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xd0\x01\n" +
 	"\vPastAttempt\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x19\n" +
@@ -10487,7 +10505,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06end_ms\x18\x04 \x01(\x03R\x05endMs\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x10\n" +
-	"\x03log\x18\a \x01(\fR\x03log\"\xaf\x04\n" +
+	"\x03log\x18\a \x01(\fR\x03log\x12\x1d\n" +
+	"\n" +
+	"given_back\x18\b \x01(\rR\tgivenBack\"\xaf\x04\n" +
 	"\x04Node\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +

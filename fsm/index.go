@@ -35,7 +35,7 @@ type unfinishedTask struct {
 }
 
 func (l *unfinishedTask) work() Work {
-	return Work{l.Line.Type, l.Line.Queue.Needs, l.Line.Queue.Group}
+	return Work{l.Line.Type, l.Line.Queue.Needs, l.Line.Queue.Group, l.Line.Priority}
 }
 
 // nodeTasks are the unfinished tasks that are assigned to one node.

@@ -37,6 +37,9 @@ func (a *applier) requeueTask(old *Task, reason string) *Task {
 	if reason == ReasonWorkerLost {
 		t.Lost++
 	}
+	if reason == ReasonNotStarted && a.Level() >= Level4 {
+		t.GivenBack++
+	}
 	switch {
 	case !t.mayRunAgain(reason):
 		t.Error = notAgain(reason)

@@ -461,7 +461,7 @@ func (m *model) finish(c *Finish) *Outcome {
 // past adds the current attempt to the past ones. A record keeps the last twenty.
 func (m *model) past(t *Task, reason, message string) {
 	t.PastAttempts = append(t.PastAttempts, &PastAttempt{
-		Attempt: t.Attempt, Node: t.NodeBoot.Node, StartMs: t.AssignedMs, EndMs: m.clock(), Reason: reason, Message: message,
+		Attempt: t.Attempt, GivenBack: t.GivenBack, Node: t.NodeBoot.Node, StartMs: t.AssignedMs, EndMs: m.clock(), Reason: reason, Message: message,
 	})
 	t.PastAttempts = t.PastAttempts[max(0, len(t.PastAttempts)-20):]
 }
@@ -471,6 +471,9 @@ func (m *model) requeue(t *Task, reason string) Status {
 	return m.change(t, func(t *Task) {
 		if reason == "worker_lost" {
 			t.Lost++
+		}
+		if reason == "not_started" && m.level >= Level4 {
+			t.GivenBack++
 		}
 		if on := t.Retry.GetOn(); on != nil && on.Failures == nil && reason != "not_started" {
 			t.Status, t.Reason, t.Error = Status_FAILURE, "worker_lost", notAgain(reason)

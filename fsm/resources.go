@@ -68,11 +68,13 @@ func (n *Node) Capacity() Amounts {
 	return a
 }
 
-// Work is a kind of task: tasks of one type that need the same resources.
+// Work is a kind of task: tasks of one type and priority that need the same resources.
 type Work struct {
 	Type  string
 	Needs Amounts // of each task
 	Group Group   // with whom they share that
+
+	Priority uint8
 }
 
 // Load is how many unfinished tasks of each kind a node has.

@@ -159,7 +159,7 @@ func (t *Task) clone() *Task {
 		Schedule: t.Schedule, Step: t.Step, Parts: t.Parts, Limit: t.Limit, Cache: t.Cache,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
 		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled, RunsCode: t.RunsCode, Protected: t.Protected,
-		LostAfterMs: t.LostAfterMs, Saved: t.Saved, LeaseMs: t.LeaseMs,
+		LostAfterMs: t.LostAfterMs, Saved: t.Saved, LeaseMs: t.LeaseMs, GivenBack: t.GivenBack,
 	}
 }
 
@@ -188,7 +188,7 @@ func (t *Task) endAttempt(now int64, reason, message string) {
 		past = past[len(past)-maxPastAttempts+1:]
 	}
 	t.PastAttempts = append(past[:len(past):len(past)], &PastAttempt{
-		Attempt: t.Attempt, Node: t.NodeBoot.GetNode(), StartMs: t.AssignedMs, EndMs: now,
+		Attempt: t.Attempt, GivenBack: t.GivenBack, Node: t.NodeBoot.GetNode(), StartMs: t.AssignedMs, EndMs: now,
 		Reason: strings.Clone(reason), Message: strings.Clone(truncate(message, 500)),
 	})
 }

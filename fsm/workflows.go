@@ -336,7 +336,7 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 // asNew returns a copy of a task as it was before it first ran.
 func (t *Task) asNew() *Task {
 	c := t.clone()
-	c.Attempt, c.Failures, c.Lost, c.NodeBoot = 0, 0, 0, nil
+	c.Attempt, c.GivenBack, c.Failures, c.Lost, c.NodeBoot = 0, 0, 0, 0, nil
 	c.After, c.Cancelled = nil, false
 	c.Cache = nil // its key was for the arguments and the code of the first run
 	c.DueMs, c.ClockOffsetMs, c.AssignedMs, c.StartedMs, c.FinishedMs = 0, 0, 0, 0, 0

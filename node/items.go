@@ -81,7 +81,7 @@ func (r *itemReader) step(ctx context.Context) (task *fsm.Task, done bool, err e
 		restarted := r.count > 0
 		r.attempt, r.at, r.line, r.count, r.complete = task.Attempt, 0, nil, 0, false
 		if restarted {
-			if err := r.out(r.attempt, nil); err != nil {
+			if err := r.out(task.AttemptsDuring(r.attempt), nil); err != nil {
 				return nil, false, err
 			}
 		}

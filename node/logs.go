@@ -177,23 +177,23 @@ func (r *logReader) step(ctx context.Context) (done bool, err error) {
 	case err != nil:
 	case task.Attempt < r.attempt: // the position is from a node that knows more than this one
 	case task.Status == fsm.Status_STARTED:
-		if r.begin(task.Attempt, task.NodeBoot.GetNode()); !r.complete {
+		if r.begin(task, task.Attempt, task.NodeBoot.GetNode()); !r.complete {
 			err = r.readRunning(ctx, task)
 		}
 	case task.Attempt > 0 && task.StartedMs >= task.AssignedMs: // the record has the output of this attempt
-		err = r.readRecord(task.Attempt, task.NodeBoot.GetNode(), task.Log)
+		err = r.readRecord(task, task.Attempt, task.NodeBoot.GetNode(), task.Log)
 	}
 	return task.Status.Final() || !r.follow, err
 }
 
 // begin prepares reading an attempt, unless it is the current one already.
-func (r *logReader) begin(attempt, node uint32) {
+func (r *logReader) begin(task *fsm.Task, attempt, node uint32) {
 	if attempt == r.attempt {
 		return
 	}
 	r.attempt, r.at, r.complete, r.title = attempt, 0, false, ""
-	if attempt > 1 {
-		r.title = fmt.Sprintf("--- attempt %d on %s ---\n", attempt, r.node(node))
+	if number := task.AttemptsDuring(attempt); number > 1 {
+		r.title = fmt.Sprintf("--- attempt %d on %s ---\n", number, r.node(node))
 	}
 }
 
@@ -204,7 +204,7 @@ const endLeftOut = "\n... the end of this attempt may be missing here; read the 
 // r.at cannot be found. But the attempt's node keeps all of it for a while.
 func (r *logReader) readPast(ctx context.Context, task *fsm.Task, past *fsm.PastAttempt) error {
 	if past.Attempt != r.attempt || r.at == 0 || r.complete || len(past.Log) < fsm.MaxPastLog {
-		return r.readRecord(past.Attempt, past.Node, past.Log)
+		return r.readRecord(task, past.Attempt, past.Node, past.Log)
 	}
 	attempt := &fsm.Task{Key: task.Key, Attempt: past.Attempt, NodeBoot: &fsm.NodeBoot{Node: past.Node}}
 	rest, err := r.part(ctx, attempt, r.at, 0)
@@ -216,11 +216,11 @@ func (r *logReader) readPast(ctx context.Context, task *fsm.Task, past *fsm.Past
 }
 
 // readRecord reads the output of an attempt that has ended from the task's record.
-func (r *logReader) readRecord(attempt, node uint32, log []byte) error {
+func (r *logReader) readRecord(task *fsm.Task, attempt, node uint32, log []byte) error {
 	if attempt < r.attempt {
 		return nil
 	}
-	if r.begin(attempt, node); r.complete {
+	if r.begin(task, attempt, node); r.complete {
 		return nil
 	}
 	r.complete = true

@@ -36,6 +36,10 @@ type Worker struct {
 	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see yield.go
 	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
+	hasBacklog  bool  // tasks wait at the node
+	leastUrgent uint8 // the lowest priority of its tasks
+	paceOf      func(taskType string) pace
+
 	upMs         int64 // when its process registered, by the members' clocks
 	hasTimeLimit bool
 	timeLeft     time.Duration // until its time limit, if it has one
@@ -63,7 +67,7 @@ func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
 	if w.ReservedFor != nil && *w.ReservedFor != queue {
 		return w.hasRoomBeside(queue.Needs, free, p)
 	}
-	if queue.Needs.FitsIn(free) {
+	if queue.Needs.FitsIn(free) || w.mayOvertake(queue, free, p.priority) {
 		return true
 	}
 	forShort := w.total().CPU - w.Slow.CPU
@@ -172,9 +176,11 @@ func (t *term) newAssigner() *assigner {
 		}
 		load[node] = tasks
 	}
+	paceOf := a.paceOf
 	for _, w := range t.workers.list() {
-		w.load, w.Used = load[w.Number], load[w.Number].Used()
-		w.countGroups(w.load, a.paceOf)
+		w.load, w.Used, w.paceOf = load[w.Number], load[w.Number].Used(), paceOf
+		w.countGroups(w.load, paceOf)
+		w.findBacklog()
 		w.Slow = t.durations.usedByLong(w.load, maxShortTask)
 		reserved, yields := t.reservations.of(w.Number)
 		if a.pending[reserved] > 0 {
@@ -219,7 +225,7 @@ func (a *assigner) paceOf(taskType string) pace {
 // pick chooses a node for a task that waits in a queue, and counts the task there. It returns nil
 // if no node has room.
 func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worker {
-	p := a.paceOf(taskType)
+	p := a.paceOf(taskType).withPriority(uint8(want.priority))
 	var w *Worker
 	if slices.ContainsFunc(want.files, isLarge) {
 		w = a.locality.pickNear(a.suitable(queue, p, want), queue, p, want.avoid, want.files)
@@ -230,6 +236,9 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 		return nil
 	}
 	w.add(queue, p)
+	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {
+		w.load[fsm.Work{Type: taskType, Needs: queue.Needs, Priority: p.priority}]++ // for mayOvertake
+	}
 	// A node with a time limit may have got a later task than the one that has reserved another node.
 	mayOvertake := w.hasTimeLimit && w.ReservedFor == nil && w.yieldsTo == nil
 	if !mayOvertake && a.reservations.release(queue, time.Now()) {

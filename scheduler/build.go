@@ -49,8 +49,9 @@ type origin struct {
 type assignment struct {
 	nodeID string
 	fsm.Assignment
-	needs fsm.Amounts
-	group fsm.Group
+	needs    fsm.Amounts
+	group    fsm.Group
+	priority uint8
 }
 
 // assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
@@ -61,7 +62,7 @@ func (e *entry) assign(nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, wa
 		return nil
 	}
 	a.NodeBoot = &fsm.NodeBoot{Node: w.Number, Boot: w.Boot}
-	e.assignments = append(e.assignments, assignment{w.ID, a, queue.Needs, queue.Group})
+	e.assignments = append(e.assignments, assignment{w.ID, a, queue.Needs, queue.Group, uint8(want.priority)})
 	return a.NodeBoot
 }
 
@@ -300,7 +301,8 @@ func newQueueKey(pack string, task placeable) fsm.QueueKey {
 func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
 	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock && len(n.After) == 0
 	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
-		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, wishes{timeoutMs: n.TimeoutMs, files: n.Files})
+		want := wishes{timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority}
+		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, want)
 	}
 	n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(nodes, t.queueOf(n), n.NodeBoot, n.Retry)
 }

@@ -28,6 +28,13 @@ type pace struct {
 	ahead int   // how many of them may wait at a node for each that runs there; 0 unless they are short
 	brief bool  // they take less than maxBrief
 	bunch int64 // how many of them go to one CPU before the next node gets any; 0 unless they are tiny
+
+	priority uint8 // of the task that is being assigned; see Worker.mayOvertake
+}
+
+func (p pace) withPriority(priority uint8) pace {
+	p.priority = priority
+	return p
 }
 
 // taskDurations has the moving average of how long tasks of each type took in this term. Types

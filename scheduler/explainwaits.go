@@ -22,7 +22,7 @@ func (t *term) explainDelayed(task *fsm.Task) *fsm.Explanation {
 	case len(past) > 0 && past[len(past)-1].Reason == fsm.ReasonAgain:
 		return &fsm.Explanation{Reason: "runs again in " + left}
 	}
-	return &fsm.Explanation{Reason: fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempt, left)}
+	return &fsm.Explanation{Reason: fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempts(), left)}
 }
 
 // explainEqual explains a task that waits for the result of an equal one.

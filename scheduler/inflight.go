@@ -72,7 +72,7 @@ func (f *inFlight) adjust(e *entry, by int) {
 			load = fsm.Load{}
 			f.assignedByNode[a.NodeBoot.Node] = load
 		}
-		work := fsm.Work{Type: a.Type, Needs: a.needs, Group: a.group}
+		work := fsm.Work{Type: a.Type, Needs: a.needs, Group: a.group, Priority: a.priority}
 		if load[work] += by; load[work] == 0 {
 			delete(load, work)
 		}

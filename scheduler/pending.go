@@ -44,7 +44,7 @@ func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns, tooLong ma
 	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2, tooLong: tooLong}
 	t.begin()
 	for queue, n := range nodes.pending {
-		if n > 0 && nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true}) {
+		if n > 0 && nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true, priority: math.MaxUint8}) {
 			t.add(s, queue)
 		}
 	}
@@ -70,7 +70,7 @@ func (p *pendingTasks) next(oldest bool) (r fsm.PendingTask, ok bool) {
 			return fsm.PendingTask{}, false
 		}
 		r = best.tasks[0]
-		if queue := best.queue; !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type)) {
+		if queue := best.queue; !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type).withPriority(r.Priority)) {
 			p.skip(func(s *pendingLine) bool { return s.queue == queue && s.Priority == r.Priority })
 			p.turns.leave(queue)
 			continue

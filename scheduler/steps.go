@@ -88,7 +88,7 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
 		run := &fsm.StepRun{Key: key[:]}
 		if !nodes.isLimited(s.Task.Type, s.Task.Limit) && s.Task.Cache == nil {
-			want := wishes{timeoutMs: s.Task.TimeoutMs, files: s.Task.Files}
+			want := wishes{timeoutMs: s.Task.TimeoutMs, files: s.Task.Files, priority: s.Task.Priority}
 			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type, want)
 		}
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
@@ -140,7 +140,8 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
-		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, wishes{timeoutMs: step.TimeoutMs, files: step.Files})
+		want := wishes{timeoutMs: step.TimeoutMs, files: step.Files, priority: step.Priority}
+		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, want)
 	}
 }
 

@@ -28,11 +28,12 @@ type wishes struct {
 	avoid     uint32      // the node of its last attempt
 	files     []*fsm.File // nodes that have them are preferred
 	upSinceMs int64       // nodes that have started since then are preferred; 0 means no preference
+	priority  uint32      // it overtakes the tasks with a lower one that wait at a node
 }
 
 // wishesOf returns the wishes of a task's next attempt.
 func (t *term) wishesOf(task *fsm.Task) wishes {
-	w := wishes{timeoutMs: task.TimeoutMs, avoid: task.NodeBoot.GetNode(), files: t.filesOf(task)}
+	w := wishes{timeoutMs: task.TimeoutMs, avoid: task.NodeBoot.GetNode(), files: t.filesOf(task), priority: task.Priority}
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

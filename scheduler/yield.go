@@ -122,7 +122,12 @@ func (a *assigner) runs(task fsm.PendingTask) bool {
 		if task.Queue.Group.Size > 0 {
 			return w.groups[groupOf(task.Queue)].calls > 0
 		}
-		return w.load[fsm.Work{Type: task.Type, Needs: task.Queue.Needs}] > 0
+		for work, count := range w.load {
+			if count > 0 && work == (fsm.Work{Type: task.Type, Needs: task.Queue.Needs, Priority: work.Priority}) {
+				return true
+			}
+		}
+		return false
 	})
 }
 

@@ -84,14 +84,17 @@ func New(e fsm.Event, from Records) (*Item, error) {
 // ofTask describes the change of a task to a status. The caller adds the id and the time.
 func ofTask(t *fsm.Task, status fsm.Status, attempt uint32, from Records) Event {
 	v := Event{
-		Kind: KindTask, Task: t.ID(), Type: t.Type, Status: status.String(), Attempt: attempt,
+		Kind: KindTask, Task: t.ID(), Type: t.Type, Status: status.String(), Attempt: t.AttemptsAfter(attempt),
 		Owner: t.Owner, Tags: t.Tags,
+	}
+	if status == fsm.Status_STARTED {
+		v.Attempt = t.AttemptsDuring(attempt)
 	}
 	if t.Step != nil {
 		addStep(&v, t.Step, from)
 	}
 	node := uint32(0)
-	if attempt > 0 && attempt == t.Attempt {
+	if v.Attempt > 0 && attempt == t.Attempt {
 		node = t.NodeBoot.GetNode()
 	}
 	switch {

@@ -182,7 +182,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		socket.BeforeLongWork()
 	}
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
-		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempt), Node: e.cfg.Node, Env: env, Log: log,
+		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),

@@ -21,9 +21,6 @@ const (
 	LeaderTimeout = 10 * time.Second
 	// checkEvery is how often Run looks for attempts that are stuck or overdue, or whose leases have ended.
 	checkEvery = 250 * time.Millisecond
-	// stuckAfter is how long attempts may wait while none can start. After that they go back to the
-	// queue, because another node may have room for them.
-	stuckAfter = 250 * time.Millisecond
 )
 
 // Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Level and Fault.
@@ -110,6 +107,7 @@ type Executor struct {
 	boot              *fsm.NodeBoot        // the registered boot of this node; nil until Register
 	attempts          map[fsm.Key]*attempt // all attempts on this node
 	waiting           []*attempt           // the attempts that have not started, in order
+	overtakes         int                  // how many attempts have come with a higher priority than waiting ones
 	room              room                 // free resources of this node
 	gathered          gathered             // results that wait for more
 	lastStart         time.Time            // when an attempt last started
@@ -310,7 +308,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(), lease: lease{length: t.Lease()},
 	}
 	e.attempts[k] = a
-	e.waiting = append(e.waiting, a)
+	e.addWaiting(a)
 	if !e.checking {
 		e.checking = true
 		select {

@@ -187,7 +187,7 @@ func (e *Executor) endLoading(a *attempt, err error) context.Context {
 	e.room.giveBack(a)
 	defer e.startAttempts()
 	if wanted && !errors.Is(err, fsm.ErrStale) {
-		e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
+		e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempts(), "err", err)
 	}
 	if wanted {
 		e.requeueAttempt(a, fsm.ReasonNotStarted)

@@ -61,7 +61,7 @@ func withFiles(f *fsm.Finish, files *attemptFiles) *fsm.Finish {
 func (a *attempt) timedOut() *fsm.Finish {
 	if a.toDeadline {
 		return &fsm.Finish{Reason: fsm.ReasonDeadline, Permanent: true, Error: &fsm.Failure{
-			Type: fsm.DeadlineError, Message: fmt.Sprintf("the deadline passed during attempt %d", a.task.Attempt),
+			Type: fsm.DeadlineError, Message: fmt.Sprintf("the deadline passed during attempt %d", a.task.Attempts()),
 		}}
 	}
 	return &fsm.Finish{Reason: fsm.ReasonTimeout, Error: &fsm.Failure{

@@ -81,17 +81,3 @@ func TestUrgentResultsDoNotGather(t *testing.T) {
 		})
 	}
 }
-
-// TestSlowBacklogStays has tasks that were assigned as short ones, and take a little less than stuckAfter. If they
-// went back to the queue, their first run would be attempt 2.
-func TestSlowBacklogStays(t *testing.T) {
-	testExecutor(t, 1, func(t *testing.T, h *harness) {
-		tasks, _ := h.sleepers(slices.Repeat([]string{"200ms"}, 40)...)
-		h.assign(tasks...)
-		for range 9 * time.Second / checkEvery {
-			time.Sleep(checkEvery)
-			h.requeueStuck()
-		}
-		h.wantReports(40, 0)
-	})
-}

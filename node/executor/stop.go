@@ -3,7 +3,6 @@ package executor
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -12,16 +11,6 @@ import (
 // drainGrace is how long Drain waits for code that it has told to stop. Processes are killed after
 // 4 s. That leaves 2 s to commit the requeue.
 const drainGrace = 6 * time.Second
-
-// requeueStuck requeues the waiting attempts if none has started for stuckAfter because there is no
-// room for the first one.
-func (e *Executor) requeueStuck() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if time.Since(e.lastStart) >= stuckAfter && slices.ContainsFunc(e.waiting, e.canStart) {
-		e.requeueWaiting()
-	}
-}
 
 // failOverdue fails the attempts whose code does not stop after its timeout. Their tasks are not
 // retried, because the next attempt would run at the same time as this one. The attempts keep their

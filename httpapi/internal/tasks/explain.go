@@ -26,7 +26,7 @@ func (a *API) explain(c *rest.Call) (any, error) {
 	case (t.WaitsForSteps() || t.Parts != nil) && t.Explanation.GetAdvice() == "":
 		v.Reason = a.explainStep(c, t)
 	case t.Status == fsm.Status_STARTED && t.Parts == nil && !isOnSilentNode(t):
-		v.Reason = fmt.Sprintf("attempt %d is on node %s", t.Attempt, a.Tasks.NodeName(t.NodeBoot.GetNode()))
+		v.Reason = fmt.Sprintf("attempt %d is on node %s", t.Attempts(), a.Tasks.NodeName(t.NodeBoot.GetNode()))
 	case t.Explanation == nil:
 		v.Reason = "no leader answers, and without one no task starts"
 		v.Advice = "`pytasks cluster status` says what is wrong."

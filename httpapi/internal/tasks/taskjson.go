@@ -79,7 +79,7 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 func appendCheckpoint(b []byte, t *fsm.Task) []byte {
 	s := t.Saved
 	b = strconv.AppendUint(append(b, `,"checkpoint":{"number":`...), s.Number, 10)
-	b = jsonbuf.Int(append(b, `,"attempt":`...), int64(s.Attempt))
+	b = jsonbuf.Int(append(b, `,"attempt":`...), int64(t.AttemptsDuring(s.Attempt)))
 	b = jsonbuf.Time(append(b, `,"saved_at":`...), s.TimeMs)
 	b = jsonbuf.Int(append(b, `,"size":`...), s.Size())
 	if len(s.Files) > 0 {
@@ -181,8 +181,8 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 		b = jsonbuf.Text(b, "newer_release", newer)
 	}
 	b = append(b, `,"attempt":`...)
-	b = jsonbuf.Int(b, int64(t.Attempt))
-	if t.Attempt > 0 && t.NodeBoot != nil {
+	b = jsonbuf.Int(b, int64(t.Attempts()))
+	if t.Attempts() > 0 && t.NodeBoot != nil {
 		b = jsonbuf.Text(b, "node", e.tasks.Tasks.NodeName(t.NodeBoot.Node))
 	}
 	if t.Owner != "" {
@@ -324,7 +324,7 @@ func appendRetry(b []byte, r *fsm.Retry) []byte {
 // appendPast writes an earlier attempt of a task.
 func (a *API) appendPast(b []byte, p *fsm.PastAttempt) []byte {
 	b = append(b, `{"attempt":`...)
-	b = jsonbuf.Int(b, int64(p.Attempt))
+	b = jsonbuf.Int(b, int64(p.Number()))
 	b = jsonbuf.Text(b, "node", a.Tasks.NodeName(p.Node))
 	b = jsonbuf.TimeField(b, "started_at", p.StartMs)
 	b = jsonbuf.TimeField(b, "ended_at", p.EndMs)

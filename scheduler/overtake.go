@@ -1,0 +1,36 @@
+package scheduler
+
+import (
+	"math"
+
+	"pytasks/fsm"
+)
+
+// mayOvertake reports whether a task may go in front of less urgent ones that were assigned ahead. The node then
+// gives it the next CPUs that become free. It must not wait for long tasks there, nor for as urgent ones.
+func (w *Worker) mayOvertake(queue fsm.QueueKey, free fsm.Amounts, priority uint8) bool {
+	if !w.hasLessUrgent(priority) || w.Stuck || queue.Group.Size > 0 {
+		return false
+	}
+	// Long tasks are never assigned ahead. If they overfill the node, their type has been short until now.
+	turnedSlow := w.Slow.CPU > w.total().CPU
+	inTheWay := fsm.Load{}
+	for work, count := range w.load {
+		if work.Priority >= priority || work.Group.Size > 0 || !turnedSlow && w.paceOf(work.Type).ahead == 0 {
+			inTheWay[work] = count
+		}
+	}
+	free.CPU = w.Capacity.CPU - inTheWay.Used().CPU
+	return queue.Needs.FitsIn(free)
+}
+
+// hasLessUrgent reports whether tasks wait at the node, and some of its tasks have a lower priority.
+func (w *Worker) hasLessUrgent(priority uint8) bool { return w.hasBacklog && w.leastUrgent < priority }
+
+// findBacklog sets hasBacklog and leastUrgent from the load.
+func (w *Worker) findBacklog() {
+	w.hasBacklog, w.leastUrgent = w.Used.CPU > w.total().CPU, math.MaxUint8
+	for work := range w.load {
+		w.leastUrgent = min(w.leastUrgent, work.Priority)
+	}
+}
