@@ -183,7 +183,7 @@ func (a *applier) putTask(old, t *Task) {
 		a.mem.bytes += len(past.Log)
 	}
 	if old.GetArgsBlob() != nil && !old.ArgsBlob.equal(t.ArgsBlob) || old.GetSaved() != nil && old.Saved != t.Saved {
-		a.mem.removeBlobs(old)
+		a.removeBlobs(old)
 	}
 	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil || t.Saved != nil {
 		a.mem.addBlobs(t)
@@ -191,6 +191,7 @@ func (a *applier) putTask(old, t *Task) {
 	a.uploads.countTask(t, 1)
 	a.uploads.countTask(old, -1)
 	if t.Status.Final() {
+		a.markUploadsUsed(t)
 		r := resultOf(t)
 		if id := a.index.awaitedID(t); id != nil {
 			r.awaited = true

@@ -105,9 +105,12 @@ func (m *memtable) addBlobs(t *Task) {
 	t.eachBlob(func(r blobRef, b *Blob) { m.blobs.put(r, b) })
 }
 
-// removeBlobs removes the references of a deleted record.
-func (m *memtable) removeBlobs(t *Task) {
-	t.eachBlob(func(r blobRef, _ *Blob) { m.blobs.put(r, nil) })
+// removeBlobs removes the references of a deleted or replaced record.
+func (a *applier) removeBlobs(t *Task) {
+	t.eachBlob(func(r blobRef, b *Blob) {
+		a.mem.blobs.put(r, nil)
+		a.changes.Freed = append(a.changes.Freed, b)
+	})
 }
 
 // encodeSize returns the value of a reference in bucketBlobs.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"reflect"
@@ -324,6 +325,12 @@ var commands = [...]command{
 	},
 	44: { // stores the state of a running attempt
 		level: Level3, sender: node, apply: handle((*Command).GetCheckpoint, (*applier).checkpoint),
+	},
+	45: { // removes the files of tasks that have succeeded
+		level: Level4, sender: user, apply: handle((*Command).GetFilesDelete, (*applier).filesDelete),
+		action: "files.delete", class: auditTasks, describe: func(_ *applier, c *Command, out *Outcome) auditSubject {
+			return auditSubject{target: cmp.Or(c.GetFilesDelete().Ids...), count: int(out.Count)}
+		},
 	},
 }
 

@@ -33,20 +33,27 @@ func (a *applier) deleteFinished(t *Task) error {
 	if _, err := a.purgeOutcome(t, true); err != nil {
 		return err
 	}
-	entries, err := a.mem.deleted.get(a.State, Key(t.Key))
-	if err != nil {
+	if err := a.unfileFinished(t); err != nil {
 		return err
 	}
-	a.mem.deleted.put(Key(t.Key), appendFinished(slices.Clone(entries), t))
 	a.forgetTask(t)
 	a.changes.Deleted = true
 	return nil
 }
 
+// unfileFinished records that the entry of a task in bucketFinished no longer counts.
+func (a *applier) unfileFinished(t *Task) error {
+	entries, err := a.mem.deleted.get(a.State, Key(t.Key))
+	if err == nil {
+		a.mem.deleted.put(Key(t.Key), appendFinished(slices.Clone(entries), t))
+	}
+	return err
+}
+
 // forgetTask removes the record of a finished task and everything that refers to it.
 func (a *applier) forgetTask(t *Task) {
 	a.mem.tasks.delete(Key(t.Key))
-	a.mem.removeBlobs(t)
+	a.removeBlobs(t)
 	if t.CustomId != "" {
 		a.mem.names.put(t.CustomId, nil)
 	}

@@ -69,9 +69,14 @@ func drawKind(rt *rapid.T, m *model) *Command {
 	case 6:
 		return tick(rapid.Uint32Range(0, 4).Draw(rt, "limit"))
 	case 7:
+		usedBytes := uint64(0)
+		if m.level >= Level4 {
+			usedBytes = rapid.SampledFrom([]uint64{0, 1, MinUploadSize}).Draw(rt, "used uploads")
+		}
 		return purge(&Purge{
-			FinishedBeforeMs: m.now - rapid.Int64Range(0, 2000).Draw(rt, "age"),
-			MaxCount:         rapid.Uint64Range(0, 6).Draw(rt, "count"), MaxBytes: rapid.Uint64Range(0, 600).Draw(rt, "bytes"),
+			MaxUsedUploadBytes: usedBytes,
+			FinishedBeforeMs:   m.now - rapid.Int64Range(0, 2000).Draw(rt, "age"),
+			MaxCount:           rapid.Uint64Range(0, 6).Draw(rt, "count"), MaxBytes: rapid.Uint64Range(0, 600).Draw(rt, "bytes"),
 			Limit:         rapid.Uint32Range(0, 5).Draw(rt, "limit"),
 			AuditBeforeMs: m.clock() - rapid.Int64Range(0, 20_000).Draw(rt, "audit age"),
 			MaxAuditBytes: rapid.SampledFrom([]uint64{0, 0, 100, 1000}).Draw(rt, "audit bytes"),
@@ -156,6 +161,10 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			return drawRaise(rt)
 		}
 		key, _ := drawTask(rt, m, Status_SUCCESS, Status_FAILURE, Status_REVOKED)
+		if m.level >= Level4 && rapid.Bool().Draw(rt, "only files") {
+			key, _ = drawTask(rt, m, Status_SUCCESS)
+			return &Command{Kind: &Command_FilesDelete{&FilesDelete{Ids: []string{key.String(), "a", "b"}}}}
+		}
 		return taskDelete(rapid.SampledFrom([]string{key.String(), key.String(), "a", "b"}).Draw(rt, "id"))
 	case 33:
 		if m.level < Level2 {

@@ -33,8 +33,9 @@ var (
 		"this Idempotency-Key was used for another request; use a new key for a new request"}
 	ErrQueueFull = &Error{"queue_full", "the queue is full; try again later"}
 	// ErrTooLarge means that waiting for room in the queue would not help.
-	ErrTooLarge  = &Error{"too_large", "these tasks do not fit into the queue together; send fewer at a time"}
-	ErrDiskFull  = &Error{"disk_full", "a voting node is short of disk space; free some there, then try again"}
+	ErrTooLarge = &Error{"too_large", "these tasks do not fit into the queue together; send fewer at a time"}
+	ErrDiskFull = &Error{"disk_full", "a node is short of disk space: see which with `pytasks cluster status`, " +
+		"and free some there, or delete finished tasks with `pytasks task rm`"}
 	ErrNameTaken = &Error{"name_taken", "another node of this cluster has this name; choose another --name"}
 	ErrPackBusy  = &Error{"pack_busy",
 		"unfinished tasks need this pack, or it is being removed; wait until they are done, or remove it by force"}

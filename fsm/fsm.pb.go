@@ -296,6 +296,7 @@ type Command struct {
 	//	*Command_ApiKeyUse
 	//	*Command_Begin
 	//	*Command_Checkpoint
+	//	*Command_FilesDelete
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -735,6 +736,15 @@ func (x *Command) GetCheckpoint() *Checkpoint {
 	return nil
 }
 
+func (x *Command) GetFilesDelete() *FilesDelete {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_FilesDelete); ok {
+			return x.FilesDelete
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -922,6 +932,10 @@ type Command_Checkpoint struct {
 	Checkpoint *Checkpoint `protobuf:"bytes,44,opt,name=checkpoint,proto3,oneof"`
 }
 
+type Command_FilesDelete struct {
+	FilesDelete *FilesDelete `protobuf:"bytes,45,opt,name=files_delete,json=filesDelete,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -1009,6 +1023,8 @@ func (*Command_ApiKeyUse) isCommand_Kind() {}
 func (*Command_Begin) isCommand_Kind() {}
 
 func (*Command_Checkpoint) isCommand_Kind() {}
+
+func (*Command_FilesDelete) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -3146,6 +3162,51 @@ func (x *TaskDelete) GetId() string {
 	return ""
 }
 
+// FilesDelete removes the files of tasks that have succeeded, and keeps the rest of their records.
+type FilesDelete struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []string               `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"` // at most MaxFilesDelete
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FilesDelete) Reset() {
+	*x = FilesDelete{}
+	mi := &file_fsm_fsm_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FilesDelete) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FilesDelete) ProtoMessage() {}
+
+func (x *FilesDelete) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FilesDelete.ProtoReflect.Descriptor instead.
+func (*FilesDelete) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *FilesDelete) GetIds() []string {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
 // Tick makes due tasks pending, and ends those that have waited for too long.
 type Tick struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3156,7 +3217,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3168,7 +3229,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3181,7 +3242,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -3211,13 +3272,15 @@ type Purge struct {
 	// Keep the events from this log entry on, and the tasks that finished in it or later, because the leader has
 	// not counted them for the webhooks yet. 0 keeps nothing.
 	KeepFromIndex uint64 `protobuf:"varint,11,opt,name=keep_from_index,json=keepFromIndex,proto3" json:"keep_from_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Size of the uploads to keep that a task has finished with. The oldest end early. 0 means unlimited.
+	MaxUsedUploadBytes uint64 `protobuf:"varint,12,opt,name=max_used_upload_bytes,json=maxUsedUploadBytes,proto3" json:"max_used_upload_bytes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3292,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3305,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -3322,6 +3385,13 @@ func (x *Purge) GetKeepFromIndex() uint64 {
 	return 0
 }
 
+func (x *Purge) GetMaxUsedUploadBytes() uint64 {
+	if x != nil {
+		return x.MaxUsedUploadBytes
+	}
+	return 0
+}
+
 // NodeUp registers a boot of a node. Tasks that an earlier boot was running return to the queue.
 type NodeUp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3342,7 +3412,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3424,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3437,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *NodeUp) GetId() string {
@@ -3458,7 +3528,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3540,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3553,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -3512,7 +3582,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3594,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3607,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Label) GetKey() string {
@@ -3573,7 +3643,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3585,7 +3655,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3598,7 +3668,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -3637,7 +3707,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3719,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3732,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -3713,7 +3783,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3725,7 +3795,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3738,7 +3808,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -3781,7 +3851,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3863,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3876,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PackPut) GetName() string {
@@ -3885,7 +3955,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3897,7 +3967,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3910,7 +3980,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PackUse) GetName() string {
@@ -3943,7 +4013,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3955,7 +4025,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3968,7 +4038,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PackRemove) GetName() string {
@@ -4017,7 +4087,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4029,7 +4099,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4042,7 +4112,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -4076,7 +4146,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4088,7 +4158,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4101,7 +4171,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UserPut) GetName() string {
@@ -4163,7 +4233,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4175,7 +4245,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4188,7 +4258,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UserRemove) GetName() string {
@@ -4209,7 +4279,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +4291,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,7 +4304,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -4263,7 +4333,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4275,7 +4345,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4288,7 +4358,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -4324,7 +4394,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4336,7 +4406,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4349,7 +4419,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -4390,7 +4460,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4472,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4485,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ApiKey) GetName() string {
@@ -4485,7 +4555,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4567,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4580,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -4538,7 +4608,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4550,7 +4620,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4563,7 +4633,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -4591,7 +4661,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +4673,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +4686,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -4643,7 +4713,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4725,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4738,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *EnvPut) GetName() string {
@@ -4717,7 +4787,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4729,7 +4799,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4742,7 +4812,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4776,7 +4846,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +4858,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +4871,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4863,7 +4933,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4875,7 +4945,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4888,7 +4958,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -4910,7 +4980,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4922,7 +4992,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4935,7 +5005,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -4980,7 +5050,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4992,7 +5062,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5005,7 +5075,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -5097,7 +5167,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5109,7 +5179,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5122,7 +5192,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -5195,7 +5265,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5277,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5290,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -5269,7 +5339,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5351,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5364,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -5376,7 +5446,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5388,7 +5458,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5401,7 +5471,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -5457,7 +5527,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5469,7 +5539,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5482,7 +5552,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -5518,7 +5588,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5530,7 +5600,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5543,7 +5613,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -5626,7 +5696,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5638,7 +5708,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5651,7 +5721,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LimitPut) GetType() string {
@@ -5713,7 +5783,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5795,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5808,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5759,7 +5829,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5841,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5854,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5810,7 +5880,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5822,7 +5892,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5835,7 +5905,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -5891,7 +5961,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +5973,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +5986,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -5955,7 +6025,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5967,7 +6037,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5980,7 +6050,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -6062,7 +6132,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6074,7 +6144,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6087,7 +6157,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -6151,7 +6221,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6233,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6246,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -6210,7 +6280,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6222,7 +6292,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6235,7 +6305,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -6257,7 +6327,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6269,7 +6339,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6282,7 +6352,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -6321,7 +6391,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6333,7 +6403,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6346,7 +6416,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -6404,7 +6474,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6416,7 +6486,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6429,7 +6499,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -6473,7 +6543,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6485,7 +6555,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6498,7 +6568,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -6560,7 +6630,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6572,7 +6642,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6585,7 +6655,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -6605,7 +6675,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6617,7 +6687,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6630,7 +6700,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -6692,22 +6762,23 @@ type Task struct {
 	Latest        bool                   `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
 	After         []string               `protobuf:"bytes,64,rep,name=after,proto3" json:"after,omitempty"`
 	OnAbort       *OnAbort               `protobuf:"bytes,65,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
-	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"`          // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
-	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                      // the current attempt waits for its Begin
-	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                          // see Cancel.let_finish
-	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`            // see NewTask
-	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                          // see NewTask
-	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // see NewTask
-	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                   // the newest checkpoint; absent once the task has finished
-	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`               // lease of the current attempt, if its node has extended it
-	GivenBack     uint32                 `protobuf:"varint,74,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"`         // how many of the assignments that attempt counts never started, see attempts.go
+	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"`           // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
+	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                       // the current attempt waits for its Begin
+	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                           // see Cancel.let_finish
+	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`             // see NewTask
+	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                           // see NewTask
+	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`  // see NewTask
+	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                    // the newest checkpoint; absent once the task has finished
+	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`                // lease of the current attempt, if its node has extended it
+	GivenBack     uint32                 `protobuf:"varint,74,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"`          // how many of the assignments that attempt counts never started, see attempts.go
+	FilesDeleted  bool                   `protobuf:"varint,75,opt,name=files_deleted,json=filesDeleted,proto3" json:"files_deleted,omitempty"` // see FilesDelete
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6719,7 +6790,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6732,7 +6803,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Task) GetKey() []byte {
@@ -7141,6 +7212,13 @@ func (x *Task) GetGivenBack() uint32 {
 	return 0
 }
 
+func (x *Task) GetFilesDeleted() bool {
+	if x != nil {
+		return x.FilesDeleted
+	}
+	return false
+}
+
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7154,7 +7232,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7166,7 +7244,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7179,7 +7257,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -7221,7 +7299,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7311,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7324,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -7282,7 +7360,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7294,7 +7372,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7307,7 +7385,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -7399,7 +7477,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7489,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7424,7 +7502,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Step) GetName() string {
@@ -7496,7 +7574,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7508,7 +7586,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7521,7 +7599,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -7566,7 +7644,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7578,7 +7656,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7591,7 +7669,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -7641,7 +7719,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7731,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7744,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -7702,7 +7780,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7714,7 +7792,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7727,7 +7805,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Explanation) GetReason() string {
@@ -7762,7 +7840,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7774,7 +7852,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7787,7 +7865,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7821,7 +7899,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7833,7 +7911,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7846,7 +7924,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -7933,7 +8011,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7945,7 +8023,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7958,7 +8036,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -8098,7 +8176,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8110,7 +8188,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8123,7 +8201,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -8156,7 +8234,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8168,7 +8246,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8181,7 +8259,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Pack) GetName() string {
@@ -8237,7 +8315,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8249,7 +8327,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8262,7 +8340,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -8303,7 +8381,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8315,7 +8393,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8328,7 +8406,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -8442,7 +8520,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8454,7 +8532,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8467,7 +8545,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Schedule) GetName() string {
@@ -8562,7 +8640,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8574,7 +8652,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8587,7 +8665,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -8654,7 +8732,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8666,7 +8744,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8679,7 +8757,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *User) GetName() string {
@@ -8770,7 +8848,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8782,7 +8860,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8795,7 +8873,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -8828,7 +8906,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8840,7 +8918,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8853,7 +8931,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SigningKey) GetId() string {
@@ -8920,7 +8998,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8932,7 +9010,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8945,7 +9023,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -9006,7 +9084,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9018,7 +9096,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9031,7 +9109,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -9102,7 +9180,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9114,7 +9192,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9127,7 +9205,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Webhook) GetName() string {
@@ -9215,7 +9293,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9227,7 +9305,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9240,7 +9318,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -9296,7 +9374,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9308,7 +9386,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9321,7 +9399,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -9355,7 +9433,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9367,7 +9445,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9380,7 +9458,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Audit) GetUser() string {
@@ -9451,7 +9529,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9463,7 +9541,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9476,7 +9554,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -9513,7 +9591,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9525,7 +9603,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9538,7 +9616,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -9576,16 +9654,20 @@ type Heartbeat struct {
 	LendingTypes []string               `protobuf:"bytes,9,rep,name=lending_types,json=lendingTypes,proto3" json:"lending_types,omitempty"` // the types of the tasks that wait
 	// Groups that hold several reservations on the node. Calls do not move between reservations, so these can be
 	// more than their number needs.
-	Groups        []*HeldGroup `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`
-	Load          *uint32      `protobuf:"varint,11,opt,name=load,proto3,oneof" json:"load,omitempty"`                           // how busy the node is, from 0 to 255
-	TimeLeftMs    int64        `protobuf:"varint,12,opt,name=time_left_ms,json=timeLeftMs,proto3" json:"time_left_ms,omitempty"` // until the node's time limit stops its tasks; 0 means no limit
+	Groups     []*HeldGroup `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`
+	Load       *uint32      `protobuf:"varint,11,opt,name=load,proto3,oneof" json:"load,omitempty"`                           // how busy the node is, from 0 to 255
+	TimeLeftMs int64        `protobuf:"varint,12,opt,name=time_left_ms,json=timeLeftMs,proto3" json:"time_left_ms,omitempty"` // until the node's time limit stops its tasks; 0 means no limit
+	// Bytes of its disk that finished work may take, including what it has. 0 if unknown, or if deleting all of that
+	// would not make enough room.
+	DiskBudget    int64 `protobuf:"varint,13,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
+	DiskTight     bool  `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"` // finished work has to make room now
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9597,7 +9679,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9610,7 +9692,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -9697,6 +9779,20 @@ func (x *Heartbeat) GetTimeLeftMs() int64 {
 	return 0
 }
 
+func (x *Heartbeat) GetDiskBudget() int64 {
+	if x != nil {
+		return x.DiskBudget
+	}
+	return 0
+}
+
+func (x *Heartbeat) GetDiskTight() bool {
+	if x != nil {
+		return x.DiskTight
+	}
+	return false
+}
+
 // HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
 type HeldGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9709,7 +9805,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9721,7 +9817,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9734,7 +9830,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -9771,7 +9867,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9783,7 +9879,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9796,7 +9892,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -9854,7 +9950,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\x91\x14\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xd0\x14\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -9913,7 +10009,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05begin\x18+ \x01(\v2\x12.pytasks.fsm.BeginH\x00R\x05begin\x129\n" +
 	"\n" +
 	"checkpoint\x18, \x01(\v2\x17.pytasks.fsm.CheckpointH\x00R\n" +
-	"checkpoint\x12(\n" +
+	"checkpoint\x12=\n" +
+	"\ffiles_delete\x18- \x01(\v2\x18.pytasks.fsm.FilesDeleteH\x00R\vfilesDelete\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"\xda\x01\n" +
 	"\x05Actor\x12\x12\n" +
@@ -10098,9 +10195,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"let_finish\x18\x02 \x01(\bB\x04\xc0\x8b$\x03R\tletFinish\"\x1c\n" +
 	"\n" +
 	"TaskDelete\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x1c\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x1f\n" +
+	"\vFilesDelete\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\tR\x03ids\"\x1c\n" +
 	"\x04Tick\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xa8\x03\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xe1\x03\n" +
 	"\x05Purge\x12,\n" +
 	"\x12finished_before_ms\x18\x01 \x01(\x03R\x10finishedBeforeMs\x12\x1b\n" +
 	"\tmax_count\x18\x02 \x01(\x04R\bmaxCount\x12\x1b\n" +
@@ -10113,7 +10212,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0emax_file_bytes\x18\t \x01(\x04B\x04\xc0\x8b$\x02R\fmaxFileBytes\x12,\n" +
 	"\x0fmax_event_bytes\x18\n" +
 	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
-	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\"\xe2\x02\n" +
+	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\x127\n" +
+	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\"\xe2\x02\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -10373,7 +10473,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xf4\x0f\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x99\x10\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -10442,7 +10542,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\x12\x19\n" +
 	"\blease_ms\x18I \x01(\x03R\aleaseMs\x12\x1d\n" +
 	"\n" +
-	"given_back\x18J \x01(\rR\tgivenBack\"\x8c\x01\n" +
+	"given_back\x18J \x01(\rR\tgivenBack\x12#\n" +
+	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -10671,7 +10772,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xbc\x03\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xfc\x03\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -10686,7 +10787,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	" \x03(\v2\x16.pytasks.fsm.HeldGroupR\x06groups\x12\x17\n" +
 	"\x04load\x18\v \x01(\rH\x00R\x04load\x88\x01\x01\x12 \n" +
 	"\ftime_left_ms\x18\f \x01(\x03R\n" +
-	"timeLeftMsB\a\n" +
+	"timeLeftMs\x12\x1f\n" +
+	"\vdisk_budget\x18\r \x01(\x03R\n" +
+	"diskBudget\x12\x1d\n" +
+	"\n" +
+	"disk_tight\x18\x0e \x01(\bR\tdiskTightB\a\n" +
 	"\x05_load\"y\n" +
 	"\tHeldGroup\x12\x12\n" +
 	"\x04pack\x18\x01 \x01(\tR\x04pack\x124\n" +
@@ -10747,7 +10852,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 109)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -10780,87 +10885,88 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Requeue)(nil),                   // 28: pytasks.fsm.Requeue
 	(*Cancel)(nil),                    // 29: pytasks.fsm.Cancel
 	(*TaskDelete)(nil),                // 30: pytasks.fsm.TaskDelete
-	(*Tick)(nil),                      // 31: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 32: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 33: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 34: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 35: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 36: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 37: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 38: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 39: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 40: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 41: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 42: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 43: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 44: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 45: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 46: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 47: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 48: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 49: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 50: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 51: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 52: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 53: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 54: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 55: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 56: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 57: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 58: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 59: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 60: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 61: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 62: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 63: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 64: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 65: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 66: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 67: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 68: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 69: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 70: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 71: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 72: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 73: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 74: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 75: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 76: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 77: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 78: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 79: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 80: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 81: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 82: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 83: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 84: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 85: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 86: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 87: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 88: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 89: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 90: pytasks.fsm.Node
-	(*Drain)(nil),                     // 91: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 92: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 93: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 94: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 95: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 96: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 97: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 98: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 99: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 100: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 101: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 102: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 103: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 104: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 105: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 106: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 107: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 108: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 109: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 110: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 111: google.protobuf.FieldOptions
+	(*FilesDelete)(nil),               // 31: pytasks.fsm.FilesDelete
+	(*Tick)(nil),                      // 32: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 33: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 34: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 35: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 36: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 37: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 38: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 39: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 40: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 41: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 42: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 43: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 44: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 45: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 46: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 47: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 48: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 49: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 50: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 51: pytasks.fsm.SecretRotate
+	(*ClockStep)(nil),                 // 52: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 53: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 54: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 55: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 56: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 57: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 58: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 59: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 60: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 61: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 62: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 63: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 64: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 65: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 66: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 67: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 68: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 69: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 70: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 71: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 72: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 73: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 74: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 75: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 76: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 77: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 78: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 79: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 80: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 81: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 82: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 83: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 84: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 85: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 86: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 87: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 88: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 89: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 90: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 91: pytasks.fsm.Node
+	(*Drain)(nil),                     // 92: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 93: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 94: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 95: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 96: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 97: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 98: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 99: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 100: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 101: pytasks.fsm.SecretRotation
+	(*EnvVariable)(nil),               // 102: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 103: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 104: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 105: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 106: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 107: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 108: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 109: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 110: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 111: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 112: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -10869,164 +10975,165 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	25,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
 	28,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
 	29,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	31,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	32,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	33,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	36,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	37,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	39,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	40,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	41,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	42,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	43,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	44,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	49,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	50,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	38,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	66,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	51,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	52,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	53,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	59,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	67,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	69,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	71,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	72,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	73,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	61,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	62,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	63,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	64,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	65,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	32,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	33,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	34,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	37,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	38,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	40,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	41,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	42,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	43,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	44,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	45,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	50,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	51,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	39,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	67,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	52,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	53,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	54,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	60,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	68,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	70,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	72,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	73,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	74,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	62,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	63,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	64,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	65,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	66,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
 	30,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	54,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	55,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	56,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	75,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	45,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	46,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	47,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	55,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	56,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	57,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	76,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	46,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	47,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	48,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	22,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
 	23,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
-	4,   // 45: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	7,   // 46: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	18,  // 47: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	20,  // 48: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 49: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 50: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	17,  // 51: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	13,  // 52: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	12,  // 53: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	12,  // 54: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	10,  // 55: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	8,   // 56: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	9,   // 57: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	18,  // 58: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	15,  // 59: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	10,  // 60: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	14,  // 61: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	16,  // 62: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	19,  // 63: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	20,  // 64: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 65: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
-	16,  // 66: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
-	17,  // 67: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	27,  // 68: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	16,  // 69: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	17,  // 70: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	26,  // 71: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	16,  // 72: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	35,  // 73: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	34,  // 74: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 75: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	20,  // 76: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 77: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 78: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	35,  // 79: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	20,  // 80: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	48,  // 81: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	99,  // 82: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	100, // 83: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	57,  // 84: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	58,  // 85: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	16,  // 86: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	60,  // 87: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 88: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	67,  // 89: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	14,  // 90: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	68,  // 91: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	83,  // 92: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 93: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	70,  // 94: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	20,  // 95: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	10,  // 96: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	20,  // 97: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 98: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	17,  // 99: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	10,  // 100: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	27,  // 101: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	74,  // 102: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	11,  // 103: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 104: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 105: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 106: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	76,  // 107: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 108: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	18,  // 109: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	20,  // 110: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	27,  // 111: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	89,  // 112: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	86,  // 113: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	16,  // 114: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 115: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	15,  // 116: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	17,  // 117: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	17,  // 118: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	13,  // 119: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	12,  // 120: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	12,  // 121: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	80,  // 122: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	87,  // 123: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	81,  // 124: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	84,  // 125: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	85,  // 126: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	8,   // 127: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	9,   // 128: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	24,  // 129: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	10,  // 130: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	83,  // 131: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 132: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	11,  // 133: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	88,  // 134: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	91,  // 135: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	35,  // 136: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	35,  // 137: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	34,  // 138: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 139: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	94,  // 140: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	93,  // 141: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	60,  // 142: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	96,  // 143: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 144: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	48,  // 145: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	99,  // 146: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	57,  // 147: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 148: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	14,  // 149: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	105, // 150: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 151: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	79,  // 152: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	20,  // 153: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	110, // 154: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	15,  // 155: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	109, // 156: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	15,  // 157: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	111, // 158: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	159, // [159:159] is the sub-list for method output_type
-	159, // [159:159] is the sub-list for method input_type
-	159, // [159:159] is the sub-list for extension type_name
-	158, // [158:159] is the sub-list for extension extendee
-	0,   // [0:158] is the sub-list for field type_name
+	31,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
+	4,   // 46: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	7,   // 47: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	18,  // 48: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	20,  // 49: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 50: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 51: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	17,  // 52: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	13,  // 53: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	12,  // 54: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	12,  // 55: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	10,  // 56: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	8,   // 57: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	9,   // 58: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	18,  // 59: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	15,  // 60: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	10,  // 61: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	14,  // 62: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	16,  // 63: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	19,  // 64: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	20,  // 65: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 66: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	16,  // 67: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	17,  // 68: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	27,  // 69: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	16,  // 70: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	17,  // 71: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	26,  // 72: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	16,  // 73: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	36,  // 74: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	35,  // 75: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 76: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	20,  // 77: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 78: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 79: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	36,  // 80: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	20,  // 81: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	49,  // 82: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	100, // 83: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	101, // 84: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	58,  // 85: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	59,  // 86: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	16,  // 87: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	61,  // 88: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 89: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	68,  // 90: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	14,  // 91: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	69,  // 92: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	84,  // 93: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 94: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	71,  // 95: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	20,  // 96: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	10,  // 97: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	20,  // 98: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 99: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	17,  // 100: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	10,  // 101: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	27,  // 102: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	75,  // 103: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	11,  // 104: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 105: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 106: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 107: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	77,  // 108: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 109: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	18,  // 110: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	20,  // 111: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	27,  // 112: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	90,  // 113: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	87,  // 114: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	16,  // 115: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 116: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	15,  // 117: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	17,  // 118: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	17,  // 119: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	13,  // 120: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	12,  // 121: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	12,  // 122: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	81,  // 123: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	88,  // 124: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	82,  // 125: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	85,  // 126: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	86,  // 127: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	8,   // 128: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	9,   // 129: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	24,  // 130: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	10,  // 131: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	84,  // 132: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 133: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	11,  // 134: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	89,  // 135: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	92,  // 136: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	36,  // 137: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	36,  // 138: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	35,  // 139: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 140: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	95,  // 141: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	94,  // 142: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	61,  // 143: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	97,  // 144: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 145: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	49,  // 146: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	100, // 147: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	58,  // 148: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 149: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	14,  // 150: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	106, // 151: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 152: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	80,  // 153: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	20,  // 154: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	111, // 155: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	15,  // 156: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	110, // 157: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	15,  // 158: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	112, // 159: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	160, // [160:160] is the sub-list for method output_type
+	160, // [160:160] is the sub-list for method input_type
+	160, // [160:160] is the sub-list for extension type_name
+	159, // [159:160] is the sub-list for extension extendee
+	0,   // [0:159] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -11079,15 +11186,16 @@ func file_fsm_fsm_proto_init() {
 		(*Command_ApiKeyUse)(nil),
 		(*Command_Begin)(nil),
 		(*Command_Checkpoint)(nil),
+		(*Command_FilesDelete)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[106].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[107].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   109,
+			NumMessages:   110,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

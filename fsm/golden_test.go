@@ -69,8 +69,9 @@ func goldenCommands() []*Command {
 		{Kind: &Command_Purge{&Purge{
 			FinishedBeforeMs: 1700000000000, MaxCount: 1000, MaxBytes: 1 << 30, Limit: 50,
 			AuditBeforeMs: 1690000000000, MaxAuditBytes: 1 << 26, MaxKeys: 1_000_000, MaxKeyBytes: 1 << 29,
-			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812,
+			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812, MaxUsedUploadBytes: 1 << 28,
 		}}},
+		{Actor: root, Kind: &Command_FilesDelete{&FilesDelete{Ids: []string{"nightly", "weekly"}}}},
 		{Kind: &Command_NodeUp{&NodeUp{
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
@@ -264,7 +265,7 @@ func TestGoldenBefore(t *testing.T) {
 		"purge": func(c *Command) {
 			p := c.GetPurge()
 			p.AuditBeforeMs, p.MaxAuditBytes, p.MaxKeys, p.MaxKeyBytes, p.MaxFileBytes = 0, 0, 0, 0, 0
-			p.MaxEventBytes, p.KeepFromIndex = 0, 0
+			p.MaxEventBytes, p.KeepFromIndex, p.MaxUsedUploadBytes = 0, 0, 0
 		},
 	}
 	for _, c := range goldenCommands() {

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 )
 
 // fileable reports whether a command may refer to these files.
@@ -23,7 +25,7 @@ func (m *model) filePut(c *FilePut) *Outcome {
 		delete(m.uploads, key)
 		return &Outcome{}
 	}
-	m.uploads[key] = [2]int64{c.Blob.Size, max(m.uploads[key][1], m.now+c.KeepMs)}
+	m.uploads[key] = [3]int64{c.Blob.Size, max(m.uploads[key][1], m.now+c.KeepMs)}
 	return &Outcome{}
 }
 
@@ -36,7 +38,12 @@ func (m *model) purgeUploads(c *Purge) {
 		slices.SortStableFunc(keys, func(a, b [2]string) int { return cmp.Compare(m.uploads[a][1], m.uploads[b][1]) })
 	}
 	for _, key := range keys {
-		if m.uploads[key][1] <= m.now && deleted < int(c.Limit) {
+		used := int64(0)
+		for _, u := range m.uploads {
+			used += max(u[0], 16<<10) * u[2]
+		}
+		isExcess := m.uploads[key][2] == 1 && c.MaxUsedUploadBytes > 0 && uint64(used) > c.MaxUsedUploadBytes
+		if (m.uploads[key][1] <= m.now || isExcess) && deleted < int(c.Limit) {
 			delete(m.uploads, key)
 			deleted++
 		}
@@ -55,4 +62,29 @@ func (m *model) fileBytes() (total uint64) {
 		total += uint64(size)
 	}
 	return total
+}
+
+func (m *model) useUploads(t *Task) {
+	for _, f := range t.Files {
+		key := [2]string{string(f.Blob.Digest), t.Owner}
+		if u, ok := m.uploads[key]; ok && m.level >= Level4 {
+			m.uploads[key] = [3]int64{u[0], u[1], 1}
+		}
+	}
+}
+
+func (m *model) filesDelete(c *FilesDelete) *Outcome {
+	out := &Outcome{}
+	for _, id := range c.Ids {
+		t := proto.CloneOf(m.byID(id))
+		if t.GetStatus() != Status_SUCCESS || t.Step != nil || t.Cache != nil || len(t.Files)+len(t.ResultFiles) == 0 {
+			continue
+		}
+		t.Files, t.ResultFiles, t.FilesDeleted = nil, nil, true
+		m.deleted = append(m.deleted, m.filed[Key(t.Key)])
+		m.tasks[Key(t.Key)] = t
+		m.file(t, m.now, m.index)
+		out.Count++
+	}
+	return out
 }

@@ -45,7 +45,7 @@ type model struct {
 	events     []Event             // those in the store
 	eventsGone EventID             // readers do not see the events up to this one
 
-	uploads  map[[2]string][2]int64     // size and expiry, by digest and owner
+	uploads  map[[2]string][3]int64     // size, expiry and 1 if it is used, by digest and owner
 	env      map[[2]string]*EnvVariable // by name and pack
 	signing  *SigningKeys               // replaced, never changed
 	rotation *SecretRotation            // replaced, never changed
@@ -62,7 +62,7 @@ func newModel() *model {
 		times: map[uint64]int64{}, tasks: map[Key]*Task{}, ended: map[Key]uint64{}, keys: map[string]*IdempotencyRecord{}, nodes: map[uint32]*Node{},
 		schedules: map[string]*Schedule{}, webhooks: map[string]*Webhook{}, limits: map[string]*TypeLimit{}, next: map[string]int64{},
 		workflows: map[Key]*Workflow{}, wasDeleted: map[Key]bool{}, filed: map[Key]finishedAt{}, outcomes: map[string]Key{},
-		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][2]int64{}, level: 1,
+		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][3]int64{}, level: 1,
 	}
 }
 
@@ -108,6 +108,8 @@ func (m *model) obey(c *Command) *Outcome {
 		return out
 	case *Command_Cancel:
 		return m.cancel(k.Cancel.Id)
+	case *Command_FilesDelete:
+		return m.filesDelete(k.FilesDelete)
 	case *Command_TaskDelete:
 		return m.delete(k.TaskDelete.Id)
 	case *Command_Tick:
@@ -215,6 +217,7 @@ func (m *model) change(t *Task, f func(*Task)) Status {
 	if t.Status == Status_SUCCESS || t.Status == Status_FAILURE || t.Status == Status_REVOKED {
 		t.FinishedMs, t.Saved = m.clock(), nil
 		m.keepOutcome(t)
+		m.useUploads(t)
 		m.ended[key] = m.index
 		m.file(t, m.now, m.index)
 		m.justEnded = append(m.justEnded, key)

@@ -260,6 +260,8 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target = k.Cancel.Id
 	case *Command_WorkflowDelete:
 		a.Target, a.Count = keyOf(k.WorkflowDelete.Key).String(), uint64(len(k.WorkflowDelete.Tasks))
+	case *Command_FilesDelete:
+		a.Target, a.Count = k.FilesDelete.Ids[0], out.Count
 	case *Command_TaskDelete:
 		a.Target = k.TaskDelete.Id
 	case *Command_NodeUp:

@@ -74,9 +74,10 @@ type Changes struct {
 	Schedules      bool     // a schedule's record changed
 	ScheduleNames  []string // of those records, unless Reset is set
 	Workflows      []WorkflowChange
-	Reset          bool // a snapshot replaced the whole state
-	Webhooks       bool // a webhook's record changed
-	Deleted        bool // a user has deleted a task
+	Reset          bool    // a snapshot replaced the whole state
+	Webhooks       bool    // a webhook's record changed
+	Deleted        bool    // a user has deleted a task
+	Freed          []*Blob // blobs that have lost a reference; they may have others
 }
 
 // Change is one change of a task's record. Old is nil for a new task.

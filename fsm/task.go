@@ -160,6 +160,7 @@ func (t *Task) clone() *Task {
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, After: t.After, OnAbort: t.OnAbort, FirstArgs: t.FirstArgs,
 		Unconfirmed: t.Unconfirmed, Cancelled: t.Cancelled, RunsCode: t.RunsCode, Protected: t.Protected,
 		LostAfterMs: t.LostAfterMs, Saved: t.Saved, LeaseMs: t.LeaseMs, GivenBack: t.GivenBack,
+		FilesDeleted: t.FilesDeleted,
 	}
 }
 

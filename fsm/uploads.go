@@ -20,6 +20,7 @@ const MinUploadSize = 16 << 10
 // of tasks.
 type upload struct {
 	size, expiresMs int64 // in bytes; by the cluster's time
+	used            bool  // a task has finished with it, so it may end early; only from Level4 on
 }
 
 // uploadKey identifies an upload. If two users upload the same file, each has an upload.
@@ -42,14 +43,18 @@ func (u *upload) encode() ([]byte, error) {
 	if u == nil {
 		return nil, nil
 	}
-	return append(u64(uint64(u.size)), u64(uint64(u.expiresMs))...), nil
+	val := append(u64(uint64(u.size)), u64(uint64(u.expiresMs))...)
+	if u.used {
+		val = append(val, 1)
+	}
+	return val, nil
 }
 
 func parseUpload(key, val []byte) (uploadKey, *upload, error) {
-	if len(key) < blobKeyLen || len(val) != 16 {
+	if len(key) < blobKeyLen || len(val) != 16 && len(val) != 17 {
 		return uploadKey{}, nil, store.Damaged("the record %x of an upload has the wrong length", key)
 	}
-	u := &upload{int64(binary.BigEndian.Uint64(val)), int64(binary.BigEndian.Uint64(val[8:]))}
+	u := &upload{int64(binary.BigEndian.Uint64(val)), int64(binary.BigEndian.Uint64(val[8:])), len(val) == 17}
 	return uploadKey{[digestLen]byte(key), string(key[blobKeyLen:])}, u, nil
 }
 
@@ -61,6 +66,7 @@ type uploads struct {
 	// a delayed task could keep any number of files outside the quota.
 	owners map[string]*fileStats
 	bytes  int64          // sum of owners
+	used   int64          // size of the used uploads, in bytes
 	tasks  map[string]int // number of unfinished tasks with files, by owner
 }
 
@@ -84,11 +90,39 @@ func (s *uploads) set(key uploadKey, u *upload) {
 		delete(s.byKey, key)
 		s.byExpiry.Delete(uploadExpiry{old.expiresMs, key})
 		s.count(key, old.size, -1)
+		s.used -= old.usedBytes()
 	}
 	if u != nil {
 		s.byKey[key] = u
 		s.byExpiry.ReplaceOrInsert(uploadExpiry{u.expiresMs, key})
 		s.count(key, u.size, 1)
+		s.used += u.usedBytes()
+	}
+}
+
+func (u *upload) usedBytes() int64 {
+	if !u.used {
+		return 0
+	}
+	return max(u.size, MinUploadSize)
+}
+
+// putUpload adds or replaces an upload. nil removes it.
+func (a *applier) putUpload(key uploadKey, u *upload) {
+	if old := a.uploads.byKey[key]; old != nil && u == nil {
+		a.changes.Freed = append(a.changes.Freed, &Blob{Digest: key.digest[:], Size: old.size})
+	}
+	a.uploads.set(key, u)
+	a.mem.uploads.put(key, u)
+}
+
+// markUploadsUsed marks the uploads of the files in the arguments of a finished task.
+func (a *applier) markUploadsUsed(t *Task) {
+	for _, f := range t.Files {
+		key := uploadKey{[digestLen]byte(f.Blob.Digest), t.Owner}
+		if u := a.uploads.byKey[key]; u != nil && !u.used && a.Level() >= Level4 {
+			a.putUpload(key, &upload{u.size, u.expiresMs, true})
+		}
 	}
 }
 
@@ -127,27 +161,29 @@ func (a *applier) filePut(c *FilePut) (*Outcome, error) {
 	}
 	key := uploadKey{[digestLen]byte(c.Blob.Digest), a.taskOwner()}
 	if c.End {
-		a.uploads.set(key, nil)
-		a.mem.uploads.put(key, nil)
+		a.putUpload(key, nil)
 		return &Outcome{}, nil
 	}
 	u := &upload{size: c.Blob.Size, expiresMs: a.now + c.KeepMs}
 	if old := a.uploads.byKey[key]; old != nil {
 		u.expiresMs = max(u.expiresMs, old.expiresMs)
 	}
-	a.uploads.set(key, u)
-	a.mem.uploads.put(key, u)
+	a.putUpload(key, u)
 	return &Outcome{}, nil
 }
 
-// purgeUploads deletes uploads that have expired.
+// purgeUploads deletes uploads that have expired, and the oldest used ones beyond their limit.
 func (a *applier) purgeUploads(_ store.Tx, c *Purge) (deleted uint32, err error) {
 	var expired []uploadKey
+	used := a.uploads.used
 	a.uploads.byExpiry.Ascend(func(e uploadExpiry) bool {
-		if e.ms > a.now || a.byHolder && len(expired) == int(c.Limit) {
+		isOver := c.MaxUsedUploadBytes > 0 && uint64(used) > c.MaxUsedUploadBytes
+		if e.ms > a.now && !isOver || a.byHolder && len(expired) == int(c.Limit) {
 			return false
 		}
-		expired = append(expired, e.key)
+		if u := a.uploads.byKey[e.key]; e.ms <= a.now || u.used {
+			expired, used = append(expired, e.key), used-u.usedBytes()
+		}
 		return true
 	})
 	if len(expired) > int(c.Limit) { // below Level3, the keys decide which ones go first
@@ -155,8 +191,7 @@ func (a *applier) purgeUploads(_ store.Tx, c *Purge) (deleted uint32, err error)
 		expired = expired[:c.Limit]
 	}
 	for _, key := range expired {
-		a.uploads.set(key, nil)
-		a.mem.uploads.put(key, nil)
+		a.putUpload(key, nil)
 	}
 	return uint32(len(expired)), nil
 }
@@ -178,4 +213,11 @@ func (s *State) TasksHaveFiles(owner string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.uploads.tasks[owner] > 0
+}
+
+// UsedUploads returns the size of the uploads that tasks have finished with, in bytes. See Purge.
+func (s *State) UsedUploads() int64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.uploads.used
 }

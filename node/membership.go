@@ -62,6 +62,7 @@ type membership struct {
 	leader *leader
 	exec   *executor.Executor
 	disk   *storage.Disk
+	blobs  *storage.Blobs
 	log    *slog.Logger
 	now    func() time.Time // this node's clock
 
@@ -228,12 +229,15 @@ func (m *membership) namesakeIsAlive() bool {
 func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 	busy, queued, _ := m.exec.Usage()
 	lending, lendingTypes := m.exec.Lending()
-	diskLow := !m.link.cluster.IsLight() && m.disk.Low() // only the disks of voters count
 	h := &fsm.Heartbeat{
 		NodeBoot: m.nodeBoot.Load(), Busy: uint32(busy), Queued: uint32(queued),
-		DiskLow: diskLow, ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
+		ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
+	}
+	if !m.link.cluster.IsLight() { // only the disks of voters count
+		h.DiskLow = m.disk.Low()
+		h.DiskBudget, h.DiskTight = m.blobs.Budget()
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
 	defer cancel()

@@ -101,7 +101,12 @@ func (n *Node) openBlobs() error {
 	n.blobs = storage.NewBlobs(storage.BlobsConfig{
 		Store: store, NodeID: n.dir.ID, Disk: n.disk, State: n.state, Cluster: n.link,
 		Fault: n.host.Fault, Logger: n.log,
+		FinishedBytes: func() int64 {
+			kept := n.state.Kept()
+			return kept.Bytes + kept.FileBytes + n.state.UsedUploads()
+		},
 	})
+	n.disk.Reclaimable = n.blobs.Reclaimable
 	return nil
 }
 
@@ -239,7 +244,7 @@ func (n *Node) openExecutor() error {
 func (n *Node) openMembership() error {
 	n.membership = &membership{
 		nodeUp: n.nodeUp, boot: n.dir.Boot, name: n.cfg.Name, url: n.URL, registration: n.registration,
-		packs: n.packs, queue: n.queue, link: n.link, leader: n.leader, exec: n.exec, disk: n.disk,
+		packs: n.packs, queue: n.queue, link: n.link, leader: n.leader, exec: n.exec, disk: n.disk, blobs: n.blobs,
 		temporary: n.cfg.Temporary, now: n.host.Now, log: n.log.With("component", "membership"),
 	}
 	n.drainer = &drainer{

@@ -17,6 +17,9 @@ const (
 	maxWaitingWork = 150 * time.Millisecond
 	// maxAhead limits the number of tasks that wait behind each running one.
 	maxAhead = 512
+	// backlogLasts is how long tasks that were assigned ahead may still wait at nodes after their type has turned
+	// slow. Nodes give them back after 2 s.
+	backlogLasts = 3 * time.Second
 	// newDurationWeight is the weight of a new duration in the moving average.
 	newDurationWeight = 0.1
 	// maxTaskTypes limits the number of averages. Callers can choose the names of some types.
@@ -25,9 +28,10 @@ const (
 
 // pace is how long tasks of a type take.
 type pace struct {
-	ahead int   // how many of them may wait at a node for each that runs there; 0 unless they are short
-	brief bool  // they take less than maxBrief
-	bunch int64 // how many of them go to one CPU before the next node gets any; 0 unless they are tiny
+	ahead    int   // how many of them may wait at a node for each that runs there; 0 unless they are short
+	brief    bool  // they take less than maxBrief
+	wasShort bool  // they were short within backlogLasts, and no longer are
+	bunch    int64 // how many of them go to one CPU before the next node gets any; 0 unless they are tiny
 
 	priority uint8 // of the task that is being assigned; see Worker.mayOvertake
 }
@@ -44,11 +48,12 @@ type taskDurations struct {
 	mean map[string]float64 // seconds, by type; guarded by mu
 	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
 	// change it much. Guarded by mu.
-	usual map[string]float64
+	usual    map[string]float64
+	slowedAt map[string]time.Time // when a type last stopped being short; guarded by mu
 }
 
 func newTaskDurations() *taskDurations {
-	return &taskDurations{mean: map[string]float64{}, usual: map[string]float64{}}
+	return &taskDurations{mean: map[string]float64{}, usual: map[string]float64{}, slowedAt: map[string]time.Time{}}
 }
 
 // runs adds up the durations of attempts.
@@ -68,14 +73,19 @@ func (t *taskDurations) recordRuns(taskType string, r runs) {
 	defer t.mu.Unlock()
 	count := float64(r.count)
 	weight := 1 - math.Pow(1-newDurationWeight, count)
-	if _, known := t.mean[taskType]; !known {
+	before, known := t.mean[taskType]
+	if !known {
 		if weight = 1; len(t.mean) >= maxTaskTypes {
 			clear(t.mean) // the types in use are back after one task each
 			clear(t.usual)
+			clear(t.slowedAt)
 		}
 	}
 	t.mean[taskType] += weight * (r.total.Seconds()/count - t.mean[taskType])
 	t.usual[taskType] += weight * (r.cut.Seconds()/count - t.usual[taskType])
+	if short := maxShortTask.Seconds(); known && before <= short && t.mean[taskType] > short {
+		t.slowedAt[taskType] = time.Now()
+	}
 }
 
 // pace returns how long tasks of a type take. Unknown types count as long.
@@ -83,11 +93,8 @@ func (t *taskDurations) pace(taskType string) pace {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	mean, known := t.mean[taskType]
-	switch {
-	case !known || mean > maxBrief.Seconds():
-		return pace{}
-	case mean > maxShortTask.Seconds():
-		return pace{brief: true}
+	if !known || mean > maxShortTask.Seconds() {
+		return pace{brief: known && mean <= maxBrief.Seconds(), wasShort: time.Since(t.slowedAt[taskType]) < backlogLasts}
 	}
 	ahead := int(min(maxAhead, maxWaitingWork.Seconds()/max(mean, 1e-6)))
 	return pace{ahead: ahead, brief: true, bunch: bunchOf(t.usual[taskType])}

@@ -12,11 +12,10 @@ func (w *Worker) mayOvertake(queue fsm.QueueKey, free fsm.Amounts, priority uint
 	if !w.hasLessUrgent(priority) || w.Stuck || queue.Group.Size > 0 {
 		return false
 	}
-	// Long tasks are never assigned ahead. If they overfill the node, their type has been short until now.
-	turnedSlow := w.Slow.CPU > w.total().CPU
 	inTheWay := fsm.Load{}
 	for work, count := range w.load {
-		if work.Priority >= priority || work.Group.Size > 0 || !turnedSlow && w.paceOf(work.Type).ahead == 0 {
+		p := w.paceOf(work.Type)
+		if work.Priority >= priority || work.Group.Size > 0 || p.ahead == 0 && !p.wasShort {
 			inTheWay[work] = count
 		}
 	}

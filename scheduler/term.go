@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"pytasks/fsm"
 	"pytasks/scheduler/workflows"
 )
@@ -56,6 +58,9 @@ type term struct {
 	probedSilent time.Time                // when checkLeases last probed the silent nodes; used by run only
 	tooLong      map[*fsm.Line]passedOver // used by run only
 
+	applied    []appliedAt // of the last keepFresh; see nextDiskPurge
+	warnOfDisk rate.Sometimes
+
 	purging  atomic.Bool
 	removing atomic.Bool // a removal of a pack is being continued
 
@@ -72,7 +77,8 @@ type term struct {
 
 func newTerm(s *Scheduler, number uint64) *term {
 	t := &term{
-		Scheduler: s, log: s.cfg.Logger.With("term", number),
+		warnOfDisk: rate.Sometimes{Interval: 10 * time.Minute},
+		Scheduler:  s, log: s.cfg.Logger.With("term", number),
 		clock:     newClock(s.cfg.Now, s.cfg.State, s.Time()),
 		durations: newTaskDurations(),
 		packKeys:  packKeys{},

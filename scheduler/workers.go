@@ -27,6 +27,7 @@ type workers struct {
 	lending       map[uint32]lending          // according to the last heartbeat; guarded by mu
 	held          map[uint32]map[groupKey]int // see Worker.held; guarded by mu
 	lowDisk       map[uint32]bool             // nodes that last reported too little free disk space; guarded by mu
+	budgets       map[uint32]diskBudget       // according to the last heartbeat; guarded by mu
 	endsAt        map[uint32]time.Time        // of the nodes with a time limit; guarded by mu
 	moving        map[uint32]bool             // see beginMove; guarded by mu
 
@@ -48,7 +49,7 @@ func newWorkers(cfg *Config) *workers {
 		cfg: cfg, lastHeartbeat: map[uint32]time.Time{}, heardBoot: map[uint32]uint64{},
 		parsed: map[uint32]parsedRecord{}, lastPicked: map[uint32]uint64{}, stuck: map[uint32]bool{},
 		lowDisk: map[uint32]bool{}, lending: map[uint32]lending{}, held: map[uint32]map[groupKey]int{},
-		endsAt: map[uint32]time.Time{}, moving: map[uint32]bool{},
+		endsAt: map[uint32]time.Time{}, moving: map[uint32]bool{}, budgets: map[uint32]diskBudget{},
 	}
 	w.refresh(true)
 	return w
@@ -93,6 +94,7 @@ func (w *workers) forgetAllBut(nodes []*fsm.Node) {
 	keepOnly(w.lending, known)
 	keepOnly(w.held, known)
 	keepOnly(w.lowDisk, known)
+	keepOnly(w.budgets, known)
 	keepOnly(w.endsAt, known)
 	keepOnly(w.stuck, known)
 }
@@ -138,6 +140,7 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 		lent.cpu > w.lending[n.Number].cpu || !maps.Equal(held, w.held[n.Number])
 	w.lending[n.Number], w.held[n.Number] = lent, held
 	w.lastHeartbeat[n.Number], w.heardBoot[n.Number] = now, n.Boot
+	w.budgets[n.Number] = diskBudget{h.DiskBudget, h.DiskTight}
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
 	} else {
@@ -175,14 +178,17 @@ func (w *workers) shortOfDisk() *fsm.Node {
 	if len(w.lowDisk) == 0 {
 		return nil
 	}
-	now := time.Now()
 	for _, n := range w.nodes {
-		if w.lowDisk[n.Number] && !n.Down && now.Sub(w.lastHeartbeat[n.Number]) < maxHeartbeatAge &&
-			w.cfg.Cluster.IsVoter(n.Id) {
+		if w.lowDisk[n.Number] && w.isLiveVoter(n) {
 			return n
 		}
 	}
 	return nil
+}
+
+// isLiveVoter reports whether a node votes and sends heartbeats. mu is held.
+func (w *workers) isLiveVoter(n *fsm.Node) bool {
+	return !n.Down && time.Since(w.lastHeartbeat[n.Number]) < maxHeartbeatAge && w.cfg.Cluster.IsVoter(n.Id)
 }
 
 // observe finds nodes that requeue tasks without having started them. Other tasks use their

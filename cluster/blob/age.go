@@ -7,3 +7,10 @@ func (s *Store) Age(d Digest, checks int) {
 	defer s.mu.Unlock()
 	s.unused[d] = max(s.unused[d], checks)
 }
+
+// UnusedFor returns how many checks in a row have found a blob unused, including those of Age.
+func (s *Store) UnusedFor(d Digest) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.unused[d]
+}

@@ -46,8 +46,9 @@ func ParseDigest(text string) (Digest, error) {
 
 // Store holds the blobs on one node's disk. It is safe for concurrent use.
 type Store struct {
-	dir  string
-	temp atomic.Uint64 // number of the last unfinished file
+	dir   string
+	temp  atomic.Uint64 // number of the last unfinished file
+	bytes atomic.Int64  // size of all blobs
 
 	buffers buffers
 	hashing singleflight.Group // by digest
@@ -74,7 +75,23 @@ func Open(dir string) (*Store, error) {
 			}
 		}
 	}
-	return &Store{dir: dir, unused: map[Digest]int{}, verified: map[Digest]verified{}}, nil
+	s := &Store{dir: dir, unused: map[Digest]int{}, verified: map[Digest]verified{}}
+	list, err := s.List()
+	for _, size := range list {
+		s.bytes.Add(size)
+	}
+	return s, err
+}
+
+// Bytes returns the size of all blobs.
+func (s *Store) Bytes() int64 { return s.bytes.Load() }
+
+// SizeOf returns the size of a blob's file, 0 if there is none.
+func (s *Store) SizeOf(d Digest) int64 {
+	if info, err := os.Stat(s.path(d)); err == nil {
+		return info.Size()
+	}
+	return 0
 }
 
 func (s *Store) path(d Digest) string { return filepath.Join(s.dir, d.String()) }
@@ -179,9 +196,11 @@ func (s *Store) removeDamaged(d Digest, f *os.File) error {
 // remove removes a blob's file. The caller holds mu.
 func (s *Store) remove(d Digest) error {
 	delete(s.verified, d)
+	size := s.SizeOf(d)
 	if err := os.Remove(s.path(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove blob: %w", err)
 	}
+	s.bytes.Add(-size)
 	return nil
 }
 
@@ -285,7 +304,7 @@ func (w *writer) commit(d Digest) error {
 	_ = os.Chtimes(name, past, past) // if that fails, Open hashes the blob once more
 	info, err := f.Stat()
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = w.store.rename(name, d)
+		err = w.store.rename(name, d, w.size)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("store blob: %w", err), os.Remove(name))
@@ -297,11 +316,16 @@ func (w *writer) commit(d Digest) error {
 }
 
 // rename gives a finished file the name of its blob.
-func (s *Store) rename(file string, d Digest) error {
+func (s *Store) rename(file string, d Digest, size int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.unused, d)
-	return os.Rename(file, s.path(d))
+	replaced := s.SizeOf(d)
+	if err := os.Rename(file, s.path(d)); err != nil {
+		return err
+	}
+	s.bytes.Add(size - replaced)
+	return nil
 }
 
 // discard removes the file unless it was committed.

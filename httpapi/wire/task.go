@@ -74,16 +74,17 @@ type Task struct {
 	Attempts   []PastAttempt     `json:"attempts" optional:"true" doc:"The attempts before the last one."`
 	Warnings   []string          `json:"warnings" optional:"true" doc:"Fields of the request that were ignored, and reasons why a task cannot start yet."`
 
-	Latest      bool     `json:"latest,omitempty" doc:"Each attempt runs the release that is current when it starts."`
-	Cancelling  bool     `json:"cancelling,omitempty" doc:"The task was cancelled with ?running=finish, so this attempt is its last."`
-	Concurrency int      `json:"concurrency,omitempty" doc:"How many calls share one process, and the cpu, memory and gpu."`
-	Parent      string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
-	After       []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`
-	AfterCount  int      `json:"after_count,omitempty" doc:"How many ids after has in all."`
-	OnAbort     string   `json:"on_abort,omitempty" doc:"The task type that runs if this task is aborted."`
-	Traceparent string   `json:"traceparent,omitempty" doc:"The W3C trace context of the submission."`
-	Tracestate  string   `json:"tracestate,omitempty" doc:"The header that came with traceparent. Not in lists."`
-	Baggage     string   `json:"baggage,omitempty" doc:"The header that came with traceparent. Not in lists."`
+	Latest       bool     `json:"latest,omitempty" doc:"Each attempt runs the release that is current when it starts."`
+	FilesDeleted bool     `json:"files_deleted,omitempty" doc:"The files in its args and its result were deleted."`
+	Cancelling   bool     `json:"cancelling,omitempty" doc:"The task was cancelled with ?running=finish, so this attempt is its last."`
+	Concurrency  int      `json:"concurrency,omitempty" doc:"How many calls share one process, and the cpu, memory and gpu."`
+	Parent       string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
+	After        []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`
+	AfterCount   int      `json:"after_count,omitempty" doc:"How many ids after has in all."`
+	OnAbort      string   `json:"on_abort,omitempty" doc:"The task type that runs if this task is aborted."`
+	Traceparent  string   `json:"traceparent,omitempty" doc:"The W3C trace context of the submission."`
+	Tracestate   string   `json:"tracestate,omitempty" doc:"The header that came with traceparent. Not in lists."`
+	Baggage      string   `json:"baggage,omitempty" doc:"The header that came with traceparent. Not in lists."`
 
 	LostAfter  float64     `json:"lost_after,omitempty" doc:"The option lost_after in seconds."`
 	Checkpoint *Checkpoint `json:"checkpoint,omitempty" doc:"The state that the task has saved last. Only until the task ends, and not in lists."`

@@ -107,6 +107,16 @@ type DeletedMany struct {
 	NextCursor string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
 }
 
+// FilesToDelete is the body of POST /tasks/files/delete.
+type FilesToDelete struct {
+	IDs []string `json:"ids" doc:"The ids of up to 1,000 tasks."`
+}
+
+// FilesDeleted is the answer to POST /tasks/files/delete.
+type FilesDeleted struct {
+	Tasks int `json:"tasks" doc:"How many tasks have lost their files."`
+}
+
 // TypeLimit is the limit of a task type.
 type TypeLimit struct {
 	Type    string `json:"type" doc:"A task type, pack.* for all tasks of a pack, or * for all tasks. All tasks that match share the limit."`

@@ -33,6 +33,9 @@ type BlobsConfig struct {
 	Cluster Cluster
 	Logger  *slog.Logger
 	Fault   fsm.Fault // nil in production
+	// FinishedBytes returns the size of what the leader may delete to make room: finished tasks, their files, and
+	// used uploads. nil means that no write waits for room.
+	FinishedBytes func() int64
 }
 
 // State is what Blobs reads of the replicated state.
@@ -65,8 +68,8 @@ type Blobs struct {
 	used       usedValues
 	warnCopy   rate.Sometimes // in an outage, each result tries again every second
 
-	count, bytes atomic.Int64  // on this disk, at the last check
-	transfers    chan struct{} // has an element for each transfer of FetchAll that is running
+	count     atomic.Int64  // on this disk, at the last check
+	transfers chan struct{} // has an element for each transfer of FetchAll that is running
 
 	mu      sync.Mutex
 	missing map[blob.Digest]int64      // sizes of blobs that may have to be fetched; guarded by mu
@@ -75,7 +78,12 @@ type Blobs struct {
 	wake    chan struct{}              // capacity 1: a blob is missing
 	reset   chan struct{}              // capacity 1: a snapshot replaced the state
 
-	replaced []*fsm.Blob // of the checkpoints that were replaced since the last check; guarded by mu
+	freed      map[blob.Digest]freedBlob // see sweep.go; guarded by mu
+	freedBytes atomic.Int64              // their size
+	sweeps     int                       // how many there have been; used by runSweeps only
+	sweep      chan struct{}             // capacity 1: there is something to sweep
+	wanted     atomic.Int64              // bytes for which writes wait
+	stopped    chan struct{}             // closed when Run returns
 }
 
 // NewBlobs returns the blobs of a store. Run maintains them.
@@ -85,6 +93,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		cfg:      cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
 		missing: map[blob.Digest]int64{}, pinned: map[int]map[[32]byte]int64{},
 		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), transfers: make(chan struct{}, maxTransfers),
+		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1), stopped: make(chan struct{}),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pytasks_blob_failures_total",
 			Help: "Failed attempts of this node to fetch a blob, or to copy one to a majority of the voters.",
@@ -101,15 +110,6 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 
 // Handlers returns the methods that other nodes call to copy blobs.
 func (b *Blobs) Handlers() map[string]blob.Handler { return b.replicator.Handlers() }
-
-// CheckSpace returns fsm.ErrDiskFull if there is no space for another size bytes. It reserves half
-// of the minimum free space for the log and the state, because a node cannot run without them.
-func (b *Blobs) CheckSpace(size int64) error {
-	if b.cfg.Disk.Free()-size < b.cfg.Disk.Minimum()/2 {
-		return fsm.ErrDiskFull
-	}
-	return nil
-}
 
 // Put stores what it reads from r, at most limit bytes, on this node's disk.
 func (b *Blobs) Put(r io.Reader, limit int64) (blob.Digest, int64, error) {
@@ -232,6 +232,7 @@ func (b *Blobs) Store(ctx context.Context, content []byte) (*fsm.Blob, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer b.pinRefs([]*fsm.Blob{ref})()
 	if err := b.cfg.Fault.At("blob.spread.before"); err != nil {
 		return nil, err
 	}

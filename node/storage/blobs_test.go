@@ -51,6 +51,7 @@ func newTestCluster(t *testing.T) *testCluster {
 			t.Fatal(err)
 		}
 		disk := &Disk{minimum: 2 << 20}
+		disk.free = func(string) (int64, error) { return disk.last.Load(), nil }
 		disk.last.Store(1 << 40)
 		c.nodes[id] = NewBlobs(BlobsConfig{
 			Store: store, NodeID: id, Disk: disk, State: c, Cluster: testNode{c, id},

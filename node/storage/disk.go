@@ -19,6 +19,8 @@ const (
 	// enoughPercent is how much space must be free, in percent of the minimum, before a full disk
 	// counts as recovered. With a single threshold, the state would flip with every log entry.
 	enoughPercent = 110
+	// emergencyFraction is the part of the minimum below which only the space counts that is free now.
+	emergencyFraction = 4
 	// stopFraction is the part of the minimum below which a node does not start, because it would
 	// soon fail in the middle of a write.
 	stopFraction = 16
@@ -26,14 +28,18 @@ const (
 
 // Disk watches the free space on the disk of the data directory. Below the minimum, the cluster
 // accepts no new tasks. The rest is reserved for results, requeued tasks, snapshots and membership
-// changes.
+// changes. Space that finished work is about to give back counts as free.
 type Disk struct {
+	// Reclaimable returns how many bytes finished work can give back. nil means none. Set it before Run.
+	Reclaimable func() int64
+
 	dir     string
 	minimum int64 // bytes
 	free    func(dir string) (int64, error)
 	log     *slog.Logger
 
 	last    atomic.Int64 // free bytes at the last check
+	budget  atomic.Int64 // see Budget
 	low     atomic.Bool
 	checked atomic.Pointer[time.Time] // when the last check began
 	stale   chan struct{}             // capacity 1: wakes Run
@@ -63,6 +69,20 @@ func OpenDisk(dir string, minimum int64, free func(dir string) (int64, error), l
 func (d *Disk) Free() int64 {
 	d.refresh()
 	return d.last.Load()
+}
+
+// measure is Free for a caller that is about to write, and so may wait for the disk.
+func (d *Disk) measure() int64 {
+	if free, err := d.free(d.dir); err == nil {
+		return free
+	}
+	return d.Free()
+}
+
+// Budget returns how many bytes above the minimum would be free without finished work, at the last check.
+func (d *Disk) Budget() int64 {
+	d.refresh()
+	return d.budget.Load()
 }
 
 // FreeSpace measures the free space on the disk of any directory, in bytes.
@@ -112,12 +132,20 @@ func (d *Disk) check() {
 		return
 	}
 	d.last.Store(free)
+	usable := free
+	if d.Reclaimable != nil {
+		usable += d.Reclaimable()
+	}
+	d.budget.Store(usable - d.minimum)
+	if free < d.minimum/emergencyFraction {
+		usable = free
+	}
 	switch low := d.low.Load(); {
-	case !low && free < d.minimum:
+	case !low && usable < d.minimum:
 		d.low.Store(true)
 		d.log.Warn("disk space is low: the cluster accepts no new tasks while this node votes",
 			"dir", d.dir, "free", config.RoundSize(free), "min_free_disk", config.RoundSize(d.minimum))
-	case low && free >= d.minimum/100*enoughPercent:
+	case low && usable >= d.minimum/100*enoughPercent:
 		d.low.Store(false)
 		d.log.Info("enough disk space again", "dir", d.dir, "free", config.RoundSize(free))
 	}

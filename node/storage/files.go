@@ -103,10 +103,10 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 	}
 	disk := f.blobs.cfg.Disk
 	b, err := f.save(r, func(size int64) error {
-		if disk.Low() || disk.Free()-size < disk.Minimum() {
-			return fsm.ErrDiskFull // below the minimum, the cluster would refuse everybody's tasks
+		if disk.Low() {
+			return fsm.ErrDiskFull
 		}
-		return nil
+		return f.blobs.awaitSpace(ctx, size, disk.Minimum()) // below that, the cluster would refuse everybody's tasks
 	})
 	if err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,7 +26,8 @@ const (
 	maxTransfers = 8
 )
 
-// Observe makes Run fetch the blobs that new log entries refer to. It does not block.
+// Observe makes Run fetch the blobs that new log entries refer to, and remove those that they free. It does not
+// block.
 func (b *Blobs) Observe(c fsm.Changes) {
 	for _, ch := range c.Tasks {
 		t := ch.New
@@ -33,10 +35,15 @@ func (b *Blobs) Observe(c fsm.Changes) {
 			b.addMissing(t.ArgsBlob, t.Files)
 		}
 		b.addMissing(t.ResultBlob, t.ResultFiles)
-		b.observeCheckpoint(ch.Old.GetSaved(), t.Saved)
+		if ch.Old.GetSaved().GetNumber() != t.Saved.GetNumber() {
+			b.addMissing(t.Saved.GetValueBlob(), t.Saved.GetFiles())
+		}
 		if len(t.Files) > 0 && t.Status.Final() {
 			b.used.add(t)
 		}
+	}
+	if len(c.Freed) > 0 {
+		b.observeFreed(c.Freed)
 	}
 	if c.Reset {
 		notify(b.reset)
@@ -67,6 +74,10 @@ func (b *Blobs) Run(ctx context.Context) error {
 	defer check.Stop()
 	defer checkVoter.Stop()
 	defer retry.Stop()
+	var sweeper sync.WaitGroup // a slow fetch must not keep the disk full
+	defer sweeper.Wait()
+	defer close(b.stopped)
+	sweeper.Go(func() { b.runSweeps(ctx) })
 	b.RemoveUnused(ctx)
 	voter := false
 	for {
@@ -192,8 +203,8 @@ func (b *Blobs) FetchAll(ctx context.Context) error {
 	return nil
 }
 
-// referenced returns the sizes of the blobs that the state refers to.
-func (b *Blobs) referenced() (map[blob.Digest]int64, error) {
+// archives returns the sizes of the archives of all packs.
+func (b *Blobs) archives() map[blob.Digest]int64 {
 	blobs := map[blob.Digest]int64{}
 	for _, p := range b.cfg.State.Packs() {
 		for _, r := range p.Releases {
@@ -202,6 +213,12 @@ func (b *Blobs) referenced() (map[blob.Digest]int64, error) {
 			}
 		}
 	}
+	return blobs
+}
+
+// referenced returns the sizes of the blobs that the state refers to.
+func (b *Blobs) referenced() (map[blob.Digest]int64, error) {
+	blobs := b.archives()
 	err := b.cfg.State.EachBlob(func(digest []byte, size int64) { blobs[blob.Digest(digest)] = size })
 	return blobs, err
 }
@@ -214,13 +231,7 @@ func (b *Blobs) RemoveUnused(ctx context.Context) {
 	if stored == nil {
 		return
 	}
-	bytes := int64(0)
-	for _, size := range stored {
-		bytes += size
-	}
 	b.count.Store(int64(len(stored)))
-	b.bytes.Store(bytes)
-	b.ageReplaced(stored)
 	unused := b.store.FindUnused(stored, b.inUse(referenced), unusedChecks)
 	if len(unused) == 0 {
 		return
@@ -259,8 +270,8 @@ func (b *Blobs) inUse(referenced map[blob.Digest]int64) func(blob.Digest) bool {
 	}
 }
 
-// Bytes returns the size of the blobs on this node's disk at the last check.
-func (b *Blobs) Bytes() int64 { return b.bytes.Load() }
+// Bytes returns the size of the blobs on this node's disk.
+func (b *Blobs) Bytes() int64 { return b.store.Bytes() }
 
 // Metrics returns the metrics of the blobs.
 func (b *Blobs) Metrics() []prometheus.Collector {
@@ -271,7 +282,7 @@ func (b *Blobs) Metrics() []prometheus.Collector {
 	return []prometheus.Collector{
 		b.failures,
 		gauge("pytasks_blobs", "Blobs on this node's disk, counted once a minute.", b.count.Load),
-		gauge("pytasks_blob_bytes", "Size of the blobs on this node's disk, counted once a minute.", b.bytes.Load),
+		gauge("pytasks_blob_bytes", "Size of the blobs on this node's disk.", b.Bytes),
 	}
 }
 

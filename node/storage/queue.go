@@ -195,6 +195,17 @@ func (q *Queue) Checkpoint(ctx context.Context, c *fsm.Checkpoint) error {
 	return q.Queue.Checkpoint(ctx, c)
 }
 
+// blobsOf returns the large value and the files of a checkpoint.
+func blobsOf(s *fsm.Saved) (blobs []*fsm.Blob) {
+	if s.GetValueBlob() != nil {
+		blobs = append(blobs, s.ValueBlob)
+	}
+	for _, file := range s.GetFiles() {
+		blobs = append(blobs, file.Blob)
+	}
+	return blobs
+}
+
 // replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, or it
 // gets the error giveUp, which may be nil.
 func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp error) error {

@@ -128,12 +128,12 @@ func (u *usedValues) expire() {
 }
 
 // quotaBusyError refuses a value for which there will be room when tasks have finished.
-type quotaBusyError struct{ flag string }
+type quotaBusyError struct{ what string }
 
 func (*quotaBusyError) Code() string { return "too_many_requests" }
 
 func (e *quotaBusyError) Error() string {
-	return "The large arguments of unfinished tasks fill the quota for uploads (" + e.flag + "). " +
+	return "The large arguments of unfinished tasks fill " + e.what + ". " +
 		"There is room again when some of them have finished."
 }
 
@@ -146,6 +146,9 @@ func (f *Files) MakeRoom(ctx context.Context, size int64, mayWait bool) error {
 		return nil
 	}
 	size = max(size, fsm.MinUploadSize)
+	if mayWait && f.blobs.isCrowded(size) && q.TasksHaveFiles != nil && q.TasksHaveFiles(owner) {
+		return &quotaBusyError{"half of the disk"} // the other half is for their results
+	}
 	for {
 		refused, _ := errors.AsType[*quotaError](q.check(owner, size))
 		if refused == nil {
@@ -157,7 +160,7 @@ func (f *Files) MakeRoom(ctx context.Context, size int64, mayWait bool) error {
 		value := f.blobs.used.takeOldest(owner)
 		if value == nil {
 			if mayWait && (q.TasksHaveFiles != nil && q.TasksHaveFiles(owner) || f.blobs.used.maySubmitSoon(owner)) {
-				return &quotaBusyError{refused.flag}
+				return &quotaBusyError{"the quota for uploads (" + refused.flag + ")"}
 			}
 			return refused
 		}

@@ -75,3 +75,33 @@ func TestDeleteMany(t *testing.T) {
 	}
 	apitest.WantStatus(t, s.Do("POST", "/tasks/delete?status=PENDING", "", "Authorization", token), 400)
 }
+
+// TestDeleteFiles checks whose files a caller can delete.
+func TestDeleteFiles(t *testing.T) {
+	var got []string
+	s := apitest.New(func(o *httpapi.Options) {
+		o.Anonymous = access.AnonymousNone
+		o.Do = func(_ context.Context, c *fsm.Command) (*fsm.Outcome, error) {
+			got = c.GetFilesDelete().GetIds()
+			return &fsm.Outcome{Count: uint64(len(got))}, nil
+		}
+	})
+	ann, eve := s.Accounts.Add(t, "ann", nil, nil), s.Accounts.Add(t, "eve", []string{auth.TasksRead}, nil)
+	for id, change := range map[string]func(*fsm.Task){
+		"own":    func(*fsm.Task) {},
+		"bobs":   func(t *fsm.Task) { t.Owner = "bob" },
+		"failed": func(t *fsm.Task) { t.Status = fsm.Status_FAILURE },
+		"step":   func(t *fsm.Task) { t.Step = &fsm.StepRef{} },
+	} {
+		task := &fsm.Task{CustomId: id, Owner: "ann", Status: fsm.Status_SUCCESS, ResultFiles: []*fsm.File{{}}}
+		change(task)
+		s.Tasks.Tasks[id] = task
+	}
+	const path, all = "/tasks/files/delete", `{"ids":["none","bobs","failed","step","own"]}`
+	apitest.WantStatus(t, s.Do("POST", path, all, "Authorization", eve), 403)
+	apitest.WantStatus(t, s.Do("POST", path, `{"ids":[]}`, "Authorization", ann), 400)
+	w := s.Do("POST", path, all, "Authorization", ann)
+	if apitest.WantStatus(t, w, 200); len(got) != 1 || got[0] != "own" || !strings.Contains(w.Body.String(), `"tasks":1`) {
+		t.Errorf("got the answer %s after deleting the files of %q, want only own", w.Body, got)
+	}
+}

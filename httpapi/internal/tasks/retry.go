@@ -68,6 +68,10 @@ func (a *API) retry(c *rest.Call) (any, error) {
 // retryOf returns a new task that runs an old one again, or the reason why the caller may not
 // submit it. The error is set if the args cannot be read.
 func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.NewTask, *problem.Problem, error) {
+	if old.FilesDeleted {
+		return nil, problem.New("conflict", "The files of this task were deleted, so it cannot run again. "+
+			"An Executor deletes them when it has the result."), nil
+	}
 	args, p, err := a.ArgsOf(c, old)
 	if p != nil || err != nil {
 		return nil, p, err

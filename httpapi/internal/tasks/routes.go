@@ -186,6 +186,13 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(rest.ReadErrors, rest.WriteErrors, "bad_cursor", "upgrade_needed"),
 		},
 		{
+			Method: "POST", Pattern: "/tasks/files/delete", Needs: rest.TokenOrSubmit, Handle: a.deleteFiles,
+			ID: "deleteTaskFiles", Summary: "Delete the files of tasks that have succeeded, and keep the tasks",
+			Doc:  "It skips tasks whose results others may need: those of workflows, and those with `cache` or in an `after`.",
+			Body: wire.FilesToDelete{}, Answer: wire.FilesDeleted{},
+			Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors, rest.WriteErrors, "upgrade_needed"),
+		},
+		{
 			Method: "POST", Pattern: "/tasks/wait", Needs: rest.TokenOrSubmit, Handle: a.waitTasks, Reads: true,
 			ID: "waitTasks", Summary: "Wait for up to 10,000 tasks, and get each one as soon as it is finished",
 			Doc: "Each line of the answer is a Task in JSON, as `GET /task/{id}` returns it, but without the args. " +

@@ -247,7 +247,8 @@ func (a *API) failSubmit(s *fsm.Submit, out *fsm.Outcome, err error) error {
 		return problem.OfWrite(err, IDsOf(s.Tasks)...)
 	case code == wire.CodeDiskFull && out.GetNode() != 0:
 		return problem.OfWrite(fsm.ErrDiskFull.WithMessage("The disk of node " + a.Tasks.NodeName(out.GetNode()) +
-			" is nearly full. Nothing was queued; free or add some space there, then try again."))
+			" is nearly full. Nothing was queued. Free or add some space there, or cancel waiting tasks with large " +
+			"arguments: `pytasks cluster status` shows how much is missing."))
 	default:
 		return problem.OfWrite(err, out.GetIds()...)
 	}

@@ -80,7 +80,12 @@ func visibleWith(c *rest.Call, from TaskReader, id string, consistency rest.Cons
 func failTask(c *rest.Call, err error, id string) error { return c.FailFind(err, noSuchTask(id)) }
 
 func noSuchTask(id string) *problem.Problem {
-	return problem.New(wire.CodeNotFound, "There is no task with the id "+id+".")
+	text := "There is no task with the id " + id + "."
+	if _, isGenerated := fsm.ParseKey(id); isGenerated {
+		text += " Finished tasks are deleted when they are old (--keep-finished), or fill a limit or the disk. " +
+			"To keep results longer, make room with `pytasks task rm`."
+	}
+	return problem.New(wire.CodeNotFound, text)
 }
 
 // cancel is POST /task/:id/cancel. Cancelling a task twice succeeds, so that a caller who got no

@@ -177,6 +177,9 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	if t.Latest {
 		b = append(b, `,"latest":true`...)
 	}
+	if t.FilesDeleted {
+		b = append(b, `,"files_deleted":true`...)
+	}
 	if newer := e.tasks.NewerScript(t); newer != "" && t.Status.Final() {
 		b = jsonbuf.Text(b, "newer_release", newer)
 	}

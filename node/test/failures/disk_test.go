@@ -71,17 +71,22 @@ func freeDisk(p *harness.Process) {
 // MiB free.
 func startOnSmallDisks(t *testing.T, size int) harness.Cluster {
 	t.Helper()
+	return startOnDisks(t, size, 96, "32MiB")
+}
+
+func startOnDisks(t *testing.T, size, mib int, minimum string) harness.Cluster {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can mount small disks")
 	}
 	var ps harness.Cluster
 	for i := range size {
 		p := harness.NewProcess(t, fmt.Sprintf("n%d", i+1))
-		mountSmallDisk(p, 96)
+		mountSmallDisk(p, mib)
 		ps = append(ps, p)
 	}
 	for _, p := range ps {
-		p.Flags = append(ps.JoinFlags(), "--bootstrap-expect", fmt.Sprint(size), "--min-free-disk", "32MiB")
+		p.Flags = append(ps.JoinFlags(), "--bootstrap-expect", fmt.Sprint(size), "--min-free-disk", minimum)
 		p.Start()
 	}
 	ps.WaitReady()

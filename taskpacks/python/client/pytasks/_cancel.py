@@ -31,15 +31,20 @@ def cancel(futures: Iterable[Any]) -> None:
                 if future.is_queued():  # no node answers, or the token may not cancel tasks
                     left.clear()
 
-    cancelling[:] = [thread for thread in cancelling if thread.is_alive()]
     for _ in range(THREADS):
-        thread = threading.Thread(target=work, name="pytasks cancel", daemon=True)
-        try:
-            thread.start()
-        except RuntimeError:  # the program ends, or has too many threads
+        if not start(threading.Thread(target=work, name="pytasks cancel", daemon=True)):
             work()
             return
-        cancelling.append(thread)
+
+
+def start(thread: threading.Thread) -> bool:
+    """Starts a thread that the end of the program waits for. Returns False if it cannot."""
+    try:
+        thread.start()
+    except RuntimeError:  # the program ends, or has too many threads
+        return False
+    cancelling[:] = [other for other in cancelling if other.is_alive()] + [thread]
+    return True
 
 
 @atexit.register

@@ -24,6 +24,7 @@ from .._future import FINAL, TaskFuture
 from .._lost import Loss, log
 from .._refusals import is_too_large
 from . import answers, capacity, display, records
+from .cleanup import Cleaner
 from .envelope import Answer, Request, seal, unseal
 from .jobs import LONGEST, Call, Calls, take_unsent, unsent
 from .store import Store, Upload
@@ -57,7 +58,7 @@ class Dispatcher:
         self.store, self.workers = store, workers
         self.queue: Any = None  # that of the cluster; set before the first call
         self.max_workers, self.options, self.breaks = max_workers, options, breaks
-        self.reader = reader
+        self.reader, self.cleaner = reader, Cleaner()
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
         self.streak = 0
         self.max_bytes = math.inf  # of the calls in a chunk; less after one was too large
@@ -256,6 +257,9 @@ class Dispatcher:
             self.resize()
         if self.claim(chunk, chunk.calls[count:]):
             values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
+            if not errors and not task.exception():
+                has_uploads = any(call.files for call in chunk.calls)
+                self.cleaner.add(self.store.nodes, task.id, task.result()["data"], has_uploads)
             if fatal is not None and self.breaks:
                 self.abort(fatal)
             guard(job.deliver, chunk.calls[0].number, values, errors)
