@@ -289,7 +289,7 @@ func (c *comparison) index(s *State, want *model) {
 			if load[p.node] == nil {
 				load[p.node] = Load{}
 			}
-			load[p.node][Work{Type: t.Type, Needs: p.needs, Priority: uint8(min(t.Priority, 9))}]++
+			load[p.node][Work{Type: t.Type, Needs: p.needs}]++
 		default:
 			if due := dueOf(t); due != neverDue && (next == 0 || due < next) {
 				next = due

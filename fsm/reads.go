@@ -147,6 +147,15 @@ func (s *State) FirstPending(queue QueueKey) (p PendingTask, ok bool) {
 
 // Load returns the unfinished tasks that are assigned to each node.
 func (s *State) Load() map[uint32]Load {
+	all := s.LoadByPriority()
+	for node, load := range all {
+		all[node] = load.withoutPriorities()
+	}
+	return all
+}
+
+// LoadByPriority is Load with the Priority of each Work.
+func (s *State) LoadByPriority() map[uint32]Load {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	out := make(map[uint32]Load, len(s.index.byNode))
@@ -161,7 +170,7 @@ func (s *State) NodeLoad(number uint32) Load {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if g := s.index.byNode[number]; g != nil {
-		return maps.Clone(g.load)
+		return g.load.withoutPriorities()
 	}
 	return nil
 }

@@ -68,17 +68,26 @@ func (n *Node) Capacity() Amounts {
 	return a
 }
 
-// Work is a kind of task: tasks of one type and priority that need the same resources.
+// Work is a kind of task: tasks of one type that need the same resources.
 type Work struct {
 	Type  string
 	Needs Amounts // of each task
 	Group Group   // with whom they share that
 
-	Priority uint8
+	Priority uint8 // 0 except in State.LoadByPriority
 }
 
 // Load is how many unfinished tasks of each kind a node has.
 type Load map[Work]int
+
+func (l Load) withoutPriorities() Load {
+	merged := make(Load, len(l))
+	for w, n := range l {
+		w.Priority = 0
+		merged[w] += n
+	}
+	return merged
+}
 
 // Used returns what all the tasks together need. The tasks of a Group count once for each Size of them.
 func (l Load) Used() (used Amounts) {

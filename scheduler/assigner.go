@@ -170,7 +170,8 @@ func (t *term) newAssigner() *assigner {
 	a.slots = t.flight.takenSlots()
 	a.pending = t.flight.subtractFrom(t.cfg.State.PendingCounts())
 	a.limits = t.cfg.State.TypeLimits()
-	for node, tasks := range t.cfg.State.Load() {
+	assigned, hasPriorities := t.loadByPriority()
+	for node, tasks := range assigned {
 		for work, n := range load[node] {
 			tasks[work] += n
 		}
@@ -180,7 +181,9 @@ func (t *term) newAssigner() *assigner {
 	for _, w := range t.workers.list() {
 		w.load, w.Used, w.paceOf = load[w.Number], load[w.Number].Used(), paceOf
 		w.countGroups(w.load, paceOf)
-		w.findBacklog()
+		if hasPriorities {
+			w.findBacklog()
+		}
 		w.Slow = t.durations.usedByLong(w.load, maxShortTask)
 		reserved, yields := t.reservations.of(w.Number)
 		if a.pending[reserved] > 0 {

@@ -33,3 +33,11 @@ func (w *Worker) findBacklog() {
 		w.leastUrgent = min(w.leastUrgent, work.Priority)
 	}
 }
+
+// loadByPriority returns the tasks of each node. ok is false if the State does not tell their priorities.
+func (t *term) loadByPriority() (load map[uint32]fsm.Load, ok bool) {
+	if s, ok := t.cfg.State.(interface{ LoadByPriority() map[uint32]fsm.Load }); ok {
+		return s.LoadByPriority(), true
+	}
+	return t.cfg.State.Load(), false
+}
