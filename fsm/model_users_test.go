@@ -337,7 +337,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 			*text = (*text)[:255] + "..."
 		}
 	}
-	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39}, a.Action), m.clock(), a}
+	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39, 45}, a.Action), m.clock(), a}
 	for _, o := range m.audits { // all records of an entry and class share the time of the first one
 		if o.index == n.index && o.tasks == n.tasks {
 			n.ms = o.ms
