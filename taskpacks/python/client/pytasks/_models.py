@@ -10,6 +10,8 @@ import typing
 from collections import abc, deque
 from typing import Any, Dict, List, NamedTuple, Tuple, Union
 
+from ._signature import type_hints
+
 Path = Tuple[Union[str, int], ...]
 CONTAINERS = (dict, list, tuple, deque)
 MAX_HINTS = 10_000  # ends the search in a type that contains itself
@@ -40,7 +42,7 @@ def fields_of(cls: Any) -> list[Field]:
     infos = getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", None)
     if not isinstance(infos, dict):
         try:
-            return [Field(name, name, [(name,)], hint) for name, hint in typing.get_type_hints(cls).items()]
+            return [Field(name, name, [(name,)], hint) for name, hint in type_hints(cls).items()]
         except Exception:
             return []
     config, fields = config_of(cls), []
