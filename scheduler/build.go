@@ -179,7 +179,8 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_UPGRADE_NEEDED}
 		return
 	}
-	if t.cfg.State.NamesRevokedKey(c.Actor) && (submitOf(c) == nil || !t.isRepeated(c, e)) {
+	keys, knowsKeys := t.cfg.State.(interface{ NamesRevokedKey(*fsm.Actor) bool }) // State is released without it
+	if knowsKeys && keys.NamesRevokedKey(c.Actor) && (submitOf(c) == nil || !t.isRepeated(c, e)) {
 		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_ACTOR_REVOKED}
 		return
 	}

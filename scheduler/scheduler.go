@@ -53,7 +53,6 @@ type State interface {
 	ClockOffset() int64
 	Level() uint32
 	CheckLevel(c *fsm.Command) error
-	NamesRevokedKey(a *fsm.Actor) bool
 }
 
 // Cluster connects the scheduler to the log and the other nodes.

@@ -28,7 +28,7 @@ type APIKey struct {
 // RevokedAPIKey is the answer to DELETE /apikeys/:user/:name.
 type RevokedAPIKey struct {
 	Name             string   `json:"name"`
-	Status           string   `json:"status" enum:"revoked"`
+	Status           string   `json:"status" enum:"revoked,removed,changed,draining,resumed,labelled" doc:"Always revoked."`
 	PausedSchedules  []string `json:"paused_schedules,omitempty" doc:"They were last set, paused or resumed with this key."`
 	DisabledWebhooks []string `json:"disabled_webhooks,omitempty" doc:"They were last set with this key."`
 	RunningSchedules []string `json:"running_schedules,omitempty" doc:"Schedules of the user that may come from this key and keep running: those of packs, and those set before cluster level 4."`
