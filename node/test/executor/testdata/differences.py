@@ -54,7 +54,8 @@ class DifferenceTest(unittest.TestCase):
 
     def check_equal(self, code, main):
         """Runs a program in which Pool is the local one, and ours."""
-        want = self.run_program(code, "from multiprocessing import Pool\n" + textwrap.dedent(main))
+        local = "import multiprocessing\nPool = multiprocessing.get_context('fork').Pool\n"  # not the default in 3.14
+        want = self.run_program(code, local + textwrap.dedent(main))
         self.assertEqual(self.run_program(code, "from pytasks import Pool\n" + textwrap.dedent(main)), want)
 
     def check_lookups(self, decorator, call):
