@@ -28,7 +28,7 @@ const (
 // freedBlob is a blob that has lost a reference.
 type freedBlob struct {
 	size   int64 // on this disk
-	sweeps int // since it was freed or used
+	sweeps int   // since it was freed or used
 }
 
 // observeFreed hands blobs to the next sweep.

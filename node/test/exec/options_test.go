@@ -64,7 +64,7 @@ func testProxy(t *testing.T, nodes harness.Cluster, token string) {
 	for i := range 50 {
 		u.write(fmt.Sprint("data/", i), fmt.Sprintf("%4000d", i))
 	}
-	u.want(result{0, fmt.Sprintln(50*4000), ""}, "cat data/* | wc -c; test -d data")
+	u.want(result{0, fmt.Sprintln(50 * 4000), ""}, "cat data/* | wc -c; test -d data")
 	long := strings.Fields(strings.Repeat(strings.Repeat("y", 20_000)+" ", 8))
 	u.want(result{0, strings.Repeat("20001\n", 8), ""}, append([]string{"echo {} | wc -c", ":::"}, long...)...)
 	u.want(result{255, "", "send big: "}, "cat big")
