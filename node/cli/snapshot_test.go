@@ -68,7 +68,8 @@ func TestSaveBroken(t *testing.T) {
 		{"a proxy changes it", func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, strings.Replace(string(whole), "n1", "n2", 1))
 		}, ExitFailed, "the file is damaged at byte "},
-		{"no snapshot at all", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, ExitFailed, "the file is not a snapshot"},
+		{"no snapshot at all", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }, ExitFailed, "the file is not a snapshot"},
+		{"a login page", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, ExitFailed, "it shows a web page"},
 		{"forbidden", func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusForbidden)
 			_, _ = io.WriteString(w, `{"message":"this needs the scope admin","code":"forbidden"}`)

@@ -96,8 +96,8 @@ func (b *Blobs) sweepOnce(ctx context.Context) (more bool) {
 	b.sweeps++
 	var due []blob.Digest
 	for d, f := range freed {
-		size, wasUsed := b.store.SizeOf(d), false
-		if b.store.Has(d) {
+		size, isHere, wasUsed := b.store.SizeOf(d), b.store.Has(d), false
+		if isHere {
 			wasUsed = b.store.UnusedFor(d) < sweptChecks
 			b.store.Age(d, sweptChecks)
 		}
@@ -106,9 +106,11 @@ func (b *Blobs) sweepOnce(ctx context.Context) (more bool) {
 			f.sweeps = 0
 		}
 		f.size, f.sweeps = size, f.sweeps+1
-		b.setFreed(d, f)
+		if b.setFreed(d, f); !isHere && f.sweeps > forgetSweeps {
+			delete(b.freed, d)
+		}
 		b.mu.Unlock()
-		if f.sweeps > grace && b.sweeps%every == 0 {
+		if isHere && f.sweeps > grace && b.sweeps%every == 0 && !b.isPinned(d) {
 			due = append(due, d)
 		}
 	}
@@ -134,14 +136,13 @@ func (b *Blobs) removeFreed(ctx context.Context, due []blob.Digest, dropCopies b
 	}
 	for _, d := range due {
 		_, done := needed[d]
-		isHere := b.store.Has(d)
-		if !done && isHere && !b.isPinned(d) {
+		if !done && !b.isPinned(d) {
 			if done, err = b.store.RemoveUnused(d); err != nil {
 				b.log.Warn("blob not removed", "blob", d, "err", err)
 			}
 		}
 		b.mu.Lock()
-		if f := b.freed[d]; f.sweeps > 0 && (done || !isHere && f.sweeps > forgetSweeps) {
+		if f := b.freed[d]; f.sweeps > 0 && done {
 			b.freedBytes.Add(-f.size)
 			delete(b.freed, d)
 		}

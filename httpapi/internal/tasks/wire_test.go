@@ -74,7 +74,7 @@ func fullTask(status fsm.Status) *fsm.Task {
 	key, other := fsm.Key{15: 1}, fsm.Key{15: 2}
 	return &fsm.Task{
 		Key: key[:], CustomId: key.String(), Type: "test.main.none", Args: []byte(`{}`), Status: status,
-		Release: "script+old", Owner: "bob", Attempt: 2, NodeBoot: &fsm.NodeBoot{Node: 1},
+		FilesDeleted: true, Release: "script+old", Owner: "bob", Attempt: 2, NodeBoot: &fsm.NodeBoot{Node: 1},
 		CreatedMs: 1, DueMs: 2, StartedMs: 3, AssignedMs: 4, FinishedMs: 5,
 		Priority: 5, Tags: []string{"a"}, Where: "zone=eu", TimeoutMs: 1500,
 		Expires: &fsm.Moment{AfterMs: 1000, AtMs: 1001}, Deadline: &fsm.Moment{AfterMs: 2000, AtMs: 2001},
