@@ -180,6 +180,8 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		return usagef("--max-args: use a number from 1")
 	case cmd.Flags().Changed("header") && o.header != ":":
 		return usagef("only --header : is supported, which takes the names from the first line")
+	case o.header != "" && o.run.MaxArgs > 1:
+		return usagef("use only one of --header and --max-args: a {NAME} would stand only for the first of the lines")
 	case o.header != "" && o.replace != "":
 		return usagef("use only one of --header and -I")
 	case cmd.Flags().Changed("colsep") && o.colsep == "":

@@ -45,8 +45,12 @@ func TestGoPrograms(t *testing.T) {
 				}
 				built[program[1]] = true
 				t.Log("building the program in", page)
+				run := ""
+				if strings.Contains(program[1], "node.Main(") { // the others are clients, which need a cluster
+					run = "; ./mynode version"
+				}
 				harness.RunScript(t, harness.Program(t), "cat >main.go <<'END OF FILE'\n"+program[1]+"END OF FILE\n"+
-					"go mod init mynode; go work init . '"+harness.Repository(t)+"'; go build -ldflags=-s; ./mynode version")
+					"go mod init mynode; go work init . '"+harness.Repository(t)+"'; go build -ldflags=-s"+run)
 			}
 		}
 		if found == 0 {

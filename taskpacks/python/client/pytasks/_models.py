@@ -79,7 +79,7 @@ def fit(hint: Any, data: Any) -> float:
     cls = getattr(hint, "__origin__", None) or hint
     if not isinstance(cls, type) or issubclass(cls, (str, bytes)):
         return 0
-    fields = fields_of(cls) if type(data) is dict else []
+    fields = fields_of(typing.cast(Any, cls)) if type(data) is dict else []
     if not fields:  # a dict loses only to a model with exactly its keys
         return 1.999 if issubclass(cls, abc.Collection) and issubclass(cls, abc.Mapping) == (type(data) is dict) else 0
     for field in fields:
