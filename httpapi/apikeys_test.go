@@ -46,7 +46,7 @@ func TestKeysOnAllRoutes(t *testing.T) {
 		}
 		routes, reached := slices.Clone(s.Routes()), false
 		for i := range routes {
-			routes[i].Pattern = "/copy" + routes[i].Pattern
+			routes[i].Pattern, routes[i].NoLog = "/copy"+routes[i].Pattern, true // a light node must not pass it on
 			routes[i].Handle = func(*rest.Call) (any, error) { reached = true; return wire.Done{}, nil }
 		}
 		s.Raw.(*rest.Server).Add(routeList(routes))
