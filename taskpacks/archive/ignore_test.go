@@ -75,7 +75,7 @@ func FuzzIgnore(f *testing.F) {
 		if err != nil && !strings.HasPrefix(err.Error(), "line ") {
 			t.Errorf("%q: got %v, want an error with a line", text, err)
 		}
-		isPlain := !strings.ContainsAny(text, "*?[\\/!#\n") && text == strings.TrimSpace(text) && text != ""
+		isPlain := !strings.ContainsAny(text, "*?[\\/!#\r\n") && text == strings.TrimSpace(text) && text != ""
 		if err == nil && isPlain && (!rules.ignore("a/"+text, false) || rules.ignore(text+"x", false)) {
 			t.Errorf("%q does not match exactly the files with this name", text)
 		}
