@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pytasks/taskpacks/textfile"
 )
 
 func TestPackWithout(t *testing.T) {
@@ -71,6 +73,9 @@ func FuzzIgnore(f *testing.F) {
 		f.Add(pattern)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
+		if decoded, err := textfile.Decode([]byte(text)); err != nil || string(decoded) != text || len(text) > 100 {
+			return // encodings and limits have tests of their own
+		}
 		rules, err := parseIgnore(text)
 		if err != nil && !strings.HasPrefix(err.Error(), "line ") {
 			t.Errorf("%q: got %v, want an error with a line", text, err)
