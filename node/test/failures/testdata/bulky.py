@@ -30,9 +30,9 @@ if __name__ == "__main__":
             if number == 0:
                 print(future.id)
     else:
-        with pytasks.Executor(3) as pool:
+        with pytasks.Executor(3) as pool:  # larger chunks would fill these small disks while they run
             if way == "results":
-                got = map(check, pool.map(make, range(count)))
+                got = map(check, pool.map(make, range(count), chunksize=1))
             else:
-                got = pool.map(check, map(make, range(count)))
+                got = pool.map(check, map(make, range(count)), chunksize=1)
             assert list(got) == list(range(count))
