@@ -329,7 +329,7 @@ var commands = [...]command{
 	45: { // removes the files of tasks that have succeeded
 		level: Level4, sender: user, apply: handle((*Command).GetFilesDelete, (*applier).filesDelete),
 		action: "files.delete", class: auditTasks, describe: func(_ *applier, c *Command, out *Outcome) auditSubject {
-			return auditSubject{target: cmp.Or(c.GetFilesDelete().Ids...), count: int(out.Count)}
+			return auditSubject{target: cmp.Or(c.GetFilesDelete().Tasks...).GetId(), count: int(out.Count)}
 		},
 	},
 }

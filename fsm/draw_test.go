@@ -163,7 +163,9 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		key, _ := drawTask(rt, m, Status_SUCCESS, Status_FAILURE, Status_REVOKED)
 		if m.level >= Level4 && rapid.Bool().Draw(rt, "only files") {
 			key, _ = drawTask(rt, m, Status_SUCCESS)
-			return &Command{Kind: &Command_FilesDelete{&FilesDelete{Ids: []string{key.String(), "a", "b"}}}}
+			values := rapid.SampledFrom([][]byte{nil, []byte(`{"rest":1}`)})
+			rest := &TaskRest{Id: key.String(), Args: values.Draw(rt, "args"), Result: values.Draw(rt, "result")}
+			return &Command{Kind: &Command_FilesDelete{&FilesDelete{Tasks: []*TaskRest{rest, {Id: "a"}, {Id: "b"}}}}}
 		}
 		return taskDelete(rapid.SampledFrom([]string{key.String(), key.String(), "a", "b"}).Draw(rt, "id"))
 	case 33:

@@ -71,7 +71,9 @@ func goldenCommands() []*Command {
 			AuditBeforeMs: 1690000000000, MaxAuditBytes: 1 << 26, MaxKeys: 1_000_000, MaxKeyBytes: 1 << 29,
 			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812, MaxUsedUploadBytes: 1 << 28,
 		}}},
-		{Actor: root, Kind: &Command_FilesDelete{&FilesDelete{Ids: []string{"nightly", "weekly"}}}},
+		{Actor: root, Kind: &Command_FilesDelete{&FilesDelete{Tasks: []*TaskRest{
+			{Id: "nightly", Args: []byte(`{"call":"1"}`), Result: []byte(`{"value":"2"}`)}, {Id: "weekly"},
+		}}}},
 		{Kind: &Command_NodeUp{&NodeUp{
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},

@@ -75,10 +75,17 @@ func (m *model) useUploads(t *Task) {
 
 func (m *model) filesDelete(c *FilesDelete) *Outcome {
 	out := &Outcome{}
-	for _, id := range c.Ids {
-		t := proto.CloneOf(m.byID(id))
-		if t.GetStatus() != Status_SUCCESS || t.Step != nil || t.Cache != nil || len(t.Files)+len(t.ResultFiles) == 0 {
+	for _, rest := range c.Tasks {
+		t := proto.CloneOf(m.byID(rest.Id))
+		if t.GetStatus() != Status_SUCCESS || t.Step != nil || t.Cache != nil ||
+			len(t.Files)+len(t.ResultFiles) == 0 && rest.Args == nil && rest.Result == nil {
 			continue
+		}
+		if rest.Args != nil {
+			t.Args, t.ArgsBlob = rest.Args, nil
+		}
+		if rest.Result != nil {
+			t.Result, t.ResultBlob = rest.Result, nil
 		}
 		t.Files, t.ResultFiles, t.FilesDeleted = nil, nil, true
 		m.deleted = append(m.deleted, m.filed[Key(t.Key)])

@@ -261,7 +261,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 	case *Command_WorkflowDelete:
 		a.Target, a.Count = keyOf(k.WorkflowDelete.Key).String(), uint64(len(k.WorkflowDelete.Tasks))
 	case *Command_FilesDelete:
-		a.Target, a.Count = k.FilesDelete.Ids[0], out.Count
+		a.Target, a.Count = k.FilesDelete.Tasks[0].Id, out.Count
 	case *Command_TaskDelete:
 		a.Target = k.TaskDelete.Id
 	case *Command_NodeUp:

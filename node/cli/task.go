@@ -167,6 +167,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"assigned", localTime(t.AssignedAt)},
 		{"started", localTime(t.StartedAt)},
 		{"finished", localTime(t.FinishedAt)},
+		{"files", map[bool]string{true: "deleted"}[t.FilesDeleted]},
 		{"page", page},
 	})
 	for _, past := range t.Attempts {

@@ -182,7 +182,7 @@ func (s *Submitter) MayRunCodeOf(plan *fsm.SchedulePlan) *problem.Problem {
 	for _, r := range requestsOf(plan) {
 		name, _ := rawjson.Text(r.TaskType)
 		release, _ := rawjson.Text(r.Options[wire.OptionRelease])
-		if s.rules.runsCode(string(name), string(release)) {
+		if s.rules.RunsCode(string(name), string(release)) {
 			return s.mayRunCode(string(name), string(release))
 		}
 	}

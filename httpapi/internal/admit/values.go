@@ -81,7 +81,7 @@ func (s *Submitter) mayRunCode(taskType, release string) *problem.Problem {
 	case !s.rules.hasLevel3():
 		return needsUpgrade(taskType + " needs")
 	case s.Task != nil && s.OwnerSendsCode &&
-		(s.isOwnRelease(taskType, release) || s.rules.runsCode(s.Task.Type, s.Task.Release)):
+		(s.isOwnRelease(taskType, release) || s.rules.RunsCode(s.Task.Type, s.Task.Release)):
 		// Otherwise, the token of a task has no scopes: any pack could run code wherever the task's owner can.
 		return nil
 	}
@@ -113,8 +113,8 @@ func (s *Submitter) needPacksWrite(because string) *problem.Problem {
 	return p
 }
 
-// runsCode reports whether the arguments of a task are code; see taskpacks.Spec.RunsCode.
-func (r *Rules) runsCode(taskType, release string) bool {
+// RunsCode reports whether the arguments of a task are code; see taskpacks.Spec.RunsCode.
+func (r *Rules) RunsCode(taskType, release string) bool {
 	spec, _, _ := r.Catalog.Spec(taskType)
 	if release != "" && namesRelease(release) {
 		spec, _ = r.Catalog.SpecIn(taskType, release)

@@ -11,6 +11,7 @@ import (
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
 )
 
 // TestDeleteTask checks who can delete which tasks.
@@ -81,8 +82,11 @@ func TestDeleteFiles(t *testing.T) {
 	var got []string
 	s := apitest.New(func(o *httpapi.Options) {
 		o.Anonymous = access.AnonymousNone
+		o.Catalog = &apitest.FakeCatalog{ByKey: map[string]*taskpacks.Spec{"p.call.f": {RunsCode: true}}}
 		o.Do = func(_ context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-			got = c.GetFilesDelete().GetIds()
+			for _, stays := range c.GetFilesDelete().GetTasks() {
+				got = append(got, stays.Id+string(stays.Args)+string(stays.Result))
+			}
 			return &fsm.Outcome{Count: uint64(len(got))}, nil
 		}
 	})
@@ -92,16 +96,20 @@ func TestDeleteFiles(t *testing.T) {
 		"bobs":   func(t *fsm.Task) { t.Owner = "bob" },
 		"failed": func(t *fsm.Task) { t.Status = fsm.Status_FAILURE },
 		"step":   func(t *fsm.Task) { t.Step = &fsm.StepRef{} },
+		"plain":  func(t *fsm.Task) { t.CustomId, t.ResultFiles = "", nil },
+		"call":   func(t *fsm.Task) { t.CustomId, t.Type, t.ResultFiles = "", "p.call.f", nil },
 	} {
 		task := &fsm.Task{CustomId: id, Owner: "ann", Status: fsm.Status_SUCCESS, ResultFiles: []*fsm.File{{}}}
+		task.Args, task.Result = []byte(`{"call":"2","data":{}}`), []byte(`{"value":",\"data\":","data":{}}`)
 		change(task)
 		s.Tasks.Tasks[id] = task
 	}
-	const path, all = "/tasks/files/delete", `{"ids":["none","bobs","failed","step","own"]}`
+	const path, all = "/tasks/files/delete", `{"ids":["none","bobs","failed","step","plain","own","call"]}`
 	apitest.WantStatus(t, s.Do("POST", path, all, "Authorization", eve), 403)
 	apitest.WantStatus(t, s.Do("POST", path, `{"ids":[]}`, "Authorization", ann), 400)
 	w := s.Do("POST", path, all, "Authorization", ann)
-	if apitest.WantStatus(t, w, 200); len(got) != 1 || got[0] != "own" || !strings.Contains(w.Body.String(), `"tasks":1`) {
-		t.Errorf("got the answer %s after deleting the files of %q, want only own", w.Body, got)
+	want := `own call{"call":"2"}{"value":",\"data\":"}`
+	if apitest.WantStatus(t, w, 200); strings.Join(got, " ") != want || !strings.Contains(w.Body.String(), `"tasks":2`) {
+		t.Errorf("got the answer %s after deleting the files of %q, want %s", w.Body, got, want)
 	}
 }

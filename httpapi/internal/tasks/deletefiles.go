@@ -1,13 +1,20 @@
 package tasks
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
+	"io"
+	"slices"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
 )
+
+// maxPreview is how many bytes of an Executor's args or result may come before the pickles.
+const maxPreview = 4 << 10
 
 // deleteFiles is POST /tasks/files/delete. It skips the tasks that do not exist for the caller, or must keep their
 // files, so repeating it is safe.
@@ -29,15 +36,23 @@ func (a *API) deleteFiles(c *rest.Call) (any, error) {
 		if err != nil && !errors.Is(err, fsm.ErrNotFound) {
 			return nil, err
 		}
-		if err != nil || !c.MaySee(t) || !t.HasOwnFiles() {
+		if err != nil || !c.MaySee(t) {
+			continue
+		}
+		stays := &fsm.TaskRest{Id: id}
+		// A custom id may name another task by the time of the change.
+		if t.CustomId == "" && a.Rules.RunsCode(t.Type, t.Release) {
+			stays.Args, stays.Result = a.withoutData(c, t.Args, t.ArgsBlob), a.withoutData(c, t.Result, t.ResultBlob)
+		}
+		if !stays.Shrinks(t) {
 			continue
 		}
 		if p := mayChangeTask(c, t, "delete"); p != nil {
 			return nil, p
 		}
-		cmd.Ids = append(cmd.Ids, id)
+		cmd.Tasks = append(cmd.Tasks, stays)
 	}
-	if len(cmd.Ids) == 0 {
+	if len(cmd.Tasks) == 0 {
 		return wire.FilesDeleted{}, nil
 	}
 	if a.Do == nil {
@@ -48,4 +63,22 @@ func (a *API) deleteFiles(c *rest.Call) (any, error) {
 		return nil, problem.OfChange(err, repeatIt)
 	}
 	return wire.FilesDeleted{Tasks: int(out.Count)}, nil
+}
+
+// withoutData returns the args or the result of an Executor's task without "data", its last member, which has the
+// pickles. The preview stays. It returns nil for other values, and for one that it cannot read.
+func (a *API) withoutData(c *rest.Call, value []byte, blob *fsm.Blob) []byte {
+	if blob != nil {
+		r, err := a.Tasks.Blob(c.Context(), blob)
+		if err != nil {
+			return nil // it stays until the task goes
+		}
+		defer r.Close()
+		value, _ = io.ReadAll(io.LimitReader(r, maxPreview))
+	}
+	preview, _, hasData := bytes.Cut(value[:min(len(value), maxPreview)], []byte(`,"data":`))
+	if value = slices.Concat(preview, []byte("}")); !hasData || !json.Valid(value) {
+		return nil
+	}
+	return value
 }

@@ -1,6 +1,7 @@
 package failures
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
 	"net/http"
@@ -64,6 +65,20 @@ func TestFinishedWorkMakesRoom(t *testing.T) {
 	harness.CheckContains(t, string(list.Body), `"SUCCESS"`, `"files_deleted":true`)
 
 	run("arguments", 200)
+
+	run("small", 100)
+	list = ps[0].Request(http.StatusOK, http.MethodGet, "/task?type=bulky.*&limit=1", "", harness.Bearer(token)...)
+	var page struct{ Items []struct{ ID string } }
+	if err := json.Unmarshal(list.Body, &page); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, time.Minute, "only the previews of a call stay", func() error {
+		task := string(ps[0].Request(http.StatusOK, http.MethodGet, "/task/"+page.Items[0].ID, "", harness.Bearer(token)...).Body)
+		if strings.Contains(task, `"data"`) || !strings.Contains(task, `"call":`) || !strings.Contains(task, `"value":`) {
+			return fmt.Errorf("got %.1000s", task)
+		}
+		return nil
+	})
 
 	first := run("tasks", 160)
 	gone := ps[0].Request(http.StatusNotFound, http.MethodGet, "/task/"+first, "", harness.Bearer(token)...)

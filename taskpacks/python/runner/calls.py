@@ -27,7 +27,9 @@ from .records import Loggers
 from .sockets import Sockets
 
 NAME = "PytasksWorker-%d"
-MAX_BYTES = 32 << 20  # after results of this size, a task starts no more calls
+# After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.
+ENOUGH_BYTES = 2 << 20
+MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
 
 
@@ -222,7 +224,7 @@ class Batch:
         step, checks = request.chunksize or 1, request.checks
         for arguments in request.calls:
             is_between = bool(values) and len(values) % step == 0
-            if is_between and time.monotonic() > end or self.size > MAX_BYTES:
+            if is_between and time.monotonic() > end or self.is_full(len(values)):
                 break
             is_new_chunk = is_between and request.chunksize is not None
             if is_new_chunk and checks:
@@ -237,6 +239,11 @@ class Batch:
         if checks or is_cut:
             self.note_change("" if is_cut else ", or set chunksize")
         return seconds
+
+    def is_full(self, count: int) -> bool:
+        """Reports whether the task ends after so many results, because of their size."""
+        may_end = self.request.seconds is not None and count % (self.request.chunksize or 1) == 0
+        return self.size > (ENOUGH_BYTES if may_end else MAX_BYTES)
 
     def unpack(self, parcel: Parcel) -> List[Any]:
         return unpack(parcel, self.notes, self.process.texts)
@@ -293,7 +300,7 @@ class Batch:
         pickled = by_value.dump([value], like_joblib=type(value).__module__ == "pytasks._executor.joblib_worker")
         self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
-        is_last = len(self.values) + 1 == len(self.request.calls) or self.size > MAX_BYTES
+        is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
         parcel = pickled.parcel(place if is_last else b"".join, apart=0)
         for file in parcel.files:
             if file._path is not None:

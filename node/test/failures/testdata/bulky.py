@@ -4,11 +4,12 @@ import sys
 
 import pytasks
 
-EACH = 4  # MiB
+EACH = 4 << 20  # bytes
+SMALL = 40 << 10  # these stay in the record of their task
 
 
 def make(number):
-    return number.to_bytes(4, "big") * (EACH << 18)
+    return number.to_bytes(4, "big") * (EACH // 4)
 
 
 def check(value):
@@ -22,7 +23,10 @@ def kept(number):
 
 
 if __name__ == "__main__":
-    way, count = sys.argv[1], int(sys.argv[2]) // EACH
+    way = sys.argv[1]
+    if way == "small":
+        EACH = SMALL
+    count = (int(sys.argv[2]) << 20) // EACH
     if way == "tasks":
         for number in range(count):
             future = kept.submit(number)
@@ -30,9 +34,11 @@ if __name__ == "__main__":
             if number == 0:
                 print(future.id)
     else:
-        with pytasks.Executor(3) as pool:  # larger chunks would fill these small disks while they run
+        with pytasks.Executor(3) as pool:
             if way == "results":
-                got = map(check, pool.map(make, range(count), chunksize=1))
+                got = map(check, pool.map(make, range(count)))
+            elif way == "small":
+                got = (check(future.result()) for future in [pool.submit(make, number) for number in range(count)])
             else:
-                got = pool.map(check, map(make, range(count)), chunksize=1)
+                got = pool.map(check, map(make, range(count)))
             assert list(got) == list(range(count))

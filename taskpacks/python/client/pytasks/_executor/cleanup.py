@@ -9,8 +9,10 @@ from typing import Any, Dict, List, Optional
 from .. import _cancel
 from .._failures import ClusterError
 from .._files import VALUE_TYPE
+from .jobs import Call
 
 MAX_IDS = 1000  # in one request
+MIN_BYTES = 8 << 10  # smaller values are not worth deleting
 
 
 class Cleaner:
@@ -22,10 +24,13 @@ class Cleaner:
         self.thread: Optional[threading.Thread] = None
         self.is_refused = False  # the cluster is too old, or the token may not delete
 
-    def add(self, nodes: Any, id: str, envelope: Dict[str, Any], has_uploads: bool) -> None:
-        """Takes a task that has succeeded, after its answer has been loaded from the envelope."""
+    def add(self, nodes: Any, id: str, envelope: Dict[str, Any], calls: List[Call]) -> None:
+        """Takes a task whose calls have succeeded, after its answer has been loaded from the envelope."""
         files = [file for file in (envelope["pickle"], *envelope["files"]) if not isinstance(file, str)]
-        if not (files or has_uploads) or any(file.type != VALUE_TYPE for file in files):
+        has_files = files or any(call.files for call in calls)
+        if not has_files and len(envelope["pickle"]) + sum(call.size for call in calls) < MIN_BYTES:
+            return
+        if any(file.type != VALUE_TYPE for file in files):
             return  # a File that a call returns is fetched when the program uses it
         with self.lock:
             if self.is_refused:

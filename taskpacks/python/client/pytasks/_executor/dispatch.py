@@ -251,6 +251,8 @@ class Dispatcher:
             self.fail(chunk, error, task.is_queued())
             return
         count = len(answer.values)
+        if count < len(chunk.calls):  # the chunks were too large, so they grow again from here
+            job.cost.measured = 0
         job.measure(count, answer.seconds)
         self.streak = self.streak + 1 if answer.seconds < SHORT else 0
         if self.max_workers is None and not self.streak and self.window > FIRST_WINDOW:
@@ -258,8 +260,7 @@ class Dispatcher:
         if self.claim(chunk, chunk.calls[count:]):
             values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
             if not errors and not task.exception():
-                has_uploads = any(call.files for call in chunk.calls)
-                self.cleaner.add(self.store.nodes, task.id, task.result()["data"], has_uploads)
+                self.cleaner.add(self.store.nodes, task.id, task.result()["data"], chunk.calls)
             if fatal is not None and self.breaks:
                 self.abort(fatal)
             guard(job.deliver, chunk.calls[0].number, values, errors)
