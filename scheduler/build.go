@@ -35,6 +35,7 @@ type entry struct {
 	submissions []submission      // the same by user
 	ticks       []endedTick       // ticks of schedules that it ends
 	hasTick     bool
+	isPaused    bool // it starts no tasks; see isFlooded
 	bytes       int
 }
 
@@ -57,6 +58,9 @@ type assignment struct {
 // assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
 // the command that assigns the task.
 func (e *entry) assign(nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, want wishes) *fsm.NodeBoot {
+	if e.isPaused {
+		return nil
+	}
 	w := nodes.pick(queue, a.Type, want)
 	if w == nil {
 		return nil
@@ -99,7 +103,7 @@ func (e *entry) add(c *fsm.Command, o origin) {
 // build builds the next entry. It has the requested commands, completed with what only the leader
 // decides, and assigns pending tasks to nodes that have room.
 func (t *term) build(rs []*request) *entry {
-	e := &entry{now: t.clock.now(), requests: rs}
+	e := &entry{now: t.clock.now(), requests: rs, isPaused: t.isFlooded()}
 	offset := t.cfg.State.ClockOffset()
 	if newOffset, ok := t.clock.stepped(); ok && t.workers.heardFromMost() {
 		t.log.Warn("the nodes' clocks were set; delays, retries and retention are not affected",
@@ -332,7 +336,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 			t.notify() // the search continues with the next entry
 		}
 	}()
-	for len(e.cmds) < maxEntryCommands && e.bytes < maxEntryBytes {
+	for !e.isPaused && len(e.cmds) < maxEntryCommands && e.bytes < maxEntryBytes {
 		r, ok := q.next((t.assigned+1)%oldestEvery == 0)
 		if !ok {
 			return

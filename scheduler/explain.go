@@ -44,6 +44,9 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 		}
 		return t.explainDelayed(task)
 	case fsm.Status_PENDING:
+		if t.isPaused() {
+			return &fsm.Explanation{Reason: "waits for a few seconds, until recent results have made room on the disk"}
+		}
 		return t.explainPending(task)
 	case fsm.Status_STARTED:
 		return t.explainSilence(task)

@@ -147,8 +147,9 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 		return nil
 	}
 	budget, node := t.workers.smallestBudget()
-	fresh := t.firstFresh(state.Applied(), budget.isTight)
+	fresh := t.firstFresh(state.Applied(), budget.isTight || t.floodedSince.Load() != nil)
 	if node == "" {
+		t.floodBytes.Store(0)
 		return nil
 	}
 	p := t.configuredPurge()
@@ -156,6 +157,7 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 	p.MaxFileBytes = min(p.MaxFileBytes, uint64(budget.bytes/filesPart+1))
 	// The store never shrinks, but reuses its pages. So a part of it belongs to the budget for records.
 	records := uint64(max(minRecordBytes, (budget.bytes+2*state.Size())/recordsPart))
+	t.floodBytes.Store(int64(records + records/2))
 	for _, limit := range []*uint64{&p.MaxBytes, &p.MaxKeyBytes, &p.MaxEventBytes, &p.MaxAuditBytes} {
 		*limit = min(cmp.Or(*limit, records), records)
 	}
@@ -172,6 +174,23 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 		return nil
 	}
 	return p
+}
+
+// isFlooded reports whether no task may start, because results come faster than they get old enough to be deleted.
+// Unlike files, records cannot wait for space, and the store would keep what they take. Only run may call it.
+func (t *term) isFlooded() bool {
+	if limit := t.floodBytes.Load(); limit == 0 || t.portions.Kept().Bytes <= limit {
+		t.floodedSince.Store(nil)
+	} else if t.floodedSince.Load() == nil {
+		t.floodedSince.Store(new(time.Now()))
+	}
+	return t.isPaused()
+}
+
+// isPaused returns the latest result of isFlooded. If purges do not help, the pause still ends.
+func (t *term) isPaused() bool {
+	since := t.floodedSince.Load()
+	return since != nil && time.Since(*since) < 2*keepFreshIfTight
 }
 
 // firstFresh notes the state's index, and returns the first log entry whose results must stay.

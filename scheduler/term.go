@@ -58,8 +58,10 @@ type term struct {
 	probedSilent time.Time                // when checkLeases last probed the silent nodes; used by run only
 	tooLong      map[*fsm.Line]passedOver // used by run only
 
-	applied    []appliedAt // of the last keepFresh; see nextDiskPurge
-	warnOfDisk rate.Sometimes
+	applied      []appliedAt               // of the last keepFresh; see nextDiskPurge
+	floodBytes   atomic.Int64              // more finished tasks than this do not fit the smallest disk; 0 if unknown
+	floodedSince atomic.Pointer[time.Time] // nil while they fit
+	warnOfDisk   rate.Sometimes
 
 	purging  atomic.Bool
 	removing atomic.Bool // a removal of a pack is being continued
