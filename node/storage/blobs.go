@@ -78,12 +78,13 @@ type Blobs struct {
 	wake    chan struct{}              // capacity 1: a blob is missing
 	reset   chan struct{}              // capacity 1: a snapshot replaced the state
 
-	freed      map[blob.Digest]freedBlob // see sweep.go; guarded by mu
-	freedBytes atomic.Int64              // their size
-	sweeps     int                       // how many there have been; used by runSweeps only
-	sweep      chan struct{}             // capacity 1: there is something to sweep
-	wanted     atomic.Int64              // bytes for which writes wait
-	stopped    chan struct{}             // closed when Run returns
+	freed        map[blob.Digest]freedBlob // see sweep.go; guarded by mu
+	freedBytes   atomic.Int64              // their size
+	sweeps       int                       // how many there have been; used by runSweeps only
+	lastArchives map[blob.Digest]int64     // of the packs at the last sweep; used by runSweeps only
+	sweep        chan struct{}             // capacity 1: there is something to sweep
+	wanted       atomic.Int64              // bytes for which writes wait
+	stopped      chan struct{}             // closed when Run returns
 }
 
 // NewBlobs returns the blobs of a store. Run maintains them.

@@ -57,6 +57,7 @@ func (e *fileTooLargeError) Error() string {
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish.
 func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
+	f.blobs.awaitSweep()
 	if file, ok := r.(movable); ok && f.state.Level() >= fsm.Level2 && f.blobs.CheckSpace(0) == nil {
 		b, err := refOf(f.blobs.store.Adopt(file.MoveTo, f.max))
 		if !errors.Is(err, blob.ErrNotMoved) {

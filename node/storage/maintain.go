@@ -42,7 +42,7 @@ func (b *Blobs) Observe(c fsm.Changes) {
 			b.used.add(t)
 		}
 	}
-	if len(c.Freed) > 0 {
+	if len(c.Freed) > 0 || c.Packs {
 		b.observeFreed(c.Freed)
 	}
 	if c.Reset {

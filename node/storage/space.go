@@ -50,11 +50,17 @@ func (b *Blobs) CheckSpace(size int64) error {
 	return b.awaitSpace(context.Background(), size, b.cfg.Disk.Minimum()/2)
 }
 
+// awaitSweep holds back the results of this node while freed blobs crowd the disk. Workers write without asking, so
+// those must not fill it to the brim. Copies and reads do not wait, because a caller may be late for its result.
+func (b *Blobs) awaitSweep() {
+	b.poll(context.Background(), sweepTimeout, func() bool {
+		return b.freedBytes.Load() == 0 || !b.isLittered(b.cfg.Disk.measure())
+	})
+}
+
 // awaitSpace waits until size bytes fit on the disk and leave reserve bytes free.
 func (b *Blobs) awaitSpace(ctx context.Context, size, reserve int64) error {
 	disk := b.cfg.Disk
-	// Workers write their results without asking, so freed blobs must not fill the disk to the brim.
-	b.poll(ctx, sweepTimeout, func() bool { return b.freedBytes.Load() == 0 || !b.isLittered(disk.measure()) })
 	lacking := size + reserve - disk.measure()
 	if lacking <= 0 {
 		return nil

@@ -54,6 +54,7 @@ func (b *Blobs) isLittered(free int64) bool {
 
 // runSweeps removes freed blobs until ctx ends. It sleeps while there are none.
 func (b *Blobs) runSweeps(ctx context.Context) {
+	b.lastArchives = b.archives()
 	for {
 		select {
 		case <-b.sweep:
@@ -75,12 +76,14 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 // sweepOnce removes the freed blobs whose grace has ended. more says that others are left.
 func (b *Blobs) sweepOnce(ctx context.Context) (more bool) {
 	isWanted := b.wanted.Load() > 0
-	var stored map[blob.Digest]int64
+	dropped, archives := b.lastArchives, b.archives()
+	b.lastArchives = archives
+	maps.DeleteFunc(dropped, func(d blob.Digest, _ int64) bool { _, stays := archives[d]; return stays })
 	if isWanted && b.isCache() {
-		stored, _ = b.store.List() // RemoveUnused reports the error
+		dropped, _ = b.store.List() // RemoveUnused reports the error
 	}
 	b.mu.Lock()
-	for d, size := range stored {
+	for d, size := range dropped {
 		if _, ok := b.freed[d]; !ok {
 			b.setFreed(d, freedBlob{size: size})
 		}

@@ -41,6 +41,19 @@ func TestSweep(t *testing.T) {
 	}
 }
 
+func TestSweepOfRemovedPack(t *testing.T) {
+	c := newTestCluster(t)
+	removed, kept := c.put("a", "1"), c.put("a", "2")
+	c.packs = []*fsm.Pack{{Releases: []*fsm.PackRelease{{Digest: kept[:]}, {Digest: removed[:]}}}}
+	c.nodes["a"].sweepOnce(t.Context())
+	c.packs[0].Releases = c.packs[0].Releases[:1]
+	for range 60 {
+		c.nodes["a"].sweepOnce(t.Context())
+	}
+	c.wantOn(removed)
+	c.wantOn(kept, "a")
+}
+
 func TestNoSweepWithoutLeader(t *testing.T) {
 	c := newTestCluster(t)
 	d := c.put("a", "1")
