@@ -197,6 +197,16 @@ func (c *Cluster) Status() Status {
 	return s
 }
 
+// IsBehind reports whether the state machine has more than lag committed entries to apply.
+func (c *Cluster) IsBehind(lag uint64) bool {
+	committed := c.raft.CommitIndex()
+	if committed <= c.cfg.Applied()+lag {
+		return false
+	}
+	// Each linearizable read adds an entry that the state machine never sees.
+	return committed > c.raft.AppliedIndex()+lag || c.raft.Stats()["fsm_pending"] != "0"
+}
+
 // Voters returns the node ids of the voters. Unlike Status it does not read the disk.
 func (c *Cluster) Voters() []string {
 	voters, _ := c.membersByVote()

@@ -152,7 +152,7 @@ func (r *reporter) Ready() []httpapi.Check {
 	return []httpapi.Check{
 		running,
 		check(httpapi.CheckLeader, s.Leader != "", "no leader is known"),
-		check("sync", s.CommitIndex <= s.Applied+maxLag,
+		check("sync", !r.link.cluster.IsBehind(maxLag),
 			fmt.Sprintf("the state is at log index %d of %d", s.Applied, s.CommitIndex)),
 		check(httpapi.CheckRegistered, r.registered(), "still joining the cluster, or catching up with it"),
 		check(httpapi.CheckLogin, r.loginWorks(), "the cluster is new: its first user and its token keys are being created"),

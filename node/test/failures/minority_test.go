@@ -30,6 +30,17 @@ func TestLeaderKilledUnderLoad(t *testing.T) {
 	ps.CheckSums(all, 0)
 }
 
+// TestReadsKeepNodesReady: each linearizable read adds an entry to the log, which no node has to apply.
+func TestReadsKeepNodesReady(t *testing.T) {
+	t.Parallel()
+	ps := harness.StartCluster(t, 3)
+	id := ps[0].RunTask("test.main.add", `{"x":1,"y":2}`).ID
+	for range 150 {
+		ps[0].Request(http.StatusOK, http.MethodGet, "/task/"+id+"?consistency=linearizable", "")
+	}
+	ps.WaitReady()
+}
+
 // TestMajority checks that the cluster keeps working with one of three nodes down. With two down,
 // the last node must reject writes in time and still serve reads, whether it was the leader or a
 // follower. When the others are back everything works again, and nothing is lost.
