@@ -100,6 +100,7 @@ func TestOneNode(t *testing.T) {
 		}
 		u.want(result{0, "3\n", ""}, "--limit", "db", "--retries", "3", "echo $PYTASKS_ATTEMPT | grep 3")
 		u.want(result{0, "1 2\n", "may run the argument"}, "echo echo {} | sh", ":::", "1 2")
+		u.want(result{255, "", "only one of --header and --max-args"}, "--header", ":", "-n", "2", "echo {a}", ":::", "a", "1")
 		u.want(result{255, "", "no arguments"}, "echo {}")
 		u.want(result{0, "", "no command to run"}, "echo", ":::")
 		u.want(result{0, "", ""}, "-j", "3", "--cpu", "0.5", "--memory", "100MB", "test 1")

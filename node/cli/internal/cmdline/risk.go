@@ -28,6 +28,7 @@ const (
 var (
 	ownWord     = regexp.MustCompile(`^(?:-[-\w.]+=)?[-\w.]*$`) // adds only a name or an extension
 	option      = regexp.MustCompile(`^[-\w.]+=`)
+	takesCode   = regexp.MustCompile(`^[gmn]?awk$|^[\w.]+(?: -\w+)* -\w*[ceE]$`) // the words before a program's text
 	hasEval     = regexp.MustCompile(`\beval\s`)
 	codeSigns   = regexp.MustCompile(`[;|&<>={}$]|\w[(\[]`)
 	innerString = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|'[^']*'`)
@@ -92,6 +93,9 @@ func inCall(call *syntax.CallExpr, word *syntax.Word, mark string) (all []string
 		all = append(all, pasted(constant(word), mark))
 	}
 	switch {
+	case interpreter.MatchString(program) && isOnlyMarker(word) &&
+		takesCode.MatchString(strings.Join(append([]string{program}, before...), " ")):
+		all = append(all, inCode)
 	case slices.Contains(shells, program), interpreter.MatchString(program): // they hand their arguments to a script
 	case slices.ContainsFunc(before, isCommand):
 		all = append(all, afterCommand)

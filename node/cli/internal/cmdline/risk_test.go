@@ -34,6 +34,7 @@ func TestArgumentMayRun(t *testing.T) {
 		{`declare -i n={}`, "a[$(date)]"}, {`echo $(( $(echo {}) ))`, "2*3"},
 		{`python3 -c "print('$(basename {})')"`, "', 1 + 2, '"}, {`sh -c 'eval "cat $1"' sh {}`, sub},
 		{`sh < <(echo cat {})`, sub}, {`env -S 'cat {}'`, "a b"}, {`lua -e x={}`, "2*3"}, {`read {}`, "a[$(date)]"},
+		{`python3 -c {}`, "print(1)"}, {`python3.11 -u -c`, "print(1)"}, {`perl -ne {} f`, "print 1"}, {`awk {} f`, "{print}"},
 		{`f() { eval "cat $1"; }; f {}`, sub}, {`echo {} | while read f; do eval cat $f; done`, sub},
 	} {
 		if warningFor(t, test[0], test[1]) == "" {
@@ -66,6 +67,7 @@ func TestOrdinaryUseIsQuiet(t *testing.T) {
 			`echo "{}: $(wc -l <{})" | tee -a log`, `python3 run.py --in={}`, `python3 -c 'print(sys.argv[1])' {}`,
 			`X={} python3 -c 'print(os.environ["X"])'`, `X={} flock lock -c 'cat "$X"'`, `sh -c 'cat {}'`,
 			`sh -c 'cat "$1"' sh {}`, `f={}; cp "$f" "$f.bak"`, "cat >f <<END\nname = {}\nEND", `sh -c {}`,
+			`python3 run.py -c {}`, `awk -f prog.awk {}`,
 		},
 	} {
 		for _, text := range commands {
