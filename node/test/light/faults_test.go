@@ -237,7 +237,9 @@ func (s *site) loseMajority(t *testing.T) {
 	harness.CheckContains(t, out, "no leader")
 
 	last.Kill()
-	refused(submit, [3]string{"GET", "/task/" + id + "?wait=5m"})
+	// The read comes first: until the node has seen that its connection is gone, a write ends as unknown.
+	refused([3]string{"GET", "/task/" + id + "?wait=5m"})
+	refused(submit)
 	a, err := s.a.Send("POST", "/task", `{"type":"test.main.add","args":{}}`)
 	must(t, err)
 	check(t, "the status of an invalid task", a.Status, 422)
