@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/python/internal/pep440"
+	"pytasks/taskpacks/internal/pep440"
 )
 
 // Systems limit the size of each variable of a process, and of all together.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/python/client"
-	"pytasks/taskpacks/python/internal/pep440"
 )
 
 // Nodes bring the client, and on the public index the name pytasks belongs to another project. So

@@ -13,9 +13,9 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
 	"pytasks/taskpacks/process"
-	"pytasks/taskpacks/python/internal/pep440"
 )
 
 // An application needs no virtual environment, and no network, if the node's Python has all its dependencies. This

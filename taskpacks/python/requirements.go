@@ -17,8 +17,8 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
-	"pytasks/taskpacks/python/internal/pep440"
 	"pytasks/taskpacks/textfile"
 )
 
