@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"mvdan.cc/sh/v3/pattern"
+
 	"pytasks/taskpacks/textfile"
 )
 
@@ -38,14 +40,6 @@ type rule struct {
 	keep, dirOnly bool // the line begins with !, or ends with /
 }
 
-func (r *rule) compile() *regexp.Regexp {
-	if !r.isCompiled {
-		r.paths, _ = regexp.Compile(expressionOf(r.pattern))
-		r.isCompiled = true
-	}
-	return r.paths
-}
-
 // List has the patterns of a file.
 type List struct {
 	budget  *Budget
@@ -66,9 +60,8 @@ func (b *Budget) Own(data []byte) (*List, error) {
 	return b.parse(text, false)
 }
 
-const class = `\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]`
-
-var wildcards = regexp.MustCompile(`(?s)` + class + `|\\.|[*?/]`)
+// wildcards matches what is no plain text in a pattern: a class, an escaped character, a star and so on.
+var wildcards = regexp.MustCompile(`(?s)\[[!^]?\]?(?:\[:\w+:\]|\\.|[^\]])*\]|\\.|[*?/]`)
 
 func (b *Budget) parse(data []byte, isGit bool) (*List, error) {
 	l, number := &List{budget: b, byPiece: map[string][]int{}}, 0
@@ -142,44 +135,25 @@ func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
 	return last >= 0 && !l.rules[last].keep, last >= 0
 }
 
-// patternPart matches the parts of a name in a pattern: stars, a class, an escaped character, or any other one.
-var patternPart = regexp.MustCompile(`(?s)\*+|` + class + `|\\.|.`)
+var (
+	manyStars = regexp.MustCompile(`\*{3,}`)
+	// Unlike a shell, we match whole paths, so a negated class must not match a slash.
+	withoutSlash = strings.NewReplacer("[^]", `[^/\]`, "[^-", `[^/\-`, "[^", "[^/")
+)
 
-// expressionOf returns the regular expression for a pattern. It is not valid if the pattern is not.
-func expressionOf(pattern string) string {
-	var text strings.Builder
-	if text.WriteString("(?s)^"); !strings.Contains(pattern, "/") { // at any depth
-		text.WriteString("(.*/)?")
-	}
-	names := strings.Split(strings.TrimPrefix(pattern, "/"), "/")
-	for i, name := range names {
-		isLast := i == len(names)-1
-		switch isAny := len(name) > 1 && strings.Trim(name, "*") == ""; {
-		case isAny && isLast:
-			text.WriteString(".+")
-		case isAny:
-			text.WriteString("(.*/)?")
-		case isLast:
-			text.WriteString(patternPart.ReplaceAllStringFunc(name, expressionOfPart))
-		default:
-			text.WriteString(patternPart.ReplaceAllStringFunc(name, expressionOfPart) + "/")
+// compile returns nil if the pattern is not valid.
+func (r *rule) compile() *regexp.Regexp {
+	if !r.isCompiled {
+		glob := "**/" + r.pattern // at any depth
+		if strings.Contains(r.pattern, "/") {
+			glob = strings.TrimPrefix(r.pattern, "/")
 		}
+		const mode = pattern.Filenames | pattern.EntireString | pattern.GlobLeadingDot
+		text, err := pattern.Regexp(manyStars.ReplaceAllString(glob, "**"), mode)
+		if isOpen := strings.Contains(wildcards.ReplaceAllString(glob, ""), "["); err == nil && !isOpen {
+			r.paths, _ = regexp.Compile(withoutSlash.Replace(text))
+		}
+		r.isCompiled = true
 	}
-	return text.String() + "$"
-}
-
-func expressionOfPart(part string) string {
-	switch {
-	case part[0] == '*':
-		return "[^/]*"
-	case part == "?":
-		return "[^/]"
-	case part == "[" || part == `\`:
-		return "(" // not valid
-	case strings.HasPrefix(part, "[!") || strings.HasPrefix(part, "[^"):
-		return "[^" + strings.TrimSuffix(strings.Replace(part[2:], "-]", `\-]`, 1), "]") + "/]"
-	case part[0] == '[':
-		return part
-	}
-	return regexp.QuoteMeta(strings.TrimPrefix(part, `\`))
+	return r.paths
 }
