@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/taskpacks/internal/ignore"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -76,12 +77,13 @@ func FuzzIgnore(f *testing.F) {
 		if decoded, err := textfile.Decode([]byte(text)); err != nil || string(decoded) != text || len(text) > 100 {
 			return // encodings and limits have tests of their own
 		}
-		rules, err := parseIgnore(text)
+		rules, err := new(ignore.Budget).Own([]byte(text))
+		ignores := func(path string) bool { ignored, _ := rules.Match(path, false); return ignored }
 		if err != nil && !strings.HasPrefix(err.Error(), "line ") {
 			t.Errorf("%q: got %v, want an error with a line", text, err)
 		}
 		isPlain := !strings.ContainsAny(text, "*?[\\/!#\r\n") && text == strings.TrimSpace(text) && text != ""
-		if err == nil && isPlain && (!rules.ignore("a/"+text, false) || rules.ignore(text+"x", false)) {
+		if err == nil && isPlain && (!ignores("a/"+text) || ignores(text+"x")) {
 			t.Errorf("%q does not match exactly the files with this name", text)
 		}
 	})

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"bytes"
 	"cmp"
 	"compress/gzip"
 	"errors"
@@ -11,7 +12,27 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+
+	"pytasks/taskpacks/internal/ignore"
+	"pytasks/taskpacks/textfile"
 )
+
+const (
+	// IgnoreFile is the file at the top of a pack's folder that lists what PackWithout leaves out. It has the patterns
+	// of .gitignore. The dashboard reads it in the same way: see lib/ignore.js.
+	IgnoreFile = ".pytasksignore"
+	// MaxApplicationFiles is Limits.Files for the archive of an application.
+	MaxApplicationFiles = 50_000
+)
+
+// File is an entry for PackFiles.
+type File struct {
+	Path    string      // in the archive, with /
+	Mode    fs.FileMode // of a regular file or a folder
+	Size    int64
+	Source  string // where the file is on the disk, or ""
+	Content []byte // for a file without Source
+}
 
 // Pack writes the folder dir to w as a tar.gz file for Unpack. The same files always give the same
 // bytes: entries are sorted, times are left out, and modes are reduced to 0644 and 0755.
@@ -19,52 +40,81 @@ import (
 // Pack leaves out files that belong to the author's machine: .git, .venv, __pycache__, *.pyc, .DS_Store and virtual
 // environments with links. It returns an error for links and anything else that is not a file or folder, and for
 // everything that Unpack would refuse or unpack to another place.
-func Pack(w io.Writer, dir string) error { return pack(w, dir, &ignoreRules{}) }
+func Pack(w io.Writer, dir string) error { return pack(w, dir, nil) }
 
 // PackWithout is Pack, but also leaves out what the IgnoreFile in dir lists.
 func PackWithout(w io.Writer, dir string) error {
-	rules, err := readIgnoreFile(filepath.Join(dir, IgnoreFile))
-	if err != nil {
+	patterns, err := textfile.ReadAtMost(filepath.Join(dir, IgnoreFile), ignore.MaxSize)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return pack(w, dir, rules)
+	return pack(w, dir, patterns)
 }
 
-func pack(w io.Writer, dir string, rules *ignoreRules) error {
+func pack(w io.Writer, dir string, patterns []byte) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("pack: %w", err)
 	}
 	defer root.Close()
 
-	plan, err := planOf(root.FS(), rules)
+	plan, err := planOf(root.FS(), patterns)
+	if err == nil {
+		err = plan.pack(w, func(i int) (io.ReadCloser, error) { return root.Open(plan.entries[i].path) })
+	}
 	if err != nil {
-		return fmt.Errorf("pack %s: %w", dir, err)
-	}
-	z := gzip.NewWriter(w)
-	t := tar.NewWriter(z)
-	for _, e := range plan.entries {
-		if err := packEntry(t, e, func() (io.ReadCloser, error) { return root.Open(e.path) }); err != nil {
-			return fmt.Errorf("pack %s: %w", filepath.Join(dir, e.path), err)
-		}
-	}
-	if err := errors.Join(t.Close(), z.Close()); err != nil {
 		return fmt.Errorf("pack %s: %w", dir, err)
 	}
 	return nil
 }
 
+// PackFiles is like Pack for a list of up to MaxApplicationFiles entries, which it writes in this order.
+func PackFiles(w io.Writer, files []File) error {
+	limits := Limits{Files: MaxApplicationFiles}.withDefaults()
+	plan := newPlan(limits, limits.Bytes)
+	for _, f := range files {
+		if err := plan.add(newHeader(f.Path, f.Mode, f.Size)); err != nil {
+			return err
+		}
+	}
+	return plan.pack(w, func(i int) (io.ReadCloser, error) {
+		if files[i].Source == "" {
+			return io.NopCloser(bytes.NewReader(files[i].Content)), nil
+		}
+		return os.Open(files[i].Source)
+	})
+}
+
+// pack writes the entries as a tar.gz file. open opens the one with an index.
+func (p *plan) pack(w io.Writer, open func(i int) (io.ReadCloser, error)) error {
+	z := gzip.NewWriter(w)
+	t := tar.NewWriter(z)
+	for i, e := range p.entries {
+		if e.path == "" {
+			continue
+		}
+		if err := packEntry(t, e, func() (io.ReadCloser, error) { return open(i) }); err != nil {
+			return fmt.Errorf("%s: %w", e.path, err)
+		}
+	}
+	return errors.Join(t.Close(), z.Close())
+}
+
 // planOf lists and checks the files to pack.
-func planOf(files fs.FS, rules *ignoreRules) (*plan, error) {
+func planOf(files fs.FS, patterns []byte) (*plan, error) {
+	var budget ignore.Budget
+	rules, err := budget.Own(patterns)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", IgnoreFile, err)
+	}
 	limits := Limits{}.withDefaults()
 	plan := newPlan(limits, limits.Bytes)
-	err := fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
+	err = fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || name == "." {
 			return err
-		case name == ".":
-			return nil
-		case isLeftOut(d.Name()) || rules.ignore(name, d.IsDir()) || d.IsDir() && isLinkedVenv(files, name):
+		}
+		ignored, _ := rules.Match(name, d.IsDir())
+		if ignored || IsLeftOut(d.Name()) || d.IsDir() && isLinkedVenv(files, name) {
 			if d.IsDir() {
 				return fs.SkipDir
 			}
@@ -76,7 +126,7 @@ func planOf(files fs.FS, rules *ignoreRules) (*plan, error) {
 		}
 		return plan.add(newHeader(name, info.Mode(), info.Size()))
 	})
-	if err = cmp.Or(rules.budget.Err(), err); err != nil {
+	if err = cmp.Or(budget.Err(), err); err != nil {
 		return nil, err
 	}
 	if !plan.hasFile() {
@@ -104,7 +154,8 @@ func isLinkedVenv(files fs.FS, dir string) (linked bool) {
 	return linked
 }
 
-func isLeftOut(name string) bool {
+// IsLeftOut reports whether Pack leaves out the files and folders with this name.
+func IsLeftOut(name string) bool {
 	switch name {
 	case ".git", ".venv", "__pycache__", ".DS_Store":
 		return true

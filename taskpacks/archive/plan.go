@@ -81,7 +81,7 @@ const macFolder = "__MACOSX"
 
 // addPath records the path of a file or folder, and those of its parents.
 func (p *plan) addPath(name string, dir bool) error {
-	key := fold(name)
+	key := Fold(name)
 	earlier, taken := p.seen[key]
 	switch {
 	case !taken && len(p.seen) == p.limits.Files:
@@ -103,8 +103,8 @@ func (p *plan) addPath(name string, dir bool) error {
 	return nil
 }
 
-// fold returns the same text for names that differ only in upper and lower case.
-func fold(name string) string { return strings.ToLower(strings.ToUpper(name)) }
+// Fold returns the same text for names that differ only in upper and lower case. An archive cannot have both.
+func Fold(name string) string { return strings.ToLower(strings.ToUpper(name)) }
 
 func tooMany(limit int) error {
 	return &Error{Reason: fmt.Sprintf("has more than %d files and folders", limit)}
@@ -146,6 +146,9 @@ func (p *plan) common() string {
 	}
 	return common
 }
+
+// PathProblem returns why an archive cannot have this path, as the rest of a sentence, or "".
+func PathProblem(path string) string { return newPlan(Limits{}.withDefaults(), 0).pathProblem(path) }
 
 // pathProblem returns why a path is refused, as the rest of a sentence, or "". It accepts only
 // paths that mean the same on every system.

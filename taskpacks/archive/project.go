@@ -90,11 +90,11 @@ func (f *projectFilter) each(visit func(header, opener) error) error {
 		}
 		isOdd := PathProblem(name) != "" || h.problem == deviceProblem
 		for above := name; !isOdd && above != "."; above = path.Dir(above) {
-			if base := path.Base(above); f.venvs[above] || isLeftOut(base) || base == "node_modules" {
+			if base := path.Base(above); f.venvs[above] || IsLeftOut(base) || base == "node_modules" {
 				return nil
 			}
-			if first, ok := spelled[fold(above)]; !ok {
-				spelled[fold(above)] = above
+			if first, ok := spelled[Fold(above)]; !ok {
+				spelled[Fold(above)] = above
 			} else if first != above {
 				isOdd = true
 			}
