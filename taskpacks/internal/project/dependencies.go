@@ -11,7 +11,6 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/pep508"
-	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
@@ -22,26 +21,56 @@ const requirementsFile = "requirements.txt"
 type dependencies struct {
 	*project
 	lines, constraints []string
-	done               map[string]bool // the files, extras and lines that have been added
+	direct             map[string][]listed // the packages in lines, by name
+	done               map[string]bool     // see isNew
 	budget             pep508.Budget
-	groups             int
 
-	top               *pyproject      // of the project's workspace, or its own
-	up                string          // the relative path to the folder of top
-	sources           map[string]any  // uv's, or else Poetry's table, by normalized name
-	direct, isLocated map[string]bool // the packages in lines, and those of them with a URL or a path
+	top     *pyproject     // of the project's workspace, or its own
+	up      string         // the relative path to the folder of top
+	pipfile map[string]any // nil if there is none
+	sources map[string]any // uv's, or else Poetry's table, by normalized name
+
+	groups, poetryGroups map[string]any // by normalized name; the former are lists
+
+	advice, indexAdvice string // what to do about a refusal
+}
+
+// listed is a requirement with its index in dependencies.lines. Its URL may be a path.
+type listed struct {
+	pep508.Requirement
+	line int
+}
+
+func newDependencies(p *project) (d *dependencies, err error) {
+	d = &dependencies{
+		project: p, direct: map[string][]listed{}, done: map[string]bool{}, top: p.file,
+		groups: normalized(p.file.Tool.PDM["dev-dependencies"], p.file.Groups), poetryGroups: normalized(p.file.Tool.Poetry["group"]),
+		advice: useExport, indexAdvice: "name a requirements file that has --index-url with --requirements",
+	}
+	if p.options.Local && p.file.Tool.UV["workspace"] == nil {
+		err = d.findWorkspace()
+	}
+	d.sources = normalized(p.file.Tool.Poetry["dependencies"], d.top.Tool.UV["sources"], p.file.Tool.UV["sources"])
+	_, pipfile, pipErr := d.readBeside("Pipfile")
+	d.pipfile = pipfile
+	return d, cmp.Or(err, pipErr)
+}
+
+// isNew reports whether a file, a line, an extra or a group comes up for the first time.
+func (d *dependencies) isNew(key ...any) bool {
+	text := fmt.Sprintln(key...)
+	isNew := !d.done[text]
+	d.done[text] = true
+	return isNew
 }
 
 // addDependencies adds the requirements and constraints to the archive. Without the option requirements, both
 // pyproject.toml and requirements.txt count, because either may be the one with all packages or the exact versions.
 func (p *project) addDependencies() error {
-	d := &dependencies{project: p, done: map[string]bool{}, top: p.file, direct: map[string]bool{}, isLocated: map[string]bool{}}
-	if p.options.Local && p.file.Tool.UV["workspace"] == nil {
-		if err := d.findWorkspace(); err != nil {
-			return err
-		}
+	d, err := newDependencies(p)
+	if err != nil {
+		return err
 	}
-	d.sources = normalized(p.file.Tool.Poetry["dependencies"], d.top.Tool.UV["sources"], p.file.Tool.UV["sources"])
 	files, isChosen := p.settings.requirements, p.settings.requirements != nil
 	if !isChosen && p.has(requirementsFile) {
 		files = []string{requirementsFile}
@@ -61,21 +90,22 @@ func (p *project) addDependencies() error {
 			return err
 		}
 	}
-	for _, group := range p.settings.groups {
-		if err := d.addGroup(pep508.Normalize(group)); err != nil {
-			return fmt.Errorf("%s: %w", pyprojectFile, err)
+	if err := each(p.settings.groups, d.addGroup); err != nil {
+		return fmt.Errorf("%s: %w", pyprojectFile, err)
+	}
+	if !isChosen && len(d.lines) == 0 {
+		if err := d.addTable(d.pipfile["packages"], nil); err != nil {
+			return fmt.Errorf("Pipfile: %w", err)
 		}
 	}
-	if len(d.lines) > 0 {
-		if err := d.followTool(isChosen && len(files) > 0 || hasPins); err != nil {
-			return err
-		}
+	if err := d.followTool(isChosen && len(files) > 0, hasPins); err != nil {
+		return err
 	}
 	if !isChosen && len(d.lines) == 0 {
 		d.reportUnread()
 	}
 	p.addGenerated(taskpacks.ApplicationRequirements, strings.Join(d.lines, "\n"))
-	p.addGenerated(taskpacks.ApplicationConstraints, strings.Join(d.constraints, "\n"))
+	p.addGenerated(taskpacks.ApplicationConstraints, strings.Join(slices.Compact(d.constraints), "\n"))
 	return nil
 }
 
@@ -89,7 +119,7 @@ func (d *dependencies) reportUnread() {
 	for _, f := range d.files {
 		isList := path.Ext(f.Path) == ".txt" && strings.HasPrefix(f.Path, "requirements")
 		if isList && f.Path != requirementsFile ||
-			slices.Contains([]string{"Pipfile", "setup.py", "setup.cfg", "environment.yml"}, f.Path) {
+			slices.Contains([]string{"setup.py", "setup.cfg", "environment.yml"}, f.Path) {
 			found = append(found, f.Path)
 		}
 	}
@@ -110,54 +140,36 @@ func normalized(tables ...any) map[string]any {
 	return all
 }
 
-// addGroup adds an entry of [dependency-groups], as PEP 735 defines them, or a group of Poetry or PDM.
-func (d *dependencies) addGroup(group string) (err error) {
-	if d.done["group "+group] {
-		return nil
-	}
-	if d.done["group "+group], d.groups = true, d.groups+1; d.groups > maxListed {
-		return textfile.Limitf("the project needs more than %d groups", maxListed)
-	}
-	poetry := d.file.Tool.Poetry
-	groups := normalized(d.file.Tool.PDM["dev-dependencies"], d.file.Groups, poetry["group"])
-	table := at[map[string]any](groups[group], "dependencies")
-	if table == nil && group == "dev" {
-		table = at[map[string]any](poetry, "dev-dependencies")
-	}
-	if groups[group] == nil && table == nil && (group != "main" || poetry == nil) {
-		return fmt.Errorf("the project has no dependency group %q%s", group, typo.Hint(group, slices.Sorted(maps.Keys(groups))))
-	}
-	lines, err := d.fromPoetry(table, nil)
-	if err != nil {
-		return err
-	}
-	items := slices.Clone(listOf(normalized(d.file.Tool.PDM["dev-dependencies"], d.file.Groups)[group]))
-	for _, line := range lines {
-		items = append(items, line)
-	}
-	for _, other := range listOf(at[any](groups[group], "include-groups")) {
-		items = append(items, map[string]any{"include-group": other})
-	}
+// each calls add for the items, until it fails.
+func each[T any](items []T, add func(T) error) error {
 	for _, item := range items {
-		if line, ok := item.(string); ok {
-			err = d.addDeclared(line)
-		} else {
-			err = d.addGroup(pep508.Normalize(at[string](item, "include-group")))
-		}
-		if err != nil {
+		if err := add(item); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addDeclared adds a requirement in pyproject.toml.
-func (d *dependencies) addDeclared(line string) error {
-	line, err := d.withSource(line)
-	if err = cmp.Or(err, pep508.CheckSize(line)); err != nil {
-		return err
+// addGroup adds an entry of [dependency-groups], as PEP 735 defines them, or a group of Poetry or PDM.
+func (d *dependencies) addGroup(name string) error {
+	if name = pep508.Normalize(name); !d.isNew("group", name) {
+		return nil
 	}
-	return d.add(line, &d.lines)
+	group, table := d.poetryGroups[name], at[any](d.poetryGroups[name], "dependencies")
+	if name == "dev" && table == nil {
+		table = d.file.Tool.Poetry["dev-dependencies"]
+	}
+	if d.groups[name] == nil && group == nil && table == nil && (name != "main" || d.file.Tool.Poetry == nil) {
+		names := slices.Sorted(maps.Keys(normalized(d.groups, d.poetryGroups)))
+		return fmt.Errorf("the project has no dependency group %q%s", name, typo.Hint(name, names))
+	}
+	included, _ := textsOf(at[any](group, "include-groups"))
+	return cmp.Or(each(listOf(d.groups[name]), func(item any) error {
+		if line, ok := item.(string); ok {
+			return d.addDeclared(line)
+		}
+		return d.addGroup(at[string](item, "include-group"))
+	}), d.addTable(table, nil), each(included, d.addGroup))
 }
 
 // ownFolder matches a line that installs the project itself, such as "-e .[postgres]".
@@ -165,11 +177,9 @@ var ownFolder = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(?:file:)?\./?\
 
 // addFile adds the lines of a requirements file to a list, with those of the files that it includes. from names it.
 func (d *dependencies) addFile(file, from string, to *[]string) error {
-	key := fmt.Sprint("file ", file, to == &d.lines)
-	if d.done[key] {
+	if !d.isNew("file", file, to == &d.lines) {
 		return nil
 	}
-	d.done[key] = true
 	if !d.has(file) {
 		return fmt.Errorf("%s names %s, which is not among the files of the pack", from, file)
 	}
@@ -206,143 +216,97 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 
 // add adds a line to a list. A requirement on the project itself stands for its dependencies.
 func (d *dependencies) add(line string, to *[]string) error {
-	if r, ok := pep508.Parse(line); ok && to == &d.lines {
-		if r.Name == pep508.Normalize(d.file.about().Name) {
-			return d.addProject(r.Extras)
-		}
-		d.direct[r.Name], d.isLocated[r.Name] = true, d.isLocated[r.Name] || r.URL != ""
+	r := requirementOf(line)
+	switch {
+	case !d.isNew("line", line, to == &d.lines):
+		return nil
+	case to == &d.lines && r.Name != "" && r.Name == pep508.Normalize(d.file.about().Name):
+		return d.addProject(r.Extras)
+	case to == &d.lines && r.Name != "":
+		d.direct[r.Name] = append(d.direct[r.Name], listed{r, len(d.lines)})
 	}
-	if key := fmt.Sprint("line ", line, to == &d.lines); !d.done[key] {
-		d.done[key], *to = true, append(*to, line)
+	*to = append(*to, line)
+	return pep508.CheckSize(line)
+}
+
+// byLocation matches the lines that begin with a URL or a path. The former may say which package they are.
+var byLocation = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(?:(\S+[#&]egg=([\w.-]+)\S*)|(\./[^\s;\[]*))`)
+
+// requirementOf returns the package in a line. A path, such as ./lib, counts as its name.
+func requirementOf(line string) pep508.Requirement {
+	if m := byLocation.FindStringSubmatch(line); m != nil {
+		return pep508.Requirement{Name: cmp.Or(pep508.Normalize(m[2]), "./"+path.Clean(m[3])), URL: m[1] + m[3]}
 	}
-	return nil
+	r, _ := pep508.Parse(line)
+	return r
 }
 
 // addProject adds the dependencies in pyproject.toml, with some extras.
 func (d *dependencies) addProject(extras []string) error {
-	for _, extra := range append([]string{""}, extras...) {
-		extra = pep508.Normalize(extra)
-		if d.done["extra "+extra] {
-			continue
-		}
-		d.done["extra "+extra] = true
-		lines, err := d.declared(extra)
-		for _, line := range lines {
-			if err == nil {
-				err = d.addDeclared(line)
-			}
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", pyprojectFile, err)
-		}
+	if err := cmp.Or(d.addRequired(), each(extras, d.addExtra)); err != nil {
+		return fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
 	return nil
 }
 
-// declared returns the requirements of an extra, or for "" those that the project always has.
-func (d *dependencies) declared(extra string) ([]string, error) {
-	about, poetry := d.file.about(), d.file.Tool.Poetry
-	if extra == "" {
-		if len(about.Dependencies) == 0 && poetry["dependencies"] != nil {
-			return d.fromPoetry(at[map[string]any](poetry, "dependencies"), nil)
-		}
-		if !slices.Contains(about.Dynamic, "dependencies") {
-			return about.Dependencies, nil
-		}
-		files, _ := textsOf(at[any](d.file.Tool.Setuptools, "dynamic", "dependencies", "file"))
-		if files == nil && len(d.lines) == 0 {
-			d.warn("%s says that the dependencies are dynamic, and pytasks does not run build tools; name a "+
-				"requirements file with --requirements", pyprojectFile)
-		}
-		for _, file := range files {
-			if err := d.addFile(path.Clean(file), "[tool.setuptools.dynamic]", &d.lines); err != nil {
-				return nil, err
-			}
-		}
-		return nil, nil
+// addRequired adds the dependencies that the project always has.
+func (d *dependencies) addRequired() error {
+	switch about, poetry := d.file.about(), d.file.Tool.Poetry["dependencies"]; {
+	case !d.isNew("required"):
+		return nil
+	case len(about.Dependencies) == 0 && poetry != nil:
+		return d.addTable(poetry, nil)
+	case !slices.Contains(about.Dynamic, "dependencies"):
+		return each(about.Dependencies, d.addDeclared)
 	}
-	ofPoetry := at[map[string]any](poetry, "extras")
-	names := slices.Concat(slices.Sorted(maps.Keys(about.Extras)), slices.Sorted(maps.Keys(ofPoetry)))
+	files, _ := textsOf(at[any](d.file.Tool.Setuptools, "dynamic", "dependencies", "file"))
+	if files == nil && len(d.lines) == 0 {
+		d.warn("%s says that the dependencies are dynamic, and pytasks does not run build tools; name a "+
+			"requirements file with --requirements", pyprojectFile)
+	}
+	return each(files, func(file string) error {
+		return d.addFile(path.Clean(file), "[tool.setuptools.dynamic]", &d.lines)
+	})
+}
+
+// addExtra adds some optional dependencies.
+func (d *dependencies) addExtra(extra string) error {
+	if extra = pep508.Normalize(extra); !d.isNew("extra", extra) {
+		return nil
+	}
+	standard, poetry := d.file.about().Extras, at[map[string]any](d.file.Tool.Poetry, "extras")
+	names := slices.Concat(slices.Sorted(maps.Keys(standard)), slices.Sorted(maps.Keys(poetry)))
 	i := slices.IndexFunc(names, func(name string) bool { return pep508.Normalize(name) == extra })
 	switch {
 	case i < 0:
-		return nil, fmt.Errorf("the project has no extra %q%s", extra, typo.Hint(extra, names))
-	case i < len(about.Extras):
-		return about.Extras[names[i]], nil
+		return fmt.Errorf("the project has no extra %q%s", extra, typo.Hint(extra, names))
+	case i < len(standard):
+		return each(standard[names[i]], d.addDeclared)
 	}
-	packages, _ := textsOf(ofPoetry[names[i]])
-	return d.fromPoetry(at[map[string]any](poetry, "dependencies"), append([]string{}, packages...))
+	packages, _ := textsOf(poetry[names[i]])
+	return d.addTable(d.file.Tool.Poetry["dependencies"], append([]string{}, packages...))
 }
 
-// withSource checks a requirement in pyproject.toml, and applies its source in the tables of uv or Poetry.
-func (d *dependencies) withSource(line string) (string, error) {
-	if strings.HasPrefix(line, "./") { // from Poetry
-		return line, nil
-	}
+// addDeclared adds a requirement in pyproject.toml, from its source in the table of uv or Poetry.
+func (d *dependencies) addDeclared(line string) error {
 	r, ok := pep508.Parse(line)
 	if !ok {
-		return "", fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
+		return fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
 	}
-	sources, before := listOf(d.sources[r.Name]), r.String()
-	if r.URL != "" || r.Name == pep508.Normalize(d.file.about().Name) {
-		sources = nil
+	sources := listOf(d.sources[r.Name])
+	if d.isLocatedBy(&r, sources...) {
+		if len(sources) > 1 || at[string](sources[0], "marker") != "" {
+			return d.refuse(r.Name, "sources that depend on the platform")
+		}
+		return d.addFrom(&r, sources[0])
 	}
-	for _, source := range sources {
-		if narrow, err := poetryRequirement(r.Name, source); err == nil && narrow.Versions != "" && d.file.about().Dependencies != nil {
-			narrow.Extras = nil // Poetry 2 has versions in both tables
-			d.constraints = append(d.constraints, narrow.String())
-		}
-		if located, err := d.located(&r, source); located != before && (len(sources) > 1 || at[string](source, "marker") != "") {
-			return line, d.refuseSource(r.Name, "sources that depend on the platform")
-		} else if located != before {
-			return located, err
+	if r.URL == "" && d.isNew("versions", r.Name) { // Poetry 2 has versions in both tables
+		for _, source := range sources {
+			if narrow, err := poetryRequirement(r.Name, source); err == nil && narrow.Versions != "" {
+				narrow.Extras = nil
+				d.constraints = append(d.constraints, narrow.String())
+			}
 		}
 	}
-	return strings.TrimSpace(line), nil
-}
-
-// located returns the line for a requirement with a table that may say where it comes from, as uv and Poetry have it.
-func (d *dependencies) located(r *pep508.Requirement, source any) (string, error) {
-	text := func(key string) string { return at[string](source, key) }
-	switch {
-	case isClient(r.Name):
-	case text("git") != "":
-		r.URL = "git+" + strings.TrimPrefix(text("git"), "git+")
-		if host, repository, ok := strings.Cut(text("git"), ":"); ok && !strings.HasPrefix(repository, "//") {
-			r.URL = "git+ssh://" + host + "/" + repository
-		}
-		if revision := cmp.Or(text("rev"), text("tag"), text("branch")); revision != "" {
-			r.URL += "@" + revision
-		}
-		if text("subdirectory") != "" {
-			r.URL += "#subdirectory=" + text("subdirectory")
-		}
-	case text("url") != "":
-		r.URL = text("url")
-	case text("path") != "":
-		if d.find(path.Clean(text("path"))) == nil || d.up != "" && normalized(d.file.Tool.UV["sources"])[r.Name] == nil {
-			return "", fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack", r.Name, text("path"))
-		}
-		own, _ := d.readOptional(path.Join(text("path"), pyprojectFile))
-		if hasSources.Match(own) { // an installer would use its index instead
-			return "", d.refuseSource(r.Name, "sources of its own")
-		}
-		d.direct[r.Name], d.isLocated[r.Name] = true, true
-		r.Name, r.Versions = "./"+path.Clean(text("path")), ""
-	case at[bool](source, "workspace"):
-		return "", d.refuseSource(r.Name, "a member of a workspace as its source")
-	case text("source") != "" && d.sources[r.Name] == nil: // in a group of Poetry; checkIndexes looks at it
-		d.sources[r.Name] = source
-	}
-	return r.String(), nil
-}
-
-var hasSources = regexp.MustCompile(`(?m)^\s*\[+tool\.(uv\.sources|poetry\.source)\b|^\s*(uv\.)?sources\s*[.=]`)
-
-// isClient reports whether a package is pytasks, of which nodes use their own.
-func isClient(name string) bool { return name == "pytasks" || name == "pytasks-cluster" }
-
-// refuseSource returns an error, because the nodes' index may have another package with the same name.
-func (d *dependencies) refuseSource(name, what string) error {
-	return fmt.Errorf("the dependency %s has %s, which nodes cannot follow; %s", name, what, useExport)
+	return d.add(strings.TrimSpace(line), &d.lines)
 }

@@ -2,24 +2,29 @@ package project
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/url"
 	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
 	"pytasks/taskpacks/internal/tomlfile"
 	"pytasks/taskpacks/textfile"
 )
 
-// This file makes nodes choose the packages that the project's own tool would, or refuses the project.
-
-const useExport = "export a requirements file, and name it with --requirements"
+const (
+	pipenvLock    = "Pipfile.lock"
+	maxPipenvLock = 4 << 20 // bytes
+	maxEntries    = 100     // of one package in a lock file
+)
 
 // findWorkspace sets d.top and d.up if the project is a member of a uv workspace.
 func (d *dependencies) findWorkspace() error {
@@ -53,144 +58,168 @@ func (d *dependencies) readBeside(names ...string) (name string, table map[strin
 			file = real
 		}
 		data, err := readRegular(file)
-		if err == nil && path.Base(name) != "Pipfile.lock" { // which is JSON, and which we do not follow
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			continue
+		case err != nil:
+		case name != pipenvLock:
 			err = tomlfile.Decode(data, &table)
+		case len(data) > maxPipenvLock:
+			err = textfile.Limitf("the text has more than %d MiB", maxPipenvLock>>20)
+		default:
+			err = json.Unmarshal(textfile.DecodeASCII(data), &table)
 		}
-		if err == nil {
-			return name, table, nil
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		if err != nil {
 			return "", nil, fmt.Errorf("%s: %w", name, err)
 		}
+		return name, table, nil
 	}
 	return "", nil, nil
 }
 
-// followTool applies the project's lock file and settings, unless requirements files decide the versions.
-func (d *dependencies) followTool(byFiles bool) error {
-	names := []string{"uv.lock", "poetry.lock", "pdm.lock", "pylock.toml", "Pipfile.lock"}
+// lockFile is the lock file of any tool. The zero value is for a project without one.
+type lockFile struct {
+	name     string
+	packages map[string][]locked // by normalized name
+}
+
+// locked is an entry of a lock file.
+type locked struct {
+	version, marker string
+	needs           []string // the names of other packages
+	index           string   // its URL, if the file has that
+	isLocated       bool     // it comes from a repository, a URL or a path
+	path            string   // such as ./lib; ./. is the project itself
+	ref, commit     string   // of git: what the project has asked for, and what that was
+}
+
+func (d *dependencies) readLock() (lock lockFile, err error) {
 	if d.settings.noLock {
-		names = nil
+		return lock, nil
 	}
-	file, lock, err := d.readBeside(names...)
-	if err == nil && !byFiles && slices.Index(names, file) > 2 {
-		err = fmt.Errorf("nodes cannot follow %s; %s", file, useExport)
+	name, table, err := d.readBeside("uv.lock", "poetry.lock", "pdm.lock", "pylock.toml", pipenvLock)
+	entries := slices.Concat(listOf(table["package"]), listOf(table["packages"]))
+	requested := normalized(d.pipfile["packages"])
+	for name, value := range normalized(table["default"]) { // Pipenv's entries get the form of PDM's
+		if entry := at[map[string]any](value); entry != nil {
+			entry["name"], entry["revision"], entry["ref"] = name, entry["ref"], at[any](requested[name], "ref")
+			delete(entry, "index") // a name, which only some entries have
+			entries = append(entries, entry)
+		}
 	}
-	if err != nil {
-		return fmt.Errorf("%w; to ignore it, set lock = false under [tool.pytasks]", err)
-	}
-	packages := map[string][]any{}
-	for _, entry := range listOf(lock["package"]) {
+	lock = lockFile{name, map[string][]locked{}}
+	for _, entry := range entries {
 		name := pep508.Normalize(at[string](entry, "name"))
-		packages[name] = append(packages[name], entry)
+		if lock.packages[name] = append(lock.packages[name], parseLocked(entry)); len(lock.packages[name]) > maxEntries {
+			return lock, textfile.Limitf("%s has more than %d entries for one package", lock.name, maxEntries)
+		}
 	}
-	needed := d.needed(packages)
-	isLocked := !slices.ContainsFunc(needed, func(name string) bool { return packages[name] == nil && d.direct[name] })
-	if err := d.checkIndexes(needed, packages, isLocked && file != "pdm.lock"); err != nil || byFiles { // PDM notes none
-		return err
+	return lock, err
+}
+
+// parseLocked reads an entry. Where it tries several keys, they are those of uv, Poetry, PDM and pylock.toml.
+func parseLocked(entry any) (p locked) {
+	text := func(keys ...string) (first string) {
+		for _, key := range keys {
+			first = cmp.Or(first, at[string](entry, strings.Split(key, ".")...))
+		}
+		return first
 	}
-	uv, pdm := d.top.Tool.UV, at[map[string]any](d.file.Tool.PDM, "resolution")
-	overrides := len(listOf(uv["override-dependencies"]))+len(listOf(uv["exclude-dependencies"])) > 0 ||
-		pdm["overrides"] != nil || pdm["excludes"] != nil
-	if !d.settings.noLock && (overrides || !isLocked && (uv["exclude-newer"] != nil || uv["resolution"] != nil)) {
-		return errors.New("nodes cannot override or exclude dependencies, and follow exclude-newer and resolution only " +
-			"through a lock file; " + useExport + ", or set lock = false under [tool.pytasks] to ignore these settings")
+	p.version, p.marker = strings.TrimPrefix(text("version"), "=="), text("markers", "markers.main", "marker")
+	if markers, _ := textsOf(at[any](entry, "resolution-markers")); len(markers) > 0 {
+		p.marker = "(" + strings.Join(markers, ") or (") + ")"
 	}
-	if !isLocked {
-		constraints, _ := textsOf(uv["constraint-dependencies"])
-		d.constraints = append(d.constraints, constraints...)
+	p.ref = text("source.reference", "ref", "vcs.requested-revision")
+	p.commit = text("source.resolved_reference", "revision", "vcs.commit-id")
+	if git, err := url.Parse(text("source.git")); err == nil && git.Fragment != "" {
+		p.ref, p.commit = git.Query().Get("rev")+git.Query().Get("tag")+git.Query().Get("branch"), git.Fragment
 	}
-	return d.addLock(file, packages, needed)
+	if folder := text("source.editable", "source.directory", "path", "directory.path"); folder != "" {
+		p.path = "./" + path.Clean(folder)
+	}
+	p.isLocated = at[any](entry, "source") != nil && text("source.registry") == "" && text("source.type") != "legacy" ||
+		text("git", "hg", "svn", "url", "file", "path", "vcs.type", "directory.path", "archive.url", "archive.path") != ""
+	if files := append(listOf(at[any](entry, "wheels")), nil); !p.isLocated {
+		p.index = cmp.Or(text("source.registry", "source.url", "index", "sdist.url"), at[string](files[0], "url"))
+	}
+
+	p.needs = slices.Collect(maps.Keys(at[map[string]any](entry, "dependencies"))) // Poetry
+	items := slices.Clone(listOf(at[any](entry, "dependencies")))
+	for _, extra := range at[map[string]any](entry, "optional-dependencies") { // uv lists those in use
+		items = append(items, listOf(extra)...)
+	}
+	for _, item := range items {
+		p.needs = append(p.needs, cmp.Or(at[string](item, "name"), requirementOf(at[string](item)).Name))
+	}
+	return p
 }
 
 // needed returns the names of the packages that the requirements lead to, which leaves out the tools of developers.
-func (d *dependencies) needed(packages map[string][]any) []string {
-	seen := map[string]bool{}
-	for queue := slices.Sorted(maps.Keys(d.direct)); len(queue) > 0; queue = queue[1:] {
-		name := pep508.Normalize(queue[0])
-		if seen[name] || isClient(name) {
-			continue
-		}
-		seen[name] = true
-		for _, entry := range packages[name] {
-			queue = slices.AppendSeq(queue, maps.Keys(at[map[string]any](entry, "dependencies"))) // Poetry
-			items := slices.Clone(listOf(at[any](entry, "dependencies")))
-			for _, extra := range at[map[string]any](entry, "optional-dependencies") { // uv lists those in use
-				items = append(items, listOf(extra)...)
-			}
-			for _, item := range items {
-				r, _ := pep508.Parse(at[string](item)) // PDM
-				queue = append(queue, cmp.Or(r.Name, at[string](item, "name")))
+func (d *dependencies) needed(lock lockFile) []string {
+	queue, seen := slices.Collect(maps.Keys(d.direct)), map[string]bool{}
+	if lock.name == pipenvLock || lock.name == "pylock.toml" { // these do not say what a package needs
+		queue = slices.AppendSeq(queue, maps.Keys(lock.packages))
+	}
+	for ; len(queue) > 0; queue = queue[1:] {
+		if name := pep508.Normalize(queue[0]); !seen[name] && !isClient(name) && name != "" && queue[0][0] != '.' {
+			seen[name] = true
+			for _, p := range lock.packages[name] {
+				queue = append(queue, p.needs...)
 			}
 		}
 	}
 	return slices.Sorted(maps.Keys(seen))
 }
 
-// addLock adds the versions in a lock file to the constraints.
-func (d *dependencies) addLock(file string, packages map[string][]any, needed []string) error {
-	var open []string
-	for _, name := range needed {
-		all := packages[name]
-		isSplit := slices.ContainsFunc(all, func(p any) bool { return at[string](p, "version") != at[string](all[0], "version") })
-		for _, p := range all {
-			r, source := pep508.Requirement{Name: name, Versions: "==" + at[string](p, "version")}, at[map[string]any](p, "source")
-			if markers, _ := textsOf(at[any](p, "resolution-markers")); isSplit && len(markers) > 0 {
-				r.Marker = "(" + strings.Join(markers, ") or (") + ")"
-			}
-			switch isIndexed := source == nil || source["registry"] != nil || source["type"] == "legacy"; {
-			case !isIndexed && file == "uv.lock" && !d.isLocated[name]: // its sources are not in the metadata of packages
-				return fmt.Errorf("uv.lock has a source for %s that nodes cannot follow; %s", name, useExport)
-			case at[string](p, "git") != "" || source["git"] != nil || source["type"] == "git", isSplit && r.Marker == "":
-				open = append(open, name)
-			case isIndexed && r.Versions != "==":
-				d.constraints = append(d.constraints, r.String())
-			}
-		}
+// gitURL splits the URL of a requirement around its revision.
+var gitURL = regexp.MustCompile(`^(git\+\w+://[^/]*/[^@#]*)(?:@([^#]*))?(.*)$`)
+
+// pin makes installers choose what the lock file has for a package. It returns an error if they cannot.
+func (d *dependencies) pin(name string, lock lockFile) error {
+	all, lines := lock.packages[name], d.direct[name]
+	isOpen := func(r listed) bool { return r.URL == "" && !strings.Contains(r.Versions, "==") }
+	pins := slices.DeleteFunc(slices.Clone(lines), isOpen)
+	fits := len(pins) == 0 || all == nil
+	for _, r := range pins { // some may be for other platforms, so one that fits is enough
+		fits = slices.ContainsFunc(all, func(p locked) bool { return d.agree(r, p) }) || fits
 	}
-	if d.constraints = slices.Compact(d.constraints); open != nil {
-		d.warn("nodes follow %s except for %s, where it has a git commit or several versions; to pin these, %s", file,
-			someOf(slices.Compact(open)), useExport)
+	if !fits {
+		return fmt.Errorf("the requirements ask for another version or source of %s than %s has", name, lock.name)
+	}
+	isSplit := slices.ContainsFunc(all, func(p locked) bool { return p.version != all[0].version })
+	for _, p := range all {
+		r := pep508.Requirement{Name: name, Versions: "==" + p.version}
+		// Installers find a URL in the metadata of the package that needs it, unless that has uv's sources.
+		isInMetadata := lines == nil && (lock.name == "poetry.lock" || lock.name == "pdm.lock") &&
+			(p.commit == "" || p.ref != "" && strings.HasPrefix(p.commit, p.ref))
+		switch {
+		case p.isLocated && len(pins) == 0 && !isInMetadata && p.path != "./." && d.direct[p.path] == nil:
+			return fmt.Errorf("%s has a source for %s that nodes cannot follow", lock.name, name)
+		case p.isLocated || p.version == "" || isSplit && len(pins) > 0:
+			continue
+		case isSplit && (p.marker == "" || strings.Contains(p.marker, "extra") || strings.Contains(p.marker, "groups")):
+			return fmt.Errorf("%s has several versions of %s, and nodes cannot tell which one is theirs", lock.name, name)
+		case isSplit:
+			r.Marker = p.marker
+		}
+		d.constraints = append(d.constraints, r.String())
 	}
 	return nil
 }
 
-var (
-	onPyPI     = regexp.MustCompile(`^$|^https://pypi\.(python\.)?org(/|$)|^(\./)?wheels/?$`) // nodes use that folder
-	namesIndex = regexp.MustCompile(`^(-[if]|--(index-url|extra-index-url|find-links|no-index))|--hash`)
-)
-
-// checkIndexes refuses packages from another index than PyPI, because the nodes' index may have others with the same
-// names. isLocked means that the lock file says where each package comes from.
-func (d *dependencies) checkIndexes(needed []string, packages map[string][]any, isLocked bool) error {
-	_, uvFile, err := d.readBeside("uv.toml")
-	_, pipfile, pipErr := d.readBeside("Pipfile")
-	if err = cmp.Or(err, pipErr); err != nil || d.settings.noIndexes || slices.ContainsFunc(d.lines, namesIndex.MatchString) {
-		return err
+// agree reports whether an entry is what a line with a version or a URL asks for. A line for git then gets the commit.
+func (d *dependencies) agree(r listed, p locked) bool {
+	if r.URL == "" {
+		matches, err := pep440.Matches(p.version, r.Versions)
+		return !p.isLocated && (matches || err != nil)
 	}
-	indexes := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]), listOf(pipfile["source"]))
-	for _, uv := range []map[string]any{d.top.Tool.UV, d.file.Tool.UV, uvFile} {
-		for _, key := range []string{"index", "index-url", "extra-index-url", "find-links"} {
-			indexes = append(indexes, listOf(uv[key])...)
-		}
+	git := gitURL.FindStringSubmatch(r.URL)
+	if git == nil || p.commit == "" {
+		return p.isLocated && p.commit == ""
 	}
-	isPublic, anyMayBe := map[string]bool{"": true, "pypi": true}, false
-	for _, index := range indexes {
-		name, public := strings.ToLower(at[string](index, "name")), onPyPI.MatchString(at[string](index)+at[string](index, "url"))
-		isPublic[name] = public || name == ""
-		anyMayBe = anyMayBe || !public && !isLocked && !at[bool](index, "explicit") && at[string](index, "priority") != "explicit"
+	if git[2] != p.ref && !strings.HasPrefix(p.commit, git[2]) {
+		return false
 	}
-	isPrivate := func(table any) bool { // a source, or an entry of the lock
-		return !isPublic[strings.ToLower(at[string](table, "index")+at[string](table, "source"))] ||
-			!onPyPI.MatchString(at[string](table, "source", "registry")) ||
-			at[string](table, "source", "type") == "legacy" && !onPyPI.MatchString(at[string](table, "source", "url"))
-	}
-	private := slices.DeleteFunc(slices.Clone(needed), func(name string) bool {
-		return name == "" || !anyMayBe && !slices.ContainsFunc(slices.Concat(listOf(d.sources[name]), packages[name]), isPrivate)
-	})
-	if len(private) == 0 {
-		return nil
-	}
-	return fmt.Errorf("the project may take %s from an index of its own, and nodes could install other packages with "+
-		"these names; name a requirements file that has --index-url with --requirements, or, if the nodes' own index or "+
-		"the folder wheels has the right packages, set indexes = false under [tool.pytasks]", someOf(private))
+	d.lines[r.line] = strings.Replace(d.lines[r.line], r.URL, git[1]+"@"+p.commit+git[3], 1)
+	return true
 }

@@ -22,7 +22,6 @@ const (
 	pyprojectFile  = "pyproject.toml"
 	maxConcurrency = 10_000
 	maxWeight      = 5000 // of the tables that we read, whose entries refer to each other
-	maxListed      = 100  // groups in use
 )
 
 // pyproject is what we read of a pyproject.toml. The tables of other tools have many forms, so they have no types.

@@ -12,30 +12,30 @@ import (
 	"pytasks/taskpacks/internal/pep508"
 )
 
-// This file reads the dependencies of Poetry.
+// This file reads the dependencies of Poetry. Those of a Pipfile have the same form.
 
-// fromPoetry returns the requirements in a table such as [tool.poetry.dependencies]: the optional ones with these names, or for nil
-// the others.
-func (d *dependencies) fromPoetry(all map[string]any, optional []string) (lines []string, err error) {
-	named := pep508.SplitExtras(strings.Join(optional, ","))
+// addTable adds the requirements in a table such as [tool.poetry.dependencies]: the optional ones with these names, or
+// for nil the others.
+func (d *dependencies) addTable(table any, optional []string) error {
+	all, named := normalized(table), pep508.SplitExtras(strings.Join(optional, ","))
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		isNamed := slices.Contains(named, pep508.Normalize(name))
 		for _, entry := range listOf(all[name]) {
-			if name == "python" || !isNamed && (optional != nil || at[bool](entry, "optional")) {
+			if name == "python" || !slices.Contains(named, name) && (optional != nil || at[bool](entry, "optional")) {
 				continue
+			}
+			if d.sources[name] == nil { // the entry of a group may name an index
+				d.sources[name] = all[name]
 			}
 			r, err := poetryRequirement(name, entry)
 			if err != nil {
-				return nil, fmt.Errorf("the dependency %s: %w", name, err)
+				return fmt.Errorf("the dependency %s: %w", name, err)
 			}
-			line, err := d.located(&r, entry)
-			if err != nil {
-				return nil, err
+			if err := d.addFrom(&r, entry); err != nil {
+				return err
 			}
-			lines = append(lines, line)
 		}
 	}
-	return lines, nil
+	return nil
 }
 
 // poetryRequirement converts an entry, which is a text with versions or a table.
@@ -76,8 +76,7 @@ var (
 // poetryClauses converts versions such as "^4.2" to clauses that installers know.
 func poetryClauses(text string) (clauses []string, err error) {
 	if strings.Trim(poetryClause.ReplaceAllString(text, ""), ", ") != "" {
-		return nil, fmt.Errorf("installers cannot follow the versions %q; write one range, or export a requirements "+
-			"file and name it with --requirements", text)
+		return nil, fmt.Errorf("installers cannot follow the versions %q; write one range, or %s", text, useExport)
 	}
 	for _, m := range poetryClause.FindAllStringSubmatch(text, -1) {
 		switch operator, version := m[1], m[2]; {

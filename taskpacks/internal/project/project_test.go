@@ -264,10 +264,9 @@ func TestDependencies(t *testing.T) {
 		"uv": {files: files{
 			pyprojectFile: project + "[tool.uv.sources]\nb = {git = 'https://example.com/b', tag = 'v1'}",
 			"uv.lock": "package = [{name='a', version='1.5', source={registry='https://pypi.org/simple'}}," +
-				"{name='b', version='1', source={git='g'}}," +
+				"{name='b', version='1', source={git='https://example.com/b?tag=v1#c0ffee'}}," +
 				"{name='my-shop', version='1.2', source={editable='.'}}]",
-		}, options: Options{Extras: []string{"pg_3"}}, want: "a>=1\nb @ git+https://example.com/b@v1", constraints: "a==1.5",
-			warning: "except for b"},
+		}, options: Options{Extras: []string{"pg_3"}}, want: "a>=1\nb @ git+https://example.com/b@c0ffee", constraints: "a==1.5"},
 		"Poetry": {files: files{
 			pyprojectFile: "[tool.poetry.dependencies]\npython = '^3.9'\na = '^0.2.3'\nb = '~1.2'\nc = '*'\nd = '>= 1, < 2'\n" +
 				"e = {version = '1.0', extras = ['x'], python = '<3.10'}\nf = {version = '^4', optional = true}\n" +

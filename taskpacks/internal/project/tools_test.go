@@ -31,11 +31,20 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 	lockA := entry("a", "1", public)
 	aNeedsB := entry("a", "1", public+"dependencies = [{name = 'b'}]")
 	const workspace = "[tool.uv.workspace]\nmembers = ['apps/*']\nexclude = ['apps/alone']\n"
+	const fromGit = needsA + "[tool.uv.sources]\na = {git = 'https://example.com/a', branch = 'main', subdirectory = 'py'}\n"
+	const atCommit, disagrees = "a @ git+https://example.com/a@c0ffee", "another version or source of a than "
+	const pipfile, pipenvA = "[packages]\nA = '*'\n[dev-packages]\nc = '*'\n", `{"default": {"a": {"version": "==1", "index": "pypi"}`
+	uvGit := entry("a", "1", "source.git = 'https://example.com/a?subdirectory=py&branch=main#c0ffee'")
+	poetryGit := func(name, ref string) string {
+		return entry(name, "1", "source = {type = 'git', url = 'https://example.com/a', reference = '"+ref+"', resolved_reference = 'c0ffee'}")
+	}
+	poetryANeedsB := entry("a", "1", "dependencies.b = {git = 'https://example.com/a'}")
+	twoVersions := entry("a", "1", "") + entry("a", "2", "")
 	const member = "[tool.uv.sources]\na.workspace = true\n"
 	for name, c := range map[string]struct {
 		files            files
 		folder           string
-		groups           []string
+		groups, chosen   []string
 		want             string // the requirements and the constraints
 		warning, refusal string
 	}{
@@ -97,15 +106,80 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 		"PDM's index": {files: files{
 			pyprojectFile: needsA + "[[tool.pdm.source]]\nname = 'pypi'\nurl = 'https://example.com'", "pdm.lock": entry("a", "1", ""),
 		}, refusal: ownIndex},
-		"Pipenv's index":   {files: files{requirementsFile: "a==1", "Pipfile": "[[source]]\nurl = 'https://example.com'"}, refusal: ownIndex},
-		"Pipfile.lock":     {files: files{pyprojectFile: needsA, "Pipfile.lock": "{}"}, refusal: "cannot follow Pipfile.lock"},
-		"pylock.toml":      {files: files{pyprojectFile: needsA, "pylock.toml": ""}, refusal: "cannot follow pylock.toml"},
+		"Pipenv's index": {files: files{requirementsFile: "a==1", "Pipfile": "[[source]]\nurl = 'https://example.com'"}, refusal: ownIndex},
+
+		"uv's commit": {files: files{pyprojectFile: fromGit, uvLock: uvGit}, want: atCommit + "#subdirectory=py | "},
+		"Poetry's commit": {
+			files: files{pyprojectFile: "[tool.poetry.dependencies]\na.git = 'https://example.com/a'", "poetry.lock": poetryGit("a", "HEAD")},
+			want:  atCommit + " | ",
+		},
+		"PDM's commit": {files: files{
+			pyprojectFile: shop + "dependencies = ['a @ git+ssh://git@example.com/a@x/y']",
+			"pdm.lock":    entry("a", "1", "git = 'ssh://git@example.com/a'\nref = 'x/y'\nrevision = 'c0ffee'"),
+		}, want: "a @ git+ssh://git@example.com/a@c0ffee | "},
+		"Pipenv's commit": {files: files{
+			"Pipfile":  "[packages]\na = {git = 'https://example.com/a', ref = 'v1'}",
+			pipenvLock: `{"default": {"a": {"git": "https://example.com/a", "ref": "c0ffee"}}}`,
+		}, want: atCommit + " | "},
+		"the commit of another branch": {
+			files: files{pyprojectFile: strings.Replace(fromGit, "main", "next", 1), uvLock: uvGit}, refusal: disagrees,
+		},
+		"a branch that a package needs": {
+			files: files{pyprojectFile: needsA, "poetry.lock": poetryANeedsB + poetryGit("b", "main")}, refusal: "a source for b",
+		},
+		"a commit that a package needs": {
+			files: files{pyprojectFile: needsA, "poetry.lock": poetryANeedsB + poetryGit("b", "c0ffee")}, want: "a | a==1",
+		},
+		"an unknown kind of source": {files: files{pyprojectFile: "[tool.poetry.dependencies]\na.file = 'a.whl'"}, refusal: "unknown kind"},
+
+		"versions without markers": {files: files{pyprojectFile: needsA, "poetry.lock": twoVersions}, refusal: "several versions of a"},
+		"versions and a pin":       {files: files{requirementsFile: "a==2", "poetry.lock": twoVersions}, want: "a==2 | "},
+		"Poetry's markers": {files: files{
+			pyprojectFile: needsA, "poetry.lock": entry("a", "1", `markers = 'os_name == "nt"'`) + entry("a", "2", `markers.main = 'os_name != "nt"'`),
+		}, want: `a | a==1 ; os_name == "nt",a==2 ; os_name != "nt"`},
+		"PDM's markers": {files: files{
+			pyprojectFile: needsA, "pdm.lock": entry("a", "1", `marker = 'os_name == "nt"'`) + entry("a", "2", `marker = 'os_name != "nt"'`),
+		}, want: `a | a==1 ; os_name == "nt",a==2 ; os_name != "nt"`},
+		"versions for extras": {files: files{
+			pyprojectFile: needsA, "poetry.lock": entry("a", "1", `markers = 'extra == "x"'`) + entry("a", "2", `markers = 'extra != "x"'`),
+		}, refusal: "several versions of a"},
+
+		"a Pipfile":        {files: files{"Pipfile": "[packages]\na = {version = '>=1', extras = ['x']}\nb = '==2'"}, want: "a[x]>=1,b==2 | "},
+		"a Pipfile's lock": {files: files{"Pipfile": pipfile, pipenvLock: pipenvA + `, "b": {"version": "==2"}}}`}, want: "a | a==1,b==2"},
+		"a Pipfile's index": {
+			files: files{"Pipfile": pipfile + "[[source]]\nurl = 'https://example.com'", pipenvLock: pipenvA + "}}"}, refusal: ownIndex,
+		},
+		"exported from Pipenv": {files: files{
+			requirementsFile: "a==1\n-e git+https://example.com/b@c0ffee#egg=b\n-e ./lib",
+			pipenvLock:       pipenvA + `, "b": {"git": "https://example.com/b", "ref": "c0ffee"}, "c": {"path": "lib"}, "d": {"path": "."}}}`,
+		}, want: "a==1,-e git+https://example.com/b@c0ffee#egg=b,-e ./lib | a==1"},
+		"pylock.toml": {files: files{
+			pyprojectFile: needsA, "pylock.toml": "packages = [{name = 'a', version = '1', wheels = [{url = 'https://files.pythonhosted.org/a'}]}]",
+		}, want: "a | a==1"},
+		"a private wheel in pylock.toml": {files: files{
+			pyprojectFile: needsA, "pylock.toml": "packages = [{name = 'b', version = '1', wheels = [{url = 'https://example.com/b'}]}]",
+		}, refusal: "take b " + ownIndex},
+
+		"pins against the lock":     {files: files{requirementsFile: "a==2", uvLock: lockA}, refusal: disagrees + uvLock},
+		"pins against Pipfile.lock": {files: files{requirementsFile: "a==2", pipenvLock: pipenvA + "}}"}, refusal: disagrees + pipenvLock},
+		"a pin against a commit":    {files: files{requirementsFile: "a==1", uvLock: uvGit}, refusal: disagrees},
+		"pins that are chosen": {
+			files: files{requirementsFile: "a==2", uvLock: lockA}, chosen: []string{requirementsFile}, want: "a==2 | ",
+		},
+		"pins without the lock": {
+			files: files{pyprojectFile: "[tool.pytasks]\nlock = false", requirementsFile: "a==2", uvLock: lockA}, want: "a==2 | ",
+		},
+		"pins that agree": {files: files{
+			pyprojectFile: shop + "[tool.uv]\noverride-dependencies = ['b==2']", requirementsFile: "a==1.0\nc==3",
+			uvLock: aNeedsB + entry("b", "2", public),
+		}, want: "a==1.0,c==3 | a==1,b==2"},
+
 		"a misspelt table": {files: files{pyprojectFile: "[tool.pytask]\nenv.A = '1'"}, want: " | ", warning: "env under [tool.pytask]"},
 		"without tool":     {files: files{pyprojectFile: "[pytasks]\ncelery = 'a'"}, want: " | ", warning: "mean [tool.pytasks]?"},
 		"another tool":     {files: files{pyprojectFile: "[tool.pytask.ini_options]\npaths = 'src'"}, want: " | "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, err := pack(t, filepath.Join(c.files.write(t), c.folder), Options{Groups: c.groups, Local: c.folder != ""})
+			r, err := pack(t, filepath.Join(c.files.write(t), c.folder), Options{Groups: c.groups, Requirements: c.chosen, Local: c.folder != ""})
 			if err != nil || c.refusal != "" {
 				if err == nil || c.refusal == "" || !strings.Contains(err.Error(), c.refusal) {
 					t.Errorf("got the error %v, want %q", err, c.refusal)
@@ -161,6 +235,8 @@ func TestNothingOverALimitIsIgnored(t *testing.T) {
 	}
 	for name, c := range map[string]files{
 		"pyproject.toml": {pyprojectFile: deep}, "lock": {pyprojectFile: needsA, uvLock: deep},
+		"entries":      {pyprojectFile: needsA, uvLock: strings.Repeat(entry("a", "1", ""), maxEntries+1)},
+		pipenvLock:     {pyprojectFile: needsA, pipenvLock: large[:5<<20]},
 		"dependencies": {pyprojectFile: shop + "dependencies = [" + strings.Repeat("'a',", maxWeight) + "]"},
 		"requirements": {requirementsFile: strings.Repeat("a\n", 10_001)}, "includes": chain,
 		"marker":     {pyprojectFile: shop + "dependencies = ['a; " + strings.Repeat("(", 101) + "']"},
