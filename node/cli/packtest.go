@@ -111,7 +111,7 @@ func (c *cli) withPack(
 	ctx context.Context, cfg config.Config, source packSource, scratch string, do func(*packdir.Opened) error,
 ) (err error) {
 	if m, err := taskpacks.ReadManifest(source.dir, source.name, "pack"); err == nil { // otherwise, Open reports it
-		if err := packdir.CheckLimits(source.dir, m); err != nil {
+		if err := packdir.CheckNew(source.dir, m); err != nil {
 			return err
 		}
 	}

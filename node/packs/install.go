@@ -199,7 +199,7 @@ func (i *Installer) openNew(ctx context.Context, u *upload) (*release, *taskpack
 		return nil, nil, errors.New("older nodes cannot read npm's package.json; finish the upgrade of the cluster, or " +
 			"list the file in " + archive.IgnoreFile)
 	}
-	if err := packdir.CheckLimits(u.dir, m); err != nil {
+	if err := packdir.CheckNew(u.dir, m); err != nil {
 		return nil, nil, err
 	}
 	if m.Calls && i.cfg.Level() < fsm.Level3 {

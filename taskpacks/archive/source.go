@@ -28,22 +28,26 @@ func open(r io.ReaderAt, size int64, l Limits) (source, error) {
 	}
 	switch {
 	case bytes.HasPrefix(magic[:n], []byte("PK\x03\x04")), bytes.HasPrefix(magic[:n], []byte("PK\x05\x06")):
-		// zip.NewReader reads the names of all entries at once. The budget stops it if there are
-		// too many.
-		const directory, perFile = 1 << 20, 512
-		budget := &budgetReader{r: r, left: directory + perFile*int64(l.Files), limit: l.Files}
-		z, err := zip.NewReader(budget, size)
-		if err != nil {
-			return nil, damaged(err)
-		}
-		budget.off = true
-		return func(visit func(header, opener) error) error { return eachInZip(z, visit) }, nil
+		z, err := OpenZip(r, size, l.Files)
+		return func(visit func(header, opener) error) error { return eachInZip(z, visit) }, err
 	case bytes.HasPrefix(magic[:n], []byte("\x1f\x8b")):
 		return func(visit func(header, opener) error) error {
 			return eachInTar(io.NewSectionReader(r, 0, size), l.bytes(size), visit)
 		}, nil
 	}
 	return nil, &Error{Reason: "is neither a zip nor a tar.gz file"}
+}
+
+// OpenZip is zip.NewReader, which reads the names of all entries at once. It stops if there are far more than files.
+func OpenZip(r io.ReaderAt, size int64, files int) (*zip.Reader, error) {
+	const directory, perFile = 1 << 20, 512
+	budget := &budgetReader{r: r, left: directory + perFile*int64(files), limit: files}
+	z, err := zip.NewReader(budget, size)
+	if err != nil {
+		return nil, damaged(err)
+	}
+	budget.off = true
+	return z, nil
 }
 
 // damaged converts an error from reading an archive to an *Error.

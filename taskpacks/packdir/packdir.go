@@ -3,7 +3,6 @@
 package packdir
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -96,12 +95,12 @@ func (r *Runtime) Open(ctx context.Context, dir, name string, packages []string)
 	return opened, nil
 }
 
-// CheckLimits returns an error if a file that Open parses is too large or too complex. Call it before Open for a
-// pack that is new. Open does not, so that installed packs always load.
-func CheckLimits(dir string, m *taskpacks.Manifest) error {
+// CheckNew returns an error if a file that Open parses is too large or too complex, or if Open may install the wrong
+// packages. Call it before Open for a pack that is new. Open does not, so that installed packs always load.
+func CheckNew(dir string, m *taskpacks.Manifest) error {
 	switch m.Kind {
 	case taskpacks.PackPython:
-		return cmp.Or(project.CheckLimits(dir), python.CheckLimits(dir, m))
+		return python.CheckNew(dir, m)
 	case taskpacks.PackWASM:
 		return wasm.CheckLimits(dir, m)
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/pep440"
 )
 
 // Systems limit the size of each variable of a process, and of all together.
@@ -31,11 +30,8 @@ func newApplication(o *Options, base interpreter) (*application, error) {
 		return nil, nil
 	}
 	app := *o.Manifest.Application
-	if ok, err := pep440.Matches(base.Version, app.RequiresPython); err != nil {
-		return nil, fmt.Errorf("requires-python %q: use versions such as \">=3.11\"", app.RequiresPython)
-	} else if !ok {
-		return nil, fmt.Errorf("%w: the project requires Python %s, and this node has %s; "+
-			"start it with --python and another version", taskpacks.ErrNotEligible, app.RequiresPython, base.Version)
+	if err := base.satisfies("the project", app.RequiresPython); err != nil {
+		return nil, err
 	}
 	app.Name = o.Manifest.Name
 	options, err := json.Marshal(app)

@@ -280,7 +280,7 @@ func (r *recipe) key() (string, error) {
 	if err != nil || len(required) == 0 {
 		return "", err
 	}
-	if r.requirements, err = readRequirements(r.dir, r.file()); err != nil {
+	if r.requirements, err = readRequirements(r.dir, r.file(), nil); err != nil {
 		return "", err
 	}
 	sum := sha256.New()

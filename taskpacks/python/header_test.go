@@ -22,7 +22,7 @@ func TestHeaderAsPeopleSaveIt(t *testing.T) {
 		if err := os.WriteFile(file, []byte(tt.source), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		m, err := readMetadata(file)
+		m, err := readMetadata(file, false)
 		if tt.problem == "" && !slices.Equal(m.Dependencies, []string{"numpy"}) ||
 			tt.problem != "" && (err == nil || !strings.HasPrefix(err.Error(), tt.problem)) {
 			t.Errorf("%q: got %+v, %v, want numpy or the error %q", tt.source, m, err, tt.problem)
@@ -46,7 +46,7 @@ func FuzzHeader(f *testing.F) {
 		f.Add(tt.source)
 	}
 	f.Fuzz(func(t *testing.T, source string) {
-		if _, err := parseMetadata(source); err != nil && !strings.HasPrefix(err.Error(), "line ") {
+		if _, err := parseMetadata(source, false); err != nil && !strings.HasPrefix(err.Error(), "line ") {
 			t.Errorf("%q: got %v, want a line", source, err)
 		}
 	})

@@ -26,7 +26,7 @@ func TestReadMetadata(t *testing.T) {
 		{"# /// script\n# x = 1\n# ///\n\n# /// script\n# x = 1\n# ///\n", nil, "", "two blocks"},
 	} {
 		dir := folder(t, "sim", map[string]string{"sim.py": tt.source})
-		m, err := readMetadata(filepath.Join(dir, "sim.py"))
+		m, err := readMetadata(filepath.Join(dir, "sim.py"), false)
 		if (err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
 			t.Errorf("%q: got the error %v, want %q", tt.source, err, tt.err)
 		}
@@ -38,20 +38,18 @@ func TestReadMetadata(t *testing.T) {
 
 func TestApplyMetadata(t *testing.T) {
 	const needsA = "# dependencies = ['a']\n"
-	for _, tt := range []struct{ header, warning, err string }{
+	for _, tt := range []struct{ header, err string }{
 		{header: "# requires-python = '>=3.9.0rc1,'\n"},
 		{header: "# requires-python = '>=3.12'\n", err: "sim.py requires Python >=3.12, and this node has 3.11.7"},
 		{header: "# requires-python = '3.11'\n", err: `sim.py: requires-python "3.11": use versions such as`},
 		{header: needsA + "# [tool.other]\n# x = 1\n"},
-		{header: needsA + "# [[tool.uv.index]]\n# url = 'http://127.0.0.1/'\n", warning: "nodes ignore tool.uv.index in sim.py"},
-		{header: needsA + "# [tool.uv.sources]\n# a = {path = 'a'}\n", warning: "nodes ignore tool.uv.sources in sim.py"},
+		{header: needsA + "# [[tool.uv.index]]\n# url = 'http://127.0.0.1/'\n"}, // an installed script keeps loading
 	} {
 		dir := folder(t, "sim", map[string]string{"sim.py": "# /// script\n" + tt.header + "# ///\n"})
-		warning, err := applyMetadata(&Options{Dir: dir, Manifest: &taskpacks.Manifest{Script: "sim.py"}},
+		err := applyMetadata(&Options{Dir: dir, Manifest: &taskpacks.Manifest{Script: "sim.py"}},
 			interpreter{Version: "3.11.7"})
-		if (warning == "") != (tt.warning == "") || !strings.Contains(warning, tt.warning) ||
-			(err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
-			t.Errorf("%q: got %q, %v; want %q, %q", tt.header, warning, err, tt.warning, tt.err)
+		if (err == nil) != (tt.err == "") || err != nil && !strings.Contains(err.Error(), tt.err) {
+			t.Errorf("%q: got %v, want %q", tt.header, err, tt.err)
 		}
 	}
 }

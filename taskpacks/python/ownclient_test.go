@@ -129,7 +129,7 @@ func TestClientRequirementSpellings(t *testing.T) {
 		"# Editable install with no version control (pytasks-cluster==1.0)\n-e /home/a/src": located,
 	} {
 		got, err := readRequirements(folder(t, "edge", map[string]string{requirementsFile: "a\n" + text + "\nb\n"}),
-			requirementsFile)
+			requirementsFile, nil)
 		if err != nil || len(got.client) != 1 || !slices.Equal(got.others, []string{"a", "b"}) {
 			t.Errorf("%q: got %+v, %v; want the client between a and b", text, got, err)
 			continue

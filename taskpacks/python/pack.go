@@ -149,9 +149,8 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 	if err := o.Host.Share(filepath.Dir(base.Runner)); err != nil {
 		return nil, err
 	}
-	var ignored string
 	if o.Manifest.Script != "" {
-		if ignored, err = applyMetadata(o, base); err != nil {
+		if err := applyMetadata(o, base); err != nil {
 			return nil, err
 		}
 	}
@@ -164,9 +163,6 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 		return nil, err
 	}
 	env, err := openEnvironment(ctx, base, o)
-	if err != nil && ignored != "" {
-		return nil, fmt.Errorf("%w\nNote: %s", err, ignored)
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -180,10 +176,8 @@ func open(ctx context.Context, o *Options) (*Pack, error) {
 		env.release()
 		return nil, err
 	}
-	for _, text := range append(clientWarnings(env.client), ignored) {
-		if text != "" {
-			p.Warnings = append(p.Warnings, RequirementsWarning+text)
-		}
+	for _, text := range clientWarnings(env.client) {
+		p.Warnings = append(p.Warnings, RequirementsWarning+text)
 	}
 	p.Warnings = append(p.Warnings, flags.warnings(base.Version, o.Host.Env())...)
 	p.pool = o.Host.NewPool(p.program("serve"))

@@ -56,7 +56,7 @@ type installedPackage struct {
 // openApplication reads the constraints of an application. ok is true if it needs no virtual environment. Then
 // env has no path.
 func (r *recipe) openApplication(ctx context.Context) (env environment, ok bool, err error) {
-	listed, err := readRequirements(r.dir, r.file())
+	listed, err := readRequirements(r.dir, r.file(), nil)
 	if err != nil {
 		return env, false, err
 	}

@@ -5,8 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"os"
+	"math"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
+	"pytasks/taskpacks/internal/tomlfile"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -27,6 +27,7 @@ var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 // packRequirements are the requirements file of a pack, and the files of the pack that it includes.
 type packRequirements struct {
 	others []string            // the lines of the first file that are not about the client
+	all    []string            // the same of all files
 	client []clientRequirement // from all files
 
 	// cleaned has the text that installers get instead of a file, by its path in the pack. It lacks
@@ -34,19 +35,13 @@ type packRequirements struct {
 	cleaned map[string]string
 }
 
-// readRequirements reads the requirements of the pack in dir, which are in file. It may have none.
-func readRequirements(dir, file string) (packRequirements, error) {
-	return readRequirementsWith(dir, file, func(path string) ([]byte, []pep508.Line, error) {
-		data, err := os.ReadFile(path)
-		return data, pep508.SplitFile(data), err
-	})
-}
-
-func readRequirementsWith(dir, file string, read func(string) ([]byte, []pep508.Line, error)) (packRequirements, error) {
+// readRequirements reads the requirements of the pack in dir, which are in file. It may have none. A nil budget sets
+// no limits.
+func readRequirements(dir, file string, budget *pep508.Budget) (packRequirements, error) {
 	p := packRequirements{cleaned: map[string]string{}}
 	files := []string{file}
 	for i := 0; i < len(files); i++ {
-		data, lines, err := read(filepath.Join(dir, files[i]))
+		data, lines, err := budget.ReadFile(filepath.Join(dir, files[i]))
 		if errors.Is(err, textfile.ErrLimit) {
 			return p, fmt.Errorf("%s: %w", files[i], err)
 		}
@@ -56,7 +51,8 @@ func readRequirementsWith(dir, file string, read func(string) ([]byte, []pep508.
 		if err != nil {
 			return p, fmt.Errorf("read the requirements: %w", err)
 		}
-		if others := p.add(files[i], data, lines); i == 0 {
+		others := p.add(files[i], data, lines)
+		if p.all = append(p.all, others...); i == 0 {
 			p.others = others
 		}
 		for _, line := range lines {
@@ -157,29 +153,37 @@ const (
 )
 
 // readMetadata returns the metadata of a script. It is empty if the script has none. The client's
-// _header.py finds the same block.
-func readMetadata(file string) (m metadata, err error) {
-	source, err := textfile.ReadASCII(file) // Python also runs files in other encodings than UTF-8
+// _header.py finds the same block. isLimited refuses a script beyond the limits.
+func readMetadata(file string, isLimited bool) (m metadata, err error) {
+	limit := int64(math.MaxInt64)
+	if isLimited {
+		limit = maxScriptSize
+	}
+	source, err := textfile.ReadAtMost(file, limit)
 	if err != nil {
 		return m, fmt.Errorf("read the script: %w", err)
 	}
-	if m, err = parseMetadata(string(source)); err != nil {
+	source = textfile.DecodeASCII(source) // Python also runs files in other encodings than UTF-8
+	if m, err = parseMetadata(string(source), isLimited); err != nil {
 		return m, fmt.Errorf("%s: %w", filepath.Base(file), err)
 	}
 	return m, nil
 }
 
-func parseMetadata(source string) (m metadata, err error) {
+func parseMetadata(source string, isLimited bool) (m metadata, err error) {
 	if !strings.Contains(source, headerStart) {
 		return m, nil
 	}
 	source = lineEnds.Replace(strings.ToValidUTF8(source, "?"))
+	if isLimited && strings.Count(source, "\n") > maxScriptLines {
+		return m, textfile.Limitf("a script with a header has more than %d lines", maxScriptLines)
+	}
 	lines, found := strings.Split(source, "\n"), false
 	for start := 0; start < len(lines); start++ {
 		if strings.TrimRight(lines[start], " \t") != headerStart {
 			continue
 		}
-		block, end, err := readBlock(lines, start)
+		block, end, err := readBlock(lines, start, isLimited)
 		switch {
 		case err != nil:
 			return m, err
@@ -195,12 +199,17 @@ func parseMetadata(source string) (m metadata, err error) {
 
 // readBlock reads the block that begins at lines[start], and returns the index of its last line. The
 // block is nil if it has no end.
-func readBlock(lines []string, start int) (block *metadata, end int, problem error) {
+func readBlock(lines []string, start int, isLimited bool) (block *metadata, end int, problem error) {
 	var text strings.Builder
 	ends := 0
 	for end = start + 1; end < len(lines) && (lines[end] == "#" || strings.HasPrefix(lines[end], "# ")); end++ {
 		// A string of several lines may contain what looks like the end.
 		if strings.TrimRight(lines[end], " \t") == headerEnd && ends < maxHeaderEnds {
+			if isLimited && text.Len()+2*(end-start) > maxHeader { // with each "# "
+				return nil, end, textfile.Limitf("the header has more than %d KiB", maxHeader>>10)
+			} else if err := tomlfile.Check([]byte(text.String())); isLimited && err != nil {
+				return nil, end, fmt.Errorf("in the header: %w", err)
+			}
 			block, ends = new(metadata), ends+1
 			_, err := toml.Decode(text.String(), block)
 			if err == nil {
@@ -227,31 +236,29 @@ func headerError(err error, first int) error {
 }
 
 // applyMetadata does what the metadata of a script says: it checks the version of Python, and writes the
-// dependencies into a requirements file. It returns a warning about what it ignores, or "".
-func applyMetadata(o *Options, base interpreter) (warning string, err error) {
-	script := o.Manifest.Script
-	m, err := readMetadata(filepath.Join(o.Dir, filepath.FromSlash(script)))
-	if err != nil {
-		return "", err
+// dependencies into a requirements file.
+func applyMetadata(o *Options, base interpreter) error {
+	m, err := readMetadata(filepath.Join(o.Dir, filepath.FromSlash(o.Manifest.Script)), false)
+	if err == nil {
+		err = base.satisfies(o.Manifest.Script, m.RequiresPython)
 	}
-	if ok, err := pep440.Matches(base.Version, m.RequiresPython); err != nil {
-		return "", fmt.Errorf("%s: requires-python %q: use versions such as \">=3.11\"", script, m.RequiresPython)
-	} else if !ok {
-		return "", fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
-			taskpacks.ErrNotEligible, script, m.RequiresPython, base.Version)
-	}
-	if len(m.Dependencies) == 0 {
-		return "", nil
+	if err != nil || len(m.Dependencies) == 0 {
+		return err
 	}
 	text := strings.Join(m.Dependencies, "\n") + "\n"
 	if err := writePublic(filepath.Join(o.Dir, requirementsFile), []byte(text)); err != nil {
-		return "", fmt.Errorf("write the dependencies of the script: %w", err)
+		return fmt.Errorf("write the dependencies of the script: %w", err)
 	}
-	tools, _ := m.Tool.(map[string]any)
-	if uv, _ := tools["uv"].(map[string]any); len(uv) > 0 {
-		warning = fmt.Sprintf("nodes ignore tool.uv.%s in %s, and install its dependencies from their own index; "+
-			`to get a package from elsewhere, write "name @ URL", or configure the index on the nodes`,
-			strings.Join(slices.Sorted(maps.Keys(uv)), ", tool.uv."), script)
+	return nil
+}
+
+// satisfies returns an error unless this Python has the version that a script or a project requires.
+func (i *interpreter) satisfies(who, versions string) error {
+	if ok, err := pep440.Matches(i.Version, versions); err != nil {
+		return fmt.Errorf("%s: requires-python %q: use versions such as \">=3.11\"", who, versions)
+	} else if !ok {
+		return fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
+			taskpacks.ErrNotEligible, who, versions, i.Version)
 	}
-	return warning, nil
+	return nil
 }

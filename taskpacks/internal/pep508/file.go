@@ -2,6 +2,7 @@ package pep508
 
 import (
 	"bytes"
+	"os"
 	"regexp"
 	"strings"
 
@@ -25,8 +26,8 @@ var (
 
 // Limits of all requirements files of a pack together.
 const (
-	MaxSize         = 16 << 20 // bytes
-	MaxRequirements = 10_000
+	maxSize         = 16 << 20 // bytes
+	maxRequirements = 10_000
 	maxFiles        = 100      // which also limits how deep files include each other
 	maxLines        = 500_000  // each hash has its own
 	maxNesting      = 100      // of the parentheses in a marker
@@ -36,6 +37,18 @@ const (
 // Budget counts the requirements files of a pack. The zero value is ready.
 type Budget struct{ files, size, lines, requirements int }
 
+// ReadFile reads a file, and splits it. A nil Budget has no limits.
+func (b *Budget) ReadFile(path string) (data []byte, lines []Line, err error) {
+	if b == nil {
+		data, err = os.ReadFile(path)
+		return data, SplitFile(data), err
+	}
+	if data, err = textfile.ReadAtMost(path, maxSize); err == nil {
+		lines, err = b.Split(data)
+	}
+	return data, lines, err
+}
+
 // Split is SplitFile, but returns an error that wraps textfile.ErrLimit if the files so far are beyond a limit.
 func (b *Budget) Split(data []byte) ([]Line, error) {
 	b.files, b.size = b.files+1, b.size+len(data)
@@ -43,12 +56,12 @@ func (b *Budget) Split(data []byte) ([]Line, error) {
 	switch {
 	case b.files > maxFiles:
 		return nil, textfile.Limitf("the pack has more than %d requirements files", maxFiles)
-	case b.size > MaxSize || b.lines > maxLines:
-		return nil, textfile.Limitf("the requirements have more than %d MiB or %d lines", MaxSize>>20, maxLines)
+	case b.size > maxSize || b.lines > maxLines:
+		return nil, textfile.Limitf("the requirements have more than %d MiB or %d lines", maxSize>>20, maxLines)
 	}
 	lines := SplitFile(data)
-	if b.requirements += len(lines); b.requirements > MaxRequirements {
-		return nil, textfile.Limitf("the pack has more than %d requirements", MaxRequirements)
+	if b.requirements += len(lines); b.requirements > maxRequirements {
+		return nil, textfile.Limitf("the pack has more than %d requirements", maxRequirements)
 	}
 	for _, line := range lines {
 		if err := CheckSize(line.Text); err != nil {

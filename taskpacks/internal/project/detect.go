@@ -55,14 +55,6 @@ func readManifest(dir string) []byte {
 	return textfile.DecodeASCII(text)
 }
 
-// CheckLimits returns an error if the pyproject.toml in a folder is beyond a limit.
-func CheckLimits(dir string) error {
-	if _, _, err := readPyproject(dir); errors.Is(err, textfile.ErrLimit) {
-		return err
-	}
-	return nil
-}
-
 // IgnoredOptions returns warnings about what has no effect in the pyproject.toml of a pack that is no application.
 func IgnoredOptions(dir string) (warnings []string) {
 	file, _, err := readPyproject(dir)
@@ -71,7 +63,10 @@ func IgnoredOptions(dir string) (warnings []string) {
 	}
 	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
-	if delete(file.Tool.Pytasks, "exact"); len(file.Tool.Pytasks) > 0 {
+	for _, key := range []string{"exact", "indexes", "lock"} { // these count in all packs
+		delete(file.Tool.Pytasks, key)
+	}
+	if len(file.Tool.Pytasks) > 0 {
 		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
 		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
 	}
