@@ -98,7 +98,8 @@ func (b *wheelBudget) add(wheel string) error {
 		b.size += len(text)
 		b.lines += max(bytes.Count(text, []byte("\n")), bytes.Count(text, []byte("\r")))
 		if b.size > maxWheelBytes || b.lines > maxWheelLines {
-			return textfile.Limitf("the wheels have more than %d MiB or %d lines of metadata", maxWheelBytes>>20, maxWheelLines)
+			return textfile.Limitf("the wheels have more than %d MiB or %d lines of metadata",
+				maxWheelBytes>>20, maxWheelLines)
 		}
 		for _, requirement := range requiresDist.FindAll(text, -1) {
 			if err := pep508.CheckSize(string(requirement)); err != nil {

@@ -44,8 +44,9 @@ type listed struct {
 func newDependencies(p *project) (d *dependencies, err error) {
 	d = &dependencies{
 		project: p, direct: map[string][]listed{}, done: map[string]bool{}, top: p.file,
-		groups: normalized(p.file.Tool.PDM["dev-dependencies"], p.file.Groups), poetryGroups: normalized(p.file.Tool.Poetry["group"]),
-		advice: useExport, indexAdvice: "name a requirements file that has --index-url with --requirements",
+		groups:       normalized(p.file.Tool.PDM["dev-dependencies"], p.file.Groups),
+		poetryGroups: normalized(p.file.Tool.Poetry["group"]),
+		advice:       useExport, indexAdvice: "name a requirements file that has --index-url with --requirements",
 	}
 	if p.options.Local && p.file.Tool.UV["workspace"] == nil {
 		err = d.findWorkspace()

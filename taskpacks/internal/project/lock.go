@@ -161,7 +161,8 @@ func (d *dependencies) needed(lock lockFile) []string {
 		queue = slices.AppendSeq(queue, maps.Keys(lock.packages))
 	}
 	for ; len(queue) > 0; queue = queue[1:] {
-		if name := pep508.Normalize(queue[0]); !seen[name] && !isClient(name) && name != "" && queue[0][0] != '.' {
+		isPackage := queue[0] != "" && !strings.HasPrefix(queue[0], "./")
+		if name := pep508.Normalize(queue[0]); isPackage && !seen[name] && !isClient(name) {
 			seen[name] = true
 			for _, p := range lock.packages[name] {
 				queue = append(queue, p.needs...)

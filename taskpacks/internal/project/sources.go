@@ -21,14 +21,15 @@ const (
 )
 
 // CheckPack applies the rule to a pack that is no application, and returns an error if its pyproject.toml is beyond a
-// limit. Nodes install such a pack's requirements as they are. header is the table in the script that lists them, or nil.
+// limit. Nodes install its requirements as they are. header is the table in the script that lists them, or nil.
 func CheckPack(dir string, requirements []string, header map[string]any) error {
 	file, _, err := readPyproject(dir)
 	if errors.Is(err, textfile.ErrLimit) {
 		return err
 	} else if err != nil || header != nil { // the pack does not depend on the file
 		file = &pyproject{}
-		file.Tool.UV, file.Tool.Pytasks = at[map[string]any](header, "tool", "uv"), at[map[string]any](header, "tool", "pytasks")
+		file.Tool.UV = at[map[string]any](header, "tool", "uv")
+		file.Tool.Pytasks = at[map[string]any](header, "tool", "pytasks")
 	}
 	if weight(file.Tool.UV) > maxWeight {
 		return textfile.Limitf("[tool.uv] has more than %d values", maxWeight)
@@ -138,7 +139,8 @@ func (d *dependencies) addFrom(r *pep508.Requirement, source any) error {
 		r.URL = text("url")
 	case text("path") != "":
 		if d.find(path.Clean(text("path"))) == nil || d.up != "" && normalized(d.file.Tool.UV["sources"])[r.Name] == nil {
-			return fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack", r.Name, text("path"))
+			return fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack; %s",
+				r.Name, text("path"), d.advice)
 		}
 		own, _ := d.readOptional(path.Join(text("path"), pyprojectFile))
 		if hasSources.Match(own) { // an installer would use its index instead
@@ -177,7 +179,8 @@ func (d *dependencies) checkIndexes(lock lockFile) error {
 	if err != nil || d.settings.noIndexes || slices.ContainsFunc(d.lines, namesIndex.MatchString) {
 		return err
 	}
-	indexes := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]), listOf(d.pipfile["source"]))
+	indexes := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]),
+		listOf(d.pipfile["source"]))
 	for _, uv := range []map[string]any{d.top.Tool.UV, d.file.Tool.UV, uvFile} {
 		for _, key := range []string{"index", "index-url", "extra-index-url", "find-links"} {
 			indexes = append(indexes, listOf(uv[key])...)
