@@ -337,8 +337,9 @@ def included(source, path):
     table = tools.get("pytasks", {}) if isinstance(tools, dict) else {}
     if not isinstance(table, dict):
         raise ValueError("%s: tool.pytasks must be a table: write [tool.pytasks] in a line of its own" % path)
-    for key in table.keys() - {"include", "exact"}:
-        print("pytasks: %s: [tool.pytasks] has no setting %s, only include and exact" % (path, key), file=sys.stderr)
+    known = ("include", "exact", "indexes", "lock")
+    for key in table.keys() - set(known):
+        print("pytasks: %s: [tool.pytasks] has no setting %s, only %s" % (path, key, ", ".join(known)), file=sys.stderr)
     patterns = table.get("include", [])
     if not isinstance(patterns, list) or not all(isinstance(pattern, str) and pattern for pattern in patterns):
         raise ValueError('%s: include: use a list of patterns, such as ["data/*.csv"]' % path)
