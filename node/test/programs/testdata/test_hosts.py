@@ -90,12 +90,20 @@ class Notebooks(ProgramTest):
 
     def test_settings_of_libraries(self):
         output = self.notebook(
-            "import matplotlib.pyplot as plt, socket\nplt.rc('lines', linewidth=7)\nsocket.setdefaulttimeout(99)",
-            "def look(): return [plt.rcParams['lines.linewidth'], socket.getdefaulttimeout()]\nwork = task(look)",
-            "assert same(work) == same_call(look) == [7, 99]",
-            "plt.rcdefaults()\nsocket.setdefaulttimeout(None)\nassert same(work) == same_call(look) == [1.5, None]",
+            "import matplotlib.pyplot as plt\nplt.rc('lines', linewidth=7)",
+            "def look(): return plt.rcParams['lines.linewidth']\nwork = task(look)",
+            "assert same(work) == same_call(look) == 7",
+            "plt.rcdefaults()\nassert same(work) == same_call(look) == 1.5",
         )
         self.assertNotIn("pytasks:", output)
+
+    def test_lost_setting_of_a_library(self):
+        for call in "work.remote()", "pytasks.Executor(1).submit(look).result()":
+            output = self.notebook(
+                "import socket\ndef look(): return socket.getdefaulttimeout()\nwork = task(look)", call,
+                "socket.setdefaulttimeout(99)", call,
+            )
+            self.assertEqual(output.count("changes a setting with socket.setdefaulttimeout"), 1, output)
 
     def test_edited_module(self):
         self.write({"beside.py": "def one(): return 1\n"})

@@ -1,5 +1,6 @@
 """Settings that a program makes in libraries, where a worker's import does not make them."""
 
+import re
 import unittest
 
 from tools import ProgramTest
@@ -16,7 +17,9 @@ def set_scale(value):
     _scale = value
 def configure(**options): _style.update(options)
 def set_level(value): _level[0] = abs(value)
-def get_level(): return _level[0]
+def rescale(value):
+    global _scale
+    _scale *= value
 def set_hook(hook): _hooks.append(hook)
 def look():
     return [LIMIT, config["unit"], config.get("new"), defaults.depth, _scale, _style["colour"], _level[0], paths[:]]
@@ -36,7 +39,7 @@ class Libraries(ProgramTest):
     def job(self, main):
         self.write({"site-packages/gauge.py": LIBRARY, "job.py": INCLUDE + HEAD + main})
 
-    def test_settings_arrive_and_end_with_their_program(self):
+    def test_each_kind_of_setting_warns_once(self):
         self.job("""
 def setup(n):
     gauge.LIMIT = defaults.depth = n
@@ -48,17 +51,35 @@ def setup(n):
     gauge.set_level(-n)
     gauge.paths.append("p")
     socket.setdefaulttimeout(100 + n)
+    gauge.rescale(n)
 def main():
     with pytasks.Executor(1) as pool:
-        for n in range(2, int(sys.argv[1])):
+        for n in 2, 3:
             setup(n)
-            assert pool.submit(work).result() == work() == work.remote(), work()
-    print(work.remote())
+            work.remote() if sys.argv[1] == "task" else pool.submit(work).result()
 if __name__ == "__main__":
     main()
 """)
-        self.assertEqual(self.quiet("job.py", "4"), "[3, 'km', [1, 3], 3, 6, 'c3', 3, ['p', 'p'], 103.0]")
-        self.assertEqual(self.quiet("job.py", "0"), "[1, 'm', None, 1, 1, 'red', 1, [], None]")
+        want = [
+            "gauge.LIMIT", "gauge.defaults.depth", "gauge.config", "gauge.config.update", "gauge.set_scale",
+            "gauge.configure", "gauge.set_level", "gauge.paths.append", "socket.setdefaulttimeout", "gauge.rescale",
+        ]
+        for way in "task", "pool":
+            self.assertEqual(re.findall(r"changes a setting with (\S+)", self.python("job.py", way)[1]), want)
+
+    def test_a_function_may_make_the_setting_itself(self):
+        self.job("""
+@pytasks.task
+def careful():
+    gauge.LIMIT = 5
+    gauge.set_scale(6)
+    return gauge.look()
+if __name__ == "__main__":
+    gauge.LIMIT = 5
+    gauge.set_scale(6)
+    assert careful.remote() == pytasks.Executor(1).submit(careful).result() == gauge.look()
+""")
+        self.quiet("job.py")
 
     def test_only_a_lost_setting_warns(self):
         self.job("""

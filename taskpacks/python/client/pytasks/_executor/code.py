@@ -75,7 +75,7 @@ class CodeTracker:
         self.inherited = Inherited()
         main = vars(sys.modules["__main__"])
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
-        self.known_options = self.options.read({})
+        self.known_options = self.options.read()
         self.options_text = json.dumps(self.known_options)
         if not hasattr(_runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
             pickling.without_source.add("__main__")  # python -c, or a program from standard input
@@ -160,8 +160,8 @@ class CodeTracker:
 
     def read_options(self, program: Any) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""
-        is_own_thread = threading.current_thread() is self.thread
-        if self.options.read(program.setters.read(), is_own_thread) is not self.known_options:
+        program.setters.warn()
+        if self.options.read(threading.current_thread() is self.thread) is not self.known_options:
             self.known_options, self.options_text = self.options.values, json.dumps(self.options.values)
         if self.options.left_out or self.options.plots.left_out:
             codes = [fn.__code__ for fn in program.reach.functions]

@@ -13,7 +13,7 @@ carries the global variables that its functions use.
     texts.py        finds those that it names in a text
     options.py      reads and sets the options of libraries
     plots.py        does so for matplotlib
-    setters.py      finds the settings in other libraries
+    setters.py      warns about the settings in other libraries
     order.py        finds code that depends on the order of a set, and hashes.py warns about it
     origins.py      finds out whether the worker's import gives a variable the same value
     contents.py     finds what variables have in common, and views.py the arrays that share memory
@@ -23,7 +23,7 @@ carries the global variables that its functions use.
     settings.py     does so for @task, whose variables must be data
     links.py        keeps those connected
     seeds.py        finds the random generators that its workers would all start in the same state
-    loader.py, state.py and late.py are the worker's side
+    loader.py and state.py are the worker's side
 
 Workers import this file to look up classes, so it imports little."""
 

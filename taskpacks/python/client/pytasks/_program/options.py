@@ -126,15 +126,10 @@ class Options:
         self.left_out: set[str] = set()  # the options that are no data
         self.stamps: dict[str, Any] = {}
         self.plots = Plots(source)
-        self.others: dict[str, Any] = {}  # the part of values that is for late.py
 
-    def read(self, settings: dict[str, Any], is_own_thread: bool = True) -> dict[str, Values]:
-        """settings are those from setters.py. Some libraries have other options in each thread."""
-        plots = self.plots.read()
-        others = settings if plots is None else {**settings, "matplotlib": plots}
-        if others != self.others:
-            self.values = {**{name: self.values[name] for name in self.values if name in LIBRARIES}, **others}
-            self.others = others
+    def read(self, is_own_thread: bool = True) -> dict[str, Values]:
+        """Some libraries have other options in each thread."""
+        self.update("matplotlib", self.plots.read())
         for library in self.libraries if is_own_thread else ():
             module = sys.modules.get(library)
             if module is not None:
@@ -163,9 +158,11 @@ class Options:
                     found[name] = sys.maxsize if name == "threshold" and value > sys.maxsize else value
                 elif value != default:
                     self.left_out.add("%s of %s" % (name, library))
-        if found != self.values.get(library, {}):
-            self.values = {name: values for name, values in {**self.values, library: found}.items()
-                           if values or name != library}
+        self.update(library, found or None)
+
+    def update(self, library: str, found: Values | None) -> None:
+        if found != self.values.get(library):
+            self.values = {name: new for name, new in {**self.values, library: found}.items() if new is not None}
 
 
 def copy_of(stamp: Any) -> Any:

@@ -1,7 +1,8 @@
 """The settings of matplotlib. Styles, rc() and the themes of seaborn all end up in its rcParams.
 
 Those that differ from matplotlib's defaults travel as Python expressions, by name. So do the colors such as "b", which
-seaborn changes."""
+seaborn changes. Importing matplotlib can take a second, and most calls do not need it, so on a worker the settings wait
+until the code imports it."""
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ import enum
 import re
 import sys
 from importlib import import_module
-from typing import Any, Dict
+from typing import Any, Callable, Dict
 
 LIBRARY = "matplotlib"
 OF_SCREEN = re.compile(r"interactive|toolbar|backend_fallback|savefig\.directory|(keymap|macosx|tk|webagg)\..*")
@@ -55,6 +56,36 @@ class Plots:
         return self.values
 
 
+class WorkerPlots:
+    """The worker's side."""
+
+    def __init__(self, after_import: Callable[[str, Callable[[Any], None]], None]) -> None:
+        self.texts: Dict[str, str] | None = None  # those of the current call
+        self.before: Dict[str, Any] = {}  # the values that they have replaced
+        self.defaults: Dict[str, Any] | None = None  # of what the import has set
+        if LIBRARY not in sys.modules:
+            after_import(LIBRARY, lambda _: self.set(self.texts))
+
+    def set(self, texts: Dict[str, str] | None) -> None:
+        """Replaces the settings with those from Plots.read."""
+        self.texts, matplotlib = texts, sys.modules.get(LIBRARY)
+        while self.before:
+            write(matplotlib, *self.before.popitem())
+        if matplotlib is None or texts is None:
+            return
+        if self.defaults is None:
+            usual = defaults(matplotlib)
+            self.defaults = {name: usual[name] for name in Plots("").read() or () if name in usual}
+        now = current(matplotlib)
+        for name in {**self.defaults, **texts}:
+            try:
+                value = value_of(matplotlib, name, texts[name]) if name in texts else self.defaults[name]
+                write(matplotlib, name, value)
+                self.before[name] = now[name]
+            except Exception as err:  # the node may have another version
+                print("pytasks: this node cannot set %s of matplotlib: %r" % (name, err), file=sys.stderr)
+
+
 def current(matplotlib: Any) -> Dict[str, Any]:
     colors = matplotlib.colors.ColorConverter.colors
     return dict(dict.items(matplotlib.rcParams), **{name: colors[name] for name in COLORS})  # items() picks a backend
@@ -87,12 +118,6 @@ def effect(name: str, attributes: Dict[str, Any]) -> object:
     made = object.__new__(getattr(import_module("matplotlib.patheffects"), name))
     vars(made).update(attributes)
     return made
-
-
-def changed(matplotlib: Any) -> Dict[str, Any]:
-    """Returns the defaults of the settings that this process has changed, if the caller would have sent them."""
-    usual = defaults(matplotlib)
-    return {name: usual[name] for name in Plots("").read() or () if name in usual}
 
 
 def value_of(matplotlib: Any, name: str, text: str) -> Any:

@@ -66,7 +66,7 @@ class Settings:
         """Keeps the analysis while only values change, as in a sweep."""
         key = reach.functions, [frame.f_code for frame in main_frames() if is_own(frame.f_globals)]
         if self.setters is None or self.setters[0] != key:
-            self.setters = key, Setters(self.origins, reach, set(), is_task=True)
+            self.setters = key, Setters(self.origins, reach, self.cells.copied if self.cells else set(), is_task=True)
         return self.setters[1]
 
     def for_call(self, nodes: Any) -> str:
@@ -74,7 +74,9 @@ class Settings:
         look = self.look
         if look is None or look.is_outdated():
             look = Look(self)
-        elif look.is_empty() or nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN:
+        look.setters.warn()
+        is_recent = nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN
+        if look is self.look and (look.is_empty() or is_recent):
             return self.text
         self.text = look.write(nodes)
         self.look, self.nodes, self.written_at = look, nodes, time.monotonic()
@@ -131,7 +133,7 @@ class Look:
         scopes = [vars(sys.modules["__main__"]), *self.reach.scopes.values()]
         has_zone = not LOCAL_TIME.isdisjoint(names) or "TZ" in os.environ and time.tzname != ("UTC", "UTC")
         options = Options("\n".join(text for scope in scopes for text in sources_of(scope)), has_zone)
-        options.read(self.setters.read())
+        options.read()
         options.warn(self.fn.__name__, names)
         return options
 
@@ -139,7 +141,7 @@ class Look:
         return not self.differing and not self.options
 
     def is_outdated(self) -> bool:
-        if self.reach.is_outdated() or self.libraries.read(self.setters.read()) is not self.options:
+        if self.reach.is_outdated() or self.libraries.read() is not self.options:
             return True
         for variable, read, known in self.watched:
             if read(variable.value) != known:

@@ -9,12 +9,13 @@ import sys
 import types
 
 from . import module_for, options
-from .late import Late
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import ast
     from typing import Any, Callable, Sequence
+
+    from .plots import WorkerPlots
 
 UNSET = object()
 CURRENT = "<current>"  # see syntax.CURRENT
@@ -53,7 +54,8 @@ class Variables:
 
     def __init__(self, after_import: Callable[[str, Callable[[Any], None]], None]) -> None:
         """after_import calls a function with a module, now or as soon as that is imported."""
-        self.late = Late(after_import)
+        self.after_import = after_import
+        self.plots: WorkerPlots | None = None  # from the first call that has settings of matplotlib
         self.environment: dict[str, str] = {}  # of an Executor
         self.argv: list[str] | None = None  # the same
         self.context: dict[contextvars.ContextVar[Any], object] = {}  # the same; each call has a new context
@@ -89,7 +91,12 @@ class Variables:
         before, self.options = self.options, {}
         options.apply(before)
         self.options = options.apply(values)
-        self.late.set(values)
+        if self.plots is None and "matplotlib" in values:
+            from .plots import WorkerPlots
+
+            self.plots = WorkerPlots(self.after_import)
+        if self.plots is not None:
+            self.plots.set(values.get("matplotlib"))
 
     def prepare(self, settings: Any) -> None:
         """Runs before each call. settings is its argument $settings, or None: see settings.py."""
@@ -98,7 +105,7 @@ class Variables:
             sys.argv[:] = self.argv
         for variable, value in self.context.items():
             variable.set(value)
-        if (self.options or self.late.watched) and not self.has_state:
+        if (self.options or self.plots) and not self.has_state:
             self.set_options({})
         while self.active:
             self.active.pop().swap()
