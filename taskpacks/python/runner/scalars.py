@@ -31,17 +31,28 @@ def read_scalar(cls: type) -> Optional[Tuple[Kind, Callable[[Any], Any]]]:
 
 
 def is_model(cls: type) -> bool:
+    """Reports whether a class of pydantic must read its JSON itself. For a dataclass, that takes an alias."""
+    if hasattr(cls, "__dataclass_fields__"):
+        return any(info.validation_alias or info.alias for info in getattr(cls, "__pydantic_fields__", {}).values())
     return any(base.__module__.startswith("pydantic.") and base.__name__ == "BaseModel" for base in cls.__mro__)
 
 
 def read_model(cls: Any) -> Tuple[Kind, Callable[[Any], Any]]:
-    """Reads a model of pydantic, which checks its fields itself. They may also have the keys that a result has."""
-    from pytasks._models import accepted_by
+    """Reads a class of pydantic, which checks its fields itself."""
+    def validate(value: Any) -> Any:
+        if not hasattr(cls, "__pydantic_validator__"):
+            return cls.parse_obj(value)  # pydantic 1
+        read = getattr(cls, "model_validate", None) or cls.__pydantic_validator__.validate_python
+        try:
+            return read(value)
+        except ValueError as err:
+            try:
+                return read(value, by_alias=False, by_name=True)  # as REST callers see a result; new in pydantic 2.11
+            except (TypeError, ValueError):
+                raise err from None
 
-    is_new = hasattr(cls, "model_validate")
-    is_root = getattr(cls, "__pydantic_root_model__" if is_new else "__custom_root_type__", False)
-    validate = cls.model_validate if is_new else cls.parse_obj
-    return {"kind": "any" if is_root else "dict"}, lambda value: validate(accepted_by(cls, value, False))
+    is_root = getattr(cls, "__pydantic_root_model__", False) or getattr(cls, "__custom_root_type__", False)
+    return {"kind": "any" if is_root else "dict"}, validate
 
 
 def constructor(cls: Any, names: Dict[str, str]) -> Callable[[Dict[str, Any]], Any]:

@@ -144,12 +144,12 @@ class TypeReader:
                 return self.read_enum(hint)
             if issubclass(hint, dict) and hasattr(hint, "__total__"):
                 return self.read_record(whole, self.read_typed_dict)
+            if self.knows_all and is_model(hint):
+                return read_model(hint)
             if hasattr(hint, "__dataclass_fields__"):
                 return self.read_record(whole, self.read_dataclass)
             if self.knows_all and hasattr(hint, "__attrs_attrs__"):
                 return self.read_record(whole, self.read_attrs)
-            if self.knows_all and is_model(hint):
-                return read_model(hint)
             if issubclass(hint, tuple) and hasattr(hint, "_fields"):
                 return self.read_once(whole, lambda: self.read_named_tuple(whole), inside_itself("list"))
             if hint is datetime.datetime:

@@ -4,7 +4,8 @@ import json
 import unittest
 import warnings
 
-from models import ANN, CASES, Team, User, validate
+import models
+from models import ANN, CASES, READS_NAMES, Team, User, validate
 from support import Case, rest
 
 from pytasks import task, workflow
@@ -40,6 +41,11 @@ def typed(user: User = None, team: Team = None):
     return repr(user or team)
 
 
+@task
+def sized(size: getattr(models, "Size", dict)):
+    return size
+
+
 class Aliases(Case):
     def setUp(self):
         super().setUp()
@@ -69,8 +75,15 @@ class Aliases(Case):
             self.assertEqual(rest("/task/" + future.id)["result"], {"user_name": "ann", "born": "2000-01-02"})
         for name, model in ("user", CASES[0]), ("team", CASES[5]):
             dump = model.model_dump_json if hasattr(model, "model_dump") else model.json
-            for by_alias in False, True:
+            for by_alias in (False, True) if READS_NAMES else (True,):
                 self.assertEqual(typed.remote(**{name: json.loads(dump(by_alias=by_alias))}), repr(model))
+
+    @unittest.skipUnless(models.IS_NEW, "pydantic 1 has no aliases in dataclasses")
+    def test_dataclass(self):
+        self.assertEqual([sized.remote(size) for size in (models.Size(cm=3), {"cm": 3})], [{"cm": 3}] * 2)
+        future = sized.submit({"cm": 3})
+        future.result()
+        self.assertEqual(rest("/task/" + future.id)["result"], {"in_cm": 3})
 
 
 if __name__ == "__main__":

@@ -8,10 +8,11 @@ import pydantic
 from pydantic import BaseModel, Field
 
 IS_NEW = hasattr(BaseModel, "model_validate")
+READS_NAMES = tuple(map(int, pydantic.VERSION.split(".")[:2])) >= (2, 11)
 
 
 def validate(cls, data):
-    return cls.model_validate(data) if IS_NEW else cls.parse_obj(data)
+    return pydantic.TypeAdapter(cls).validate_python(data) if IS_NEW else cls.parse_obj(data)
 
 
 class User(BaseModel):
@@ -106,6 +107,11 @@ if IS_NEW:
     class Size:
         in_cm: int = Field(0, alias="cm")
 
+    @pydantic.dataclasses.dataclass(config={"serialize_by_alias": True})
+    class Shelf:
+        size: Size = Field(None, validation_alias=AliasPath("inner", "size"), serialization_alias="out")
+        users: List[User] = Field(default_factory=list)
+
     class Room(BaseModel):
         seat: Seat
         size: Size
@@ -116,4 +122,5 @@ if IS_NEW:
 
     PATHS = {"names": ["a", "b", "c"], "town": "Ulm", "in": 7}
     ROOM = {"seat": {"user": ANN}, "size": {"cm": 4}, "door": {"isOpen": True}}
-    CASES += [Paths(**PATHS), Outward(code=1, paths=PATHS, more=2), Room(**ROOM)]
+    CASES += [Paths(**PATHS), Outward(code=1, paths=PATHS, more=2), Room(**ROOM), Size(cm=5)]
+    CASES += [validate(Shelf, {"inner": {"size": {"cm": 6}}, "users": [ANN]})]

@@ -32,17 +32,6 @@ def annotations_of(cls: type) -> Dict[str, Any]:
     return dict(vars(cls).get("__annotations__", {}))
 
 
-def type_hints(cls: type) -> Dict[str, Any]:
-    """Is like typing.get_type_hints, in the same way."""
-    import typing
-
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return typing.get_type_hints(cls, format=Format.FORWARDREF)
-    return typing.get_type_hints(cls)
-
-
 def sendable_annotations(fn: Any) -> Dict[str, Any]:
     """Returns the annotations of a function for a pickle. If one cannot be evaluated, all of them are texts."""
     try:

@@ -25,9 +25,7 @@ def simplify(value):
     for convert, _ in simplifiers_of(cls):
         return convert(value)
     if hasattr(cls, "__dataclass_fields__"):
-        import dataclasses
-
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        return simplify_pydantic(value) if hasattr(cls, "__pydantic_fields__") else fields_in(value)
     if hasattr(cls, "__attrs_attrs__"):
         return {field.name: getattr(value, field.name) for field in cls.__attrs_attrs__}
     for method in ("tolist", "to_list", "to_dicts", "to_pylist"):  # pandas, torch, array, polars, pyarrow
@@ -77,11 +75,11 @@ def simplify_bytes(value):
 
 
 def simplify_pydantic(value):
-    """Returns the form that the model accepts, or its dump while Results writes what REST callers see."""
-    from ._models import accepted_by
+    """Returns the form that the class accepts, or the dump while Results writes what REST callers see."""
+    from ._models import accepted, may_differ
 
     dumped = dump_pydantic(value)
-    form = accepted_by(type(value), dumped, True)
+    form = accepted(value, dumped) if may_differ(type(value)) else dumped
     aliased = getattr(writing, "aliased", None)
     if aliased is None:
         return form
@@ -90,7 +88,15 @@ def simplify_pydantic(value):
     return dumped
 
 
+def fields_in(dataclass):
+    import dataclasses
+
+    return {field.name: getattr(dataclass, field.name) for field in dataclasses.fields(dataclass)}
+
+
 def dump_pydantic(value):
+    if hasattr(type(value), "__dataclass_fields__"):
+        return fields_in(value)
     if not hasattr(value, "model_dump"):
         return value.dict()  # pydantic 1
     try:

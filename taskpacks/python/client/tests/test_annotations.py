@@ -8,7 +8,7 @@ from pathlib import Path
 
 from with_node import TestWithNode
 
-from pytasks import _adapter, _hooks, _script, _signature
+from pytasks import _adapter, _hooks, _script
 from pytasks._executor import by_value
 
 # Python 3.14 needs no import for that.
@@ -60,11 +60,6 @@ class NoEvaluation(unittest.TestCase):
         _hooks.check(scope["f"], "around_task", 1, "the call")
         sent = by_value.state_of(scope["f"])[0]["__annotations__"]
         self.assertEqual(sent, {"call": "Missing", "return": "sys.missing"})
-
-    def test_hints_of_a_class(self):
-        scope = {}
-        exec("class C:\n a: int\n b: " + ("str" if FUTURE else "Missing"), scope)
-        self.assertIs(_signature.type_hints(scope["C"])["a"], int)
 
     def test_only_one_module_reads_annotations(self):
         """Each of these evaluates annotations on Python 3.14. Use pytasks._signature instead."""
