@@ -6,13 +6,12 @@ import json
 import math
 
 from . import _runtime
-from ._failures import ClusterError
 from ._http import Nodes
 from ._json import loads
 from ._options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
 from ._passing.arguments import Parameters, shrink
 from ._passing.converted import has_tags
-from ._passing.undecided import Guess, MustAsk, guess, warn, write_call
+from ._passing.undecided import Guess, MustAsk, guess, refusal, warn, write_call
 from ._script import _located as located, _scripts as scripts, locate, settings_for
 from ._signature import signature as signature_of
 from ._tracing import current_traceparent
@@ -88,7 +87,7 @@ class RemoteTask:
         more = ""
         for option in ("after", "on_abort") if self._options else ():
             if option in self._options and not nodes.takes_tags():  # nodes of earlier releases would ignore it
-                raise ClusterError("The option %s needs the new release on all nodes." % option, "upgrade_needed", 409)
+                raise refusal("The option %s cannot be used with this cluster." % option, nodes)
         if "after" in self._options:
             more = ',"after":' + json.dumps(ids_of(self._options["after"]))
         traceparent = "" if "traceparent" in self._options else current_traceparent()
@@ -147,9 +146,9 @@ class RemoteTask:
         description.check(text)
         settings = self.current_settings() if self.settings is None else self.settings
         if settings and not self.task.type and not self.cluster._queue.nodes.takes_tags():
-            from ._passing.unsettled import explain
+            from ._passing.unsettled import advice_for, explain
 
-            warn(lambda: explain(self.type, loads(settings), "finish the upgrade of the cluster"))
+            warn(lambda: explain(self.type, loads(settings), advice_for(self.cluster._queue.nodes)))
         elif settings:
             text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
         return '{"type":%s,"args":%s%s}' % (to_json(self.type), text, self._suffix)

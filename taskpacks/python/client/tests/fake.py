@@ -170,6 +170,8 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, {"token": "a.%s.b" % base64.urlsafe_b64encode(claims).decode().rstrip("=")})
         elif path == "/nodes":
             self.answer(200, {"nodes": [{"status": "alive", "http": url} for url in getattr(node, "others", [])]})
+        elif path == "/cluster" and getattr(node, "level", None):
+            self.answer(200, {"level": node.level})
         elif path == "/packs/x":
             tasks = [{"type": "x.main." + name, "doc": "Does it.", "schema": SCHEMA} for name in ("add", "other")]
             self.answer(200, {"name": "x", "tasks": tasks})

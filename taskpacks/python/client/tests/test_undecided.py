@@ -41,6 +41,7 @@ class TagsTest(TestWithNode):
             end_headers(handler)
 
         self.patch("fake.Handler.end_headers", with_header)
+        self.node.level = 2
 
     def test_submit_does_not_wait_for_the_answer(self):
         self.has_tags, value = True, [(1,)]
@@ -60,6 +61,17 @@ class TagsTest(TestWithNode):
         self.assertIn("Upgrade all of its nodes", str(exact.submit((1,)).exception(60)))
         self.has_tags = True
         self.assertIn("$pytasks", self.sent(exact.submit((1,)))["args"]["value"])
+
+    def test_proxy_that_removes_the_header(self):
+        for self.node.level in 3, 4, None:  # without a level, the node does not show /cluster
+            received.shown.clear()
+            with warnings.catch_warnings(record=True) as caught:
+                warnings.simplefilter("always")
+                errors = [call.exception(60) for call in (exact.submit((1,)), add.options(after=["a"]).submit(1))]
+                self.sent(add.submit(1, math.inf))
+            for text in map(str, [*errors, caught[0].message]):
+                self.assertIn("Let your proxy pass the header Pytasks-Values", text)
+                self.assertNotIn("upgrade", text.lower())
 
     def test_future_has_the_error_if_no_node_answers(self):
         self.node.close()

@@ -22,6 +22,8 @@ from .. import _cancel, _queue, _runtime, _waits
 from .._failures import ClusterError
 from .._future import FINAL, TaskFuture
 from .._lost import Loss, log
+from .._passing.support import UPGRADE
+from .._passing.undecided import refusal
 from .._refusals import is_too_large
 from . import answers, capacity, display, records
 from .cleanup import Cleaner
@@ -34,7 +36,6 @@ TASKS_PER_SLOT = 2  # one runs, and one waits at the node
 SHORT_TASKS_PER_SLOT = 16  # for tasks that take less time than their way through the cluster
 SHORT = 0.005  # seconds
 STREAK = 32  # after so many short tasks in a row, the next ones are expected to be short
-TOO_OLD = "This cluster cannot run Executor, Pool or joblib yet: upgrade all its nodes, and wait for cluster level 3."
 MAX_UNSENT = 100
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
@@ -299,8 +300,8 @@ class Dispatcher:
             return
         if not was_queued and isinstance(error, ClusterError) and error.status not in REFUSES_ALL:
             is_refused = error.code not in ("", "no_such_path")  # by a node, and not by a proxy or a wrong address
-            if is_refused and not self.store.nodes.takes_tags():
-                error = ClusterError(TOO_OLD, "upgrade_needed", 503)
+            if is_refused and not self.store.nodes.takes_tags() and self.store.nodes.remedy == UPGRADE:
+                error = refusal("This cluster cannot run Executor, Pool or joblib yet.", self.store.nodes)
         crash = answers.crash_in(error, chunk.job.name)
         if crash is not None and self.breaks:
             self.abort(crash)

@@ -14,7 +14,6 @@ import re
 import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
 
-from .._failures import ClusterError
 from .._json import JSONError, loads
 from .._values import dump, encode
 from . import converted, undecided
@@ -128,9 +127,7 @@ class Parameters:
                 # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
                 arguments["**" + name if name in self.names or name.startswith(("$", "**")) else name] = value
         if self.is_exact and not cluster._queue.nodes.takes_tags(max_age=0):
-            raise ClusterError(
-                "%s is exact, which this cluster does not support yet. Upgrade all of its nodes." % self.type
-            )
+            raise undecided.refusal("%s is exact, which this cluster cannot take." % self.type, cluster._queue.nodes)
         if self.is_simple and converted.is_small_json(arguments):
             text: str = dump(arguments)
             if not converted.needs_tags(text):
@@ -267,7 +264,7 @@ class Writer:
             return self.exactly(value, annotation, max_text)
         text = self.as_json(value, max_text)
         if type(value).__module__.startswith(("numpy", "pandas")):
-            self.warn(not_json(value, only_losses=True), "Upgrade all nodes to keep it as it is")
+            self.warn(not_json(value, only_losses=True), "")
         return text
 
     def exactly(self, value: Any, annotation: Annotation, max_text: int) -> str:
@@ -324,7 +321,7 @@ class Writer:
         if self.takes_tags():
             return self.tagged(value, max_text) if type(value) is float else tag_floats(text)  # JSON has no -nan
         if not isinstance(value, float) or self.parameters.annotations.get(self.name) != read_annotation("float"):
-            self.warn("NaN or infinity", "It arrives as null, unless the task is in Python and all nodes are upgraded")
+            self.warn("NaN or infinity", "It arrives as null. ")
         return null_floats(text)
 
     def advice_for(self, value: Any) -> str:
@@ -341,13 +338,14 @@ class Writer:
     def renamed(self, err: JSONError) -> JSONError:
         return JSONError(str(err).replace("the " + self.where, "the " + self.noun, 1))
 
-    def warn(self, part: str, advice: str) -> None:
+    def warn(self, part: str, effect: str) -> None:
         if part:
             from .received import warn_once
 
             what = "an argument" if self.name in ("", "**") else "the argument " + self.name
-            text = "%s of %s has %s, which is converted to JSON. %s." % (what, self.parameters.type, part, advice)
-            undecided.warn(lambda: warn_once(text))
+            text = "%s of %s has %s, which is converted to JSON. %s" % (what, self.parameters.type, part, effect)
+            remedy = "{}." if self.parameters.reads_tags else "Only a task in Python can get it as it is."
+            undecided.warn(lambda: warn_once(text + remedy.format(self.nodes.remedy)))
 
 
 def shrink(request: str, nodes: Any) -> str:

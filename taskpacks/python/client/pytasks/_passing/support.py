@@ -1,4 +1,6 @@
-"""Finds out whether a cluster takes tags. Its nodes say so in a header of each answer, once all are upgraded."""
+"""Finds out whether a cluster takes tags. Its nodes say so in a header of each answer, once all are upgraded.
+
+A proxy may remove that header, so a cluster counts as old only if a node has reported a low level."""
 
 from __future__ import annotations
 
@@ -11,11 +13,15 @@ from .._connection import is_temporary, not_a_node
 from .._failures import ClusterError
 
 STALE = "Pytasks-Stale"  # the header of a node that could not catch up with a leader
+TAGS_LEVEL = 3
+UPGRADE = "Upgrade all of its nodes"
+PROXY = "Let your proxy pass the header Pytasks-Values in both directions"
+UNKNOWN = PROXY + ", and check that `pytasks cluster status` shows level %d or higher" % TAGS_LEVEL
 
 
 def ask(nodes: Any) -> None:
-    """Sends requests until nodes.has_tags is right. A node that has just started does not know the cluster's level, and
-    a new cluster needs a moment to reach its own."""
+    """Sends requests until nodes.has_tags and nodes.remedy are right. A node that has just started does not know the
+    cluster's level, and a new cluster needs a moment to reach its own."""
     backoff = Backoff()
     outcomes: list[ClusterError | None] = []
 
@@ -39,6 +45,7 @@ def ask(nodes: Any) -> None:
         get("/whoami")  # the header of the other answer may be from before that
         if outcomes[0] is not None and all(outcomes):  # no node has answered, so nothing says that the cluster is old
             raise outcomes[0]
+        nodes.remedy = UNKNOWN if not cluster else UPGRADE if cluster.get("level", 0) < TAGS_LEVEL else PROXY
         if nodes.has_tags or not is_stale and not is_due(cluster.get("upgrade")):
             return
         if backoff.elapsed >= nodes.patience:

@@ -44,17 +44,26 @@ def warn(give: Callable[[], None]) -> None:
         current.warnings.append(give)
 
 
+class NeedsTags(Exception):
+    """Stands for the result of refusal until the cluster has answered."""
+
+
+def refusal(text: str, nodes: Any) -> Exception:
+    """Returns the error for a call that needs tags, after nodes.takes_tags has said no."""
+    return NeedsTags(text) if guess.get() else ClusterError("%s %s." % (text, nodes.remedy), "upgrade_needed", 409)
+
+
 class Undecided(str):
     """The JSON of a call for a cluster that takes tags."""
 
     otherwise: str | Exception  # for other clusters
     warnings: list[Callable[[], None]]
 
-    def choose(self, takes_tags: bool) -> str:
+    def choose(self, takes_tags: bool, nodes: Any) -> str:
         if takes_tags:
             return str(self)
         if isinstance(self.otherwise, Exception):
-            raise self.otherwise
+            raise refusal(str(self.otherwise), nodes) if type(self.otherwise) is NeedsTags else self.otherwise
         for give in self.warnings:
             give()
         return self.otherwise
@@ -108,7 +117,7 @@ def decide(futures: list[Any], nodes: Any) -> list[Any]:
             if type(future.request) is Failed:
                 raise future.request.error
             if type(future.request) is Undecided:
-                future.request = future.request.choose(takes_tags)
+                future.request = future.request.choose(takes_tags, nodes)
             ready.append(future)
         except Exception as err:
             future.fail(err.with_traceback(None))

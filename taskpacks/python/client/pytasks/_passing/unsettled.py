@@ -14,6 +14,10 @@ from .._values import dump
 KEY = "$settings"
 
 
+def advice_for(nodes: Any) -> str:
+    return str(nodes.remedy[:1].lower() + nodes.remedy[1:])
+
+
 def explain(type: str, settings: dict[str, Any], advice: str) -> None:
     """Names the variables that a call does not get."""
     names = [key.partition(":")[2] for key in settings.get("values", ())]

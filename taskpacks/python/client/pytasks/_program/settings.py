@@ -22,6 +22,7 @@ from typing import Any, Callable
 
 from .. import _hooks
 from .._parts import fingerprint as tree_hash
+from .._passing.unsettled import advice_for
 from .._runtime import original
 from .._values import encode
 from .assigned import check_assigned
@@ -375,7 +376,7 @@ class Look:
         if not self.values and not self.again and not self.argv and not self.options:
             return ""
         if not nodes.takes_tags():
-            self.explain_upgrade()
+            self.explain_loss(nodes)
             return ""
         return str(encode(self.members(nodes.upload), "settings", nodes.upload))
 
@@ -402,16 +403,16 @@ class Look:
             members["code"] = self.settings.release
         return members
 
-    def explain_upgrade(self) -> None:
+    def explain_loss(self, nodes: Any) -> None:
+        """Names the variables that a cluster without tags does not get."""
         for variable in filter(None, self.differing):
+            advice = "pass it as an argument, or " + advice_for(nodes)
             if self.cells is not None and variable.name in self.cells.absent:
-                raise ValueError(
-                    "%s uses the variable %s, a %s of this session: pass it as an argument, or finish the upgrade of"
-                    " the cluster" % (self.fn.__name__, variable.name, type(variable.value).__name__)
-                )
+                raise ValueError("%s uses the variable %s, a %s of this session: %s" % (
+                    self.fn.__name__, variable.name, type(variable.value).__name__, advice,
+                ))
             if self.cells is None or len(variable.path) > 1:
-                tell("%s uses %s, which may differ on the cluster: pass it as an argument, or finish the upgrade of the"
-                     " cluster" % (self.fn.__name__, variable.name))
+                tell("%s uses %s, which may differ on the cluster: %s" % (self.fn.__name__, variable.name, advice))
 
 
 def digest(text: str) -> str:
