@@ -2,6 +2,7 @@
 
 import functools
 import itertools
+import operator
 import pickle
 import tempfile
 import unittest
@@ -167,6 +168,9 @@ class LargeTest(unittest.TestCase):
         with pytasks.Pool(2) as pool:
             self.assertEqual(pool.map(add_own_word, pairs, 2), [60_000, 60_002, 60_002, 60_004])
         self.assertEqual(Counted.pickled, 3)
+        for others in numpy.arange(4), dict.fromkeys("abcd").items():
+            self.assertEqual(list(self.pool.map(operator.is_, itertools.repeat(counted), others)), [False] * 4)
+        self.assertEqual(Counted.pickled, 5)
 
     def test_a_large_value_inside_of_changing_arguments(self):
         words = [str(n) for n in range(100_000)]

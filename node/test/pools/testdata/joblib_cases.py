@@ -2,6 +2,7 @@
 
 import faulthandler
 import math
+import operator
 import os
 import socket
 import tempfile
@@ -9,6 +10,7 @@ import time
 import types
 import unittest
 import warnings
+import weakref
 
 import joblib
 import numpy
@@ -75,6 +77,20 @@ def report(family, address):
             pass
 
 
+class Counted:
+    pickled = 0
+
+    def __init__(self):
+        self.words = [str(n) for n in range(200_000)]
+
+    def __getstate__(self):
+        Counted.pickled += 1
+        return vars(self)
+
+    def word(self, n):
+        return self.words[n]
+
+
 def tasks(tag):
     return [task.info() for task in pytasks.cluster.tasks(tag=tag)]
 
@@ -114,6 +130,39 @@ class Backend(unittest.TestCase):
         ]
         for call, want in zip(calls, [math.pi, 42, ["a"], {"a": 1}, math, {"b"}]):
             self.assertEqual(Parallel()([call]), [want])
+
+    def test_shared_value_is_not_pickled_for_each_call(self):
+        counted, loop = Counted(), Parallel(batch_size=1)
+        for call in (lambda n: delayed(Counted.word)(counted, n)), (lambda n: delayed(counted.word)(n)):
+            counted.words[0] += "!"
+            Counted.pickled = 0
+            with warnings.catch_warnings():
+                warnings.simplefilter("error", RuntimeWarning)
+                self.assertEqual(loop(map(call, range(20))), counted.words[:20])
+            self.assertLessEqual(Counted.pickled, 4)
+
+    def test_change_during_a_loop(self):
+        def calls(value):
+            for n in range(20):
+                value[0] = n
+                yield delayed(operator.getitem)(value, 0)
+
+        for value in Counted().words, numpy.zeros(200_000):
+            with self.assertWarnsRegex(RuntimeWarning, "has changed during the loop"):
+                Parallel(batch_size=1)(calls(value))
+        self.assertEqual(Parallel(batch_size=1)(calls([0] * 10_000))[-1], 19)
+
+    def test_values_of_earlier_calls_are_released(self):
+        alive, most = weakref.WeakValueDictionary(), []
+
+        def calls():
+            for n in range(30):
+                array = alive[n] = numpy.full(200_000, n)
+                most.append(len(alive))
+                yield from [delayed(numpy.max)(array)] * 3
+
+        self.assertEqual(Parallel(2, batch_size=1)(calls()), [n // 3 for n in range(90)])
+        self.assertLess(max(most), 8)
 
     def test_random_work_is_divided_as_without_the_block(self):
         counts = numpy.random.RandomState(0).poisson(2, (40, 6))

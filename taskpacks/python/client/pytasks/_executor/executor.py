@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import itertools
 import operator
+import sys
 import threading
 import time
 import weakref
@@ -15,7 +16,10 @@ from .._errors import TaskStopped
 from .session import Job, Session
 
 T = TypeVar("T")
-STABLE = (list, tuple, range, str, bytes, set, frozenset, dict, itertools.repeat)  # iterating runs no code of a program
+STABLE = (  # iterating runs no code of a program
+    list, tuple, range, str, bytes, set, frozenset, dict, type({}.keys()), type({}.values()), type({}.items()),
+    itertools.repeat,
+)
 
 
 class Executor(concurrent.futures.Executor):
@@ -65,7 +69,8 @@ class Executor(concurrent.futures.Executor):
         end = None if timeout is None else time.monotonic() + timeout
         items, results = zip(*iterables), Results()
         job = self._session.job(fn, results.deliver, chunksize, fresh=chunksize in (None, 1))
-        stable = all(type(iterable) in STABLE for iterable in iterables)
+        array = getattr(sys.modules.get("numpy"), "ndarray", None)
+        stable = all(type(iterable) in STABLE or type(iterable) is array for iterable in iterables)
         if buffersize is None:
             job.add(items, stable)
             return results.read(job, end, lambda: None)

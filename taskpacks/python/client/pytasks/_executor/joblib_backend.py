@@ -22,9 +22,15 @@ from .display import name_of
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .jobs import Future
 from .session import Session
+from .store import Presumed
 
 WATCHED_BATCHES = 4  # in so many batches, the worker checks whether a call only works by changing its inputs
 MAX_WARNINGS = 10_000  # that are kept for the end of a loop
+SLOW_PICKLE = 0.007  # each batch unpickles the shared values, so batches grow in proportion above this time, in seconds
+CHANGED_VALUE = (
+    "a large value that the calls of a Parallel share has changed during the loop, so calls may have got it as it was"
+    " before: pass a copy to each call, or start a new loop after the change"
+)
 
 workers: Dict[str, str] = {}  # by options: the workers of earlier loops, which have imported what the next one needs
 registries: Dict[str, Any] = {}  # by file: the warnings that have been shown
@@ -196,6 +202,7 @@ class Loop:
     def __init__(self, session: Session, nesting_level: int, measure: Callable[[int, float], None]) -> None:
         self.session, self.measure = session, measure
         self.settings = current_settings(nesting_level)  # now, because later batches come from another thread
+        self.shared = Presumed()  # joblib reads calls ahead, so with its own workers, a change has no defined effect
         self.has_ended = False
         self.error: Optional[BaseException] = None  # one that joblib does not know of
         self.batches = 0
@@ -223,9 +230,8 @@ class Loop:
         self.batches += 1
         future: Any
         try:
-            future = self.session.submit(
-                run_batch, (self.settings, shapes, self.batches <= WATCHED_BATCHES, *values), {}, name=batch.name
-            )
+            arguments = self.settings, shapes, self.batches <= WATCHED_BATCHES, *values
+            future = self.session.submit(run_batch, arguments, {}, batch.name, self.shared)
         except Exception as err:  # joblib calls this in our callback, where nobody would see it
             future = Future()
             future.set_exception(err)
@@ -238,7 +244,7 @@ class Loop:
             batch.calls = batch.calls[count:]
             self.warnings += outcome.warnings[:MAX_WARNINGS - len(self.warnings)]
             self.differences.update(batch.name + " " + text for text in outcome.differences)
-            self.measure(count, future.seconds)
+            self.measure(count, future.seconds / max(1, self.shared.seconds / SLOW_PICKLE))
         except BaseException as err:
             if is_too_large(err) and count > 1 and not future.seconds:  # else a call has raised it
                 self.max_calls = min(self.max_calls, count // 2)
@@ -269,6 +275,9 @@ class Loop:
     def end(self) -> None:
         """Issues the warnings of the calls. This runs in the caller's thread."""
         self.abort()  # joblib 1.2 does not abort if the first items cannot be read
+        shared, self.shared = self.shared, Presumed()
+        shared.check()
+        self.differences.update([CHANGED_VALUE] if shared.has_changed else [])
         caught, self.warnings = self.warnings, []
         for one in caught:
             cls = next(cls for cls in map(find_class, one.classes) if cls)

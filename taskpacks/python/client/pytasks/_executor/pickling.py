@@ -52,6 +52,9 @@ class Parcel(NamedTuple):
     versions: Dict[str, str]  # of the libraries that it names; with "python" if it contains compiled code
 
 
+NOTHING = Parcel([], [], [], {})
+
+
 class Incompatible(pickle.UnpicklingError):
     """This process lacks something that a pickle needs."""
 
@@ -170,8 +173,9 @@ class Pickled:
         so that it can be recognised in the next call. The pickles continue those of head, and refer to its objects."""
         parts: List[Any] = []
         self.head = head
-        self.buffers: List[memoryview] = list(head.buffers) if head else []
+        self.buffers: List[memoryview] = []
         self.segments: List[List[Any]] = []
+        self.sizes: List[int] = []  # of each segment with its buffers, in bytes
         buffers = self.buffers
 
         def stays_inside(buffer: pickle.PickleBuffer) -> bool:
@@ -186,13 +190,15 @@ class Pickled:
             writer.memo = dict(head.memo) if type(head.memo) is dict else head.memo  # the C pickler makes a copy
             writer.named, writer.files = list(head.named), list(head.files)
         for value in (*apart, list(values)):
+            start = len(buffers)
             writer.dump(value)  # remembers what it has written
             self.segments.append([part if type(part) is bytes else bytes(memoryview(part)) for part in parts])
+            self.sizes.append(sum(map(len, self.segments[-1] + buffers[start:])))
             parts.clear()
         self.named: List[Any] = writer.named
         self.files: List[File] = writer.files
         self.memo: Any = writer.memo
-        self.blobs: List[Any] = []  # of the segments, once this is the head of a parcel
+        self.sent = NOTHING  # its parcel, once it is the head of another
         self.versions: Dict[str, str] = {
             **(head.versions if head else {}), **versions_of(self.named), **getattr(writer, "versions", {})
         }
@@ -200,8 +206,8 @@ class Pickled:
     def parcel(self, place: Place, apart: int = MAX_APART) -> Parcel:
         """apart is how many buffers get a blob of their own."""
         buffers = place_buffers(self.buffers, place, apart) if self.buffers else []
-        segments = [*(self.head.blobs if self.head else ()), *map(place, self.segments)]
-        return Parcel(segments, buffers, self.files, self.versions)
+        head = self.head.sent if self.head else NOTHING
+        return Parcel([*head.segments, *map(place, self.segments)], head.buffers + buffers, self.files, self.versions)
 
 
 def place_buffers(buffers: List[memoryview], place: Place, apart: int) -> List[Tuple[Any, int, int]]:

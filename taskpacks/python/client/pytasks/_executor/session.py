@@ -119,7 +119,8 @@ class Session:
         self.connect()
 
     def submit(
-        self, fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], name: Optional[str] = None
+        self, fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], name: Optional[str] = None,
+        unchanged: Optional[Unchanged] = None,
     ) -> Future:
         """Starts one call. If it cannot be sent, the future has the error."""
         self.check_open()
@@ -127,7 +128,7 @@ class Session:
         job.keywords = tuple(kwargs)
         try:
             values = [*args, *kwargs.values()]
-            pickled = self.dump([fn, *values])
+            pickled = self.dump([fn, *values], unchanged)
             code = self.code_for(pickled.named)
             call = self.call(0, code, pickled, display.preview_arguments(values, job.keywords))
         except Exception as err:

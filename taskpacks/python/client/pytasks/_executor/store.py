@@ -8,7 +8,8 @@ import pickle
 import sys
 import threading
 import time
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+import zlib
+from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from .._failures import ClusterError
 from .._files import File
@@ -18,11 +19,14 @@ from .envelope import MAX_INLINE
 from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom
 
 SMALL = 8 << 10  # such a blob is sent with every call that has it, in bytes
+PRESUMED = 1 << 20  # a smaller value is pickled for each call unless it is certain not to change, in bytes
 MAX_COPIES = 512 << 20  # of all copies together, unless one call has more; in bytes
 MAX_HEADS = 8
 MAX_SEEN = 1000
 SAMPLE = 32  # bytes
 KEPT = 30 * 60  # the cluster keeps an upload at least this long, in seconds
+
+Dump = Callable[[Sequence[Any], Sequence[Any]], Pickled]
 
 
 class Upload:
@@ -62,8 +66,55 @@ class Unchanged:
     """What has been prepared for a caller that knows that no value changes between its calls."""
 
     def __init__(self) -> None:
+        self.large: Dict[int, Any] = {}  # the values that go into a head if they come again, by their ids
         self.heads: Dict[Tuple[int, ...], Pickled] = {}  # of the values that calls share, by their ids
-        self.buffers: Dict[Tuple[int, int], Any] = {}
+        self.buffers: Optional[Dict[Tuple[int, int], Any]] = {}
+
+    def note(self, known: List[Any], apart: List[Any], pickled: Pickled) -> None:
+        """Gets the values of a call: those in its head, and those with a segment in pickled."""
+        self.large.update((id(value), value) for value, parts in zip(apart, pickled.segments) if is_large(parts))
+
+    def head_of(self, values: List[Any], dump: Dump) -> Pickled:
+        key = tuple(map(id, values))  # the memo of the head keeps them from being used again
+        if key not in self.heads:
+            if len(self.heads) >= MAX_HEADS:
+                del self.heads[next(iter(self.heads))]
+            self.heads[key] = dump([], values)
+        return self.heads[key]
+
+
+class Presumed(Unchanged):
+    """For a caller that may presume it, but must check afterwards. Its values come from a generator and may not fit
+    into memory together, so this keeps only those of the latest call."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.buffers = None
+        self.seconds = 0.0  # how long it took to pickle the head
+        self.has_changed = False
+        self.is_current: Callable[[], bool] = lambda: True  # pickles the values of the head again
+
+    def note(self, known: List[Any], apart: List[Any], pickled: Pickled) -> None:
+        large = (value for value, size in zip(apart, pickled.sizes) if size >= PRESUMED)
+        self.large = {id(value): value for value in (*known, *large)}
+
+    def head_of(self, values: List[Any], dump: Dump) -> Pickled:
+        for key, head in list(self.heads.items()):
+            if set(key) == set(map(id, values)):
+                return head
+        self.check()
+        began, head = time.monotonic(), super().head_of(values, dump)
+        self.seconds, first = time.monotonic() - began, checksum(head)
+        self.is_current = lambda: checksum(dump([], values)) == first
+        return head
+
+    def check(self) -> None:
+        """Forgets the head, and sets has_changed if calls may have got an outdated value from it."""
+        is_current, self.is_current, self.heads = self.is_current, lambda: True, {}
+        try:
+            self.has_changed = self.has_changed or not is_current()
+        except Exception:
+            self.has_changed = True  # it could be pickled before
 
 
 class Store:
@@ -85,24 +136,29 @@ class Store:
         """Pickles values so that a large one has the same bytes whatever the others are. likely has the objects in
         them that may come again, if those are not the values themselves."""
         apart = self.apart(likely or values, self.has_large) if len(values) > 1 or likely or self.has_large else []
-        known = [value for value in apart if id(value) in self.large] if unchanged else []
-        head = self.head_of(known, unchanged) if unchanged and known else None
-        apart = [value for value in apart if id(value) not in self.large] if head else apart
-        pickled = by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib)
+        known = [value for value in apart if id(value) in unchanged.large] if unchanged else []
+        head = unchanged.head_of(known, self.pickle) if unchanged and known else None
+        apart = [value for value in apart if not any(value is other for other in known)]
+        pickled = self.pickle(values, apart, head)
         if not self.has_cycles and has_cycle(known + apart, (head.segments[:-1] if head else []) + pickled.segments):
             self.has_cycles = True
             return self.dump(values, unchanged, likely)
         if len(self.large) > MAX_SEEN:
             self.large = set()
-        sizes = [sum(map(len, parts)) for parts in pickled.segments]
-        large = [value for value, size in zip(apart, sizes) if size >= SMALL]
-        if self.has_large or max(sizes) < SMALL:
+        large = [value for value, parts in zip(apart, pickled.segments) if is_large(parts)]
+        if not self.has_large and (any(map(is_large, pickled.segments)) or max(pickled.sizes) >= PRESUMED):
+            self.has_large = True  # later calls get other pickles, and this one must have the same
+            large = [value for value in large if not any(True for _ in sharing.members(value))]
             self.large.update(map(id, large))
-            return pickled
-        self.has_large = True  # later calls get other pickles, and this one must have the same
-        self.large.update(id(value) for value in large if not any(True for _ in sharing.members(value)))
-        is_same = list(map(id, self.apart(likely or values, True))) == list(map(id, apart))
-        return pickled if is_same else self.dump(values, None, likely)
+            if list(map(id, self.apart(likely or values, True))) != list(map(id, apart)):
+                return self.dump(values, unchanged, likely)
+        self.large.update(map(id, large))
+        if unchanged:
+            unchanged.note(known, apart, pickled)
+        return pickled
+
+    def pickle(self, values: Sequence[Any], apart: Sequence[Any], head: Optional[Pickled] = None) -> Pickled:
+        return by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib)
 
     def apart(self, values: Sequence[Any], looks_inside: bool) -> List[Any]:
         """Returns the objects that get a pickle of their own, in order."""
@@ -122,36 +178,30 @@ class Store:
         again = set(map(id, self.apart(second, True)))
         common = [value for value in self.apart(first, True) if id(value) in again]
         try:
-            head = self.head_of(common, unchanged)
+            head = unchanged.head_of(common, self.pickle)
         except Exception:
             return  # each call gets the error
-        if sum(map(len, itertools.chain(head.buffers, *head.segments))) >= SMALL:
+        if sum(head.sizes) >= SMALL:
             self.has_large = True
             self.large.update(map(id, common))
-
-    def head_of(self, values: List[Any], unchanged: Unchanged) -> Pickled:
-        key = tuple(map(id, values))  # the memo of the head keeps them from being used again
-        if key not in unchanged.heads:
-            if len(unchanged.heads) >= MAX_HEADS:
-                del unchanged.heads[next(iter(unchanged.heads))]
-            unchanged.heads[key] = by_value.dump([], values, self.inspect)
-        return unchanged.heads[key]
+            unchanged.large.update(zip(map(id, common), common))
 
     def parcel(self, pickled: Pickled, shared: bool = False, unchanged: Optional[Unchanged] = None) -> Parcel:
         """Sends the large parts now, because the program may change them. shared says that many tasks will have the
         parcel."""
 
         def place(parts: List[Any]) -> Any:
-            if unchanged is None or len(parts) > 1 or type(parts[0]) is bytes or len(parts[0]) <= MAX_INLINE:
+            placed = unchanged.buffers if unchanged else None
+            if placed is None or len(parts) > 1 or type(parts[0]) is bytes or len(parts[0]) <= MAX_INLINE:
                 return self.place(parts, shared)
-            key, placed = (id(parts[0].obj), len(parts[0])), unchanged.buffers
+            key = id(parts[0].obj), len(parts[0])
             if key not in placed:
                 placed[key] = self.place(parts, shared), parts  # the parts keep their id from being used again
             return placed[key][0]
 
-        self.room = max(MAX_COPIES, sum(map(len, itertools.chain(pickled.buffers, *pickled.segments))))
-        if pickled.head is not None and not pickled.head.blobs:
-            pickled.head.blobs = [self.place(parts, shared=True) for parts in pickled.head.segments]
+        self.room = max(MAX_COPIES, sum(pickled.sizes))
+        if pickled.head is not None and not pickled.head.sent.segments:
+            pickled.head.sent = pickled.head.parcel(lambda parts: self.place(parts, shared=True))
         parcel = pickled.parcel(place)
         return parcel._replace(files=[Upload(self.nodes, file) for file in parcel.files]) if parcel.files else parcel
 
@@ -202,6 +252,17 @@ class Store:
     def clear(self) -> None:
         with self.lock:
             self.seen.clear()
+
+
+def is_large(parts: List[Any]) -> bool:
+    return sum(map(len, parts)) >= SMALL
+
+
+def checksum(pickled: Pickled) -> int:
+    total = 0
+    for part in itertools.chain(*pickled.segments, pickled.buffers):
+        total = zlib.crc32(part, total)
+    return total
 
 
 def size_of(value: Any) -> int:
