@@ -12,6 +12,8 @@ from typing import Any, Callable
 from . import _stdlib
 
 OWN = os.path.dirname(__file__) + os.sep
+CALLERS = ("joblib", "sklearn")
+RAISES_AGAIN = "_return_or_raise"  # here, joblib 1.3 and later raise the error of a call without its earlier frames
 BUGS = (AssertionError, AttributeError, LookupError, NameError)  # if this package raises one, its frames matter
 
 
@@ -40,14 +42,16 @@ def drop_repeated_cause(err: BaseException) -> None:
 
 def frames_of(err: BaseException) -> tuple[list[TracebackType], bool]:
     """Returns the frames that are not ours, and whether we have raised the error. What we call in the standard library
-    counts as ours."""
+    counts as ours, and so do the libraries that pass on an error of our backend for joblib."""
     kept, is_ours, entry = [], False, err.__traceback__
     while entry is not None:
         file = entry.tb_frame.f_code.co_filename
         is_standard = file.startswith((_stdlib.FOLDER + os.sep, "<frozen ")) and "-packages" not in file
-        is_ours = file.startswith(OWN) or is_ours and is_standard
+        is_ours = file.startswith(OWN) or is_ours and is_standard or entry.tb_frame.f_code.co_name == RAISES_AGAIN
         kept += [] if is_ours else [entry]
         entry = entry.tb_next
+    while is_ours and kept and str(kept[-1].tb_frame.f_globals.get("__name__")).partition(".")[0] in CALLERS:
+        kept.pop()
     return kept, is_ours
 
 
