@@ -20,7 +20,7 @@ PROXY_ANSWERS = {
     403: "a proxy or firewall has refused the request, not a node. Let it pass this request, with its header Authorization",
     404: "that answer is not from a pytasks node. Check the port and path in PYTASKS_ADDR, and your proxy's routes",
     407: "the proxy needs a login. Set PYTASKS_PROXY=http://user:password@host:port",
-    413: "the request is too large for the node or its proxy. Raise the proxy's limit, such as client_max_body_size",
+    413: "the request is too large for the proxy. Raise its limit for request bodies, in nginx client_max_body_size",
     429: "a proxy limits the rate of requests. Raise its limit",
     504: "the proxy gets no answer from a node. Check that the nodes run, and that the proxy has their addresses",
 }

@@ -41,23 +41,9 @@ def is_too_large(err: BaseException) -> bool:
     return isinstance(err, ClusterError) and err.status == 413
 
 
-def refused_by_proxy(what: str, size: int, err: ClusterError) -> ClusterError:
-    """Returns the error for a 413 without a code, which no node gives. size is in bytes."""
-    text = (
-        "%s has %.1f MiB, which is too large for the proxy in front of the nodes (%s). Raise the proxy's limit for"
-        " request bodies; in nginx, that is client_max_body_size."
-    )
-    return ClusterError(text % (what, size / 2**20, str(err).rstrip(".")), err.code, err.status)
-
-
 def too_large(request: str, err: ClusterError) -> ClusterError:
     """Returns the error for a task whose arguments are too large."""
-    if not err.code:
-        return refused_by_proxy("The call of " + type_in(request), len(request), err)
-    text = (
-        "The call of %s is too large: it has %.1f MiB as JSON. %s Pass large data as a pytasks.File. The flags"
-        " --max-args and --max-body of the nodes set the limits."
-    )
-    if not err.code:  # from a proxy, whose limit is also for files
-        text = "The call of %s is too large: it has %.1f MiB as JSON. %s"
+    text = "The call of %s is too large: it has %.1f MiB as JSON. %s"
+    if err.code:  # else it is from a proxy, whose limit is also for files
+        text += " Pass large data as a pytasks.File. The flags --max-args and --max-body of the nodes set the limits."
     return ClusterError(text % (type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)

@@ -11,9 +11,7 @@ import time
 import zlib
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
-from .._failures import ClusterError
 from .._files import File
-from .._refusals import is_too_large, refused_by_proxy
 from . import by_value, sharing
 from .envelope import MAX_INLINE
 from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom
@@ -34,12 +32,7 @@ class Upload:
 
     def __init__(self, nodes: Any, file: File) -> None:
         self.nodes, self.file, self.sent_at = nodes, file, time.monotonic()
-        try:
-            self.json: Dict[str, Any] = file._as_json() if file._source is not None else nodes.upload(file)
-        except ClusterError as err:
-            if is_too_large(err) and not err.code:
-                raise refused_by_proxy("The data of a call", file.size, err) from None
-            raise
+        self.json: Dict[str, Any] = file._as_json() if file._source is not None else nodes.upload(file)
 
     def reference(self) -> Dict[str, Any]:
         """Returns the JSON for a task. A call may have waited here for so long that the file must be sent again."""
