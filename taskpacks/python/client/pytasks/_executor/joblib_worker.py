@@ -11,12 +11,10 @@ import pickle
 import sys
 import types
 import warnings
-import zlib
 from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._program import module_for
-from .._program.views import is_array
-from . import arrays
+from . import by_value
 
 MAX_WARNINGS = 100  # of one batch
 NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
@@ -184,27 +182,6 @@ def describe(caught: List[warnings.WarningMessage]) -> List[Caught]:
     ]
 
 
-class Checksum(pickle.Pickler):
-    """Computes a checksum of values, including the variables in closures."""
-
-    def __init__(self) -> None:
-        self.value = 0
-        self.seen: set[int] = set()
-        super().__init__(self, 5, buffer_callback=lambda buffer: self.write(buffer.raw()))
-
-    def write(self, data: Any) -> None:
-        self.value = zlib.crc32(data, self.value)
-
-    def reducer_override(self, obj: Any) -> Any:
-        if is_array(obj):
-            return arrays.reduce(obj)
-        if obj is tuple or not isinstance(obj, (type, types.FunctionType, types.ModuleType)):
-            return NotImplemented
-        cells = () if id(obj) in self.seen or not isinstance(obj, types.FunctionType) else obj.__closure__ or ()
-        self.seen.add(id(obj))
-        return tuple, ([cell.cell_contents for cell in cells],)
-
-
 def fingerprint(call: Sequence[Any]) -> Optional[int]:
     """Returns a checksum of a function's arguments and of the global containers that it names, or None."""
     function = getattr(call[0], "__wrapped__", call[0])
@@ -212,9 +189,7 @@ def fingerprint(call: Sequence[Any]) -> Optional[int]:
     if isinstance(function, types.FunctionType):
         named = (function.__globals__.get(name) for name in function.__code__.co_names)
         variables = [value for value in named if hasattr(type(value), "__setitem__") or isinstance(value, set)]
-    checksum = Checksum()
     try:
-        checksum.dump((call, variables))
+        return by_value.dump([call, variables], like_joblib=True).checksum()
     except Exception:
         return None
-    return checksum.value

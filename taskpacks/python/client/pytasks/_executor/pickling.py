@@ -6,9 +6,11 @@ from __future__ import annotations
 
 import importlib
 import io
+import itertools
 import pickle
 import sys
 import types
+import zlib
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._files import File
@@ -202,6 +204,13 @@ class Pickled:
         self.versions: Dict[str, str] = {
             **(head.versions if head else {}), **versions_of(self.named), **getattr(writer, "versions", {})
         }
+
+    def checksum(self) -> int:
+        """Returns a number that changes with the values. For the buffers, it counts what their memory has now."""
+        total = 0
+        for part in itertools.chain(*self.segments, self.buffers):
+            total = zlib.crc32(part, total)
+        return total
 
     def parcel(self, place: Place, apart: int = MAX_APART) -> Parcel:
         """apart is how many buffers get a blob of their own."""

@@ -8,7 +8,6 @@ import pickle
 import sys
 import threading
 import time
-import zlib
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from .._files import File
@@ -97,8 +96,8 @@ class Presumed(Unchanged):
                 return head
         self.check()
         began, head = time.monotonic(), super().head_of(values, dump)
-        self.seconds, first = time.monotonic() - began, checksum(head)
-        self.is_current = lambda: checksum(dump([], values)) == first
+        self.seconds, first = time.monotonic() - began, head.checksum()
+        self.is_current = lambda: dump([], values).checksum() == first
         return head
 
     def check(self) -> None:
@@ -249,13 +248,6 @@ class Store:
 
 def is_large(parts: List[Any]) -> bool:
     return sum(map(len, parts)) >= SMALL
-
-
-def checksum(pickled: Pickled) -> int:
-    total = 0
-    for part in itertools.chain(*pickled.segments, pickled.buffers):
-        total = zlib.crc32(part, total)
-    return total
 
 
 def size_of(value: Any) -> int:
