@@ -6,13 +6,13 @@ import hashlib
 import inspect
 import json
 import logging
-import re
 import time
 from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Optional, Set
 
 from . import _cluster
 from ._http import VALUES
 from ._signature import signature
+from ._task import is_labels
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
 PLAIN = {VALUES: "plain"}  # adapters have their own ways to write values that JSON lacks
@@ -145,17 +145,10 @@ def summary_of(function: Callable[..., Any]) -> str:
 def queue_labels(options: Mapping[str, Any]) -> Dict[str, Dict[str, str]]:
     """Returns the labels that a node needs for the tasks of each queue. options are those of the pack."""
     queues = options.get("queues") or {}
-    if not isinstance(queues, dict) or not all(map(are_labels, queues.values())):
+    if not isinstance(queues, dict) or not all(map(is_labels, queues.values())):
         raise ValueError('queues = %r: give the labels of the nodes for each queue, such as '
                          'queues = {video = {gpu = "yes"}}' % (queues,))
     return queues
-
-
-def are_labels(labels: Any) -> bool:
-    return isinstance(labels, dict) and len(labels) <= 8 and all(
-        isinstance(text, str) and re.fullmatch(r"[A-Za-z0-9._/-]{1,63}", text)
-        for label in labels.items() for text in label
-    )
 
 
 def queue_tag(queue: str) -> str:

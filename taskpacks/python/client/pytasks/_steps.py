@@ -6,7 +6,6 @@ People will treat a step like its result. Where that cannot work, the errors say
 import asyncio
 import json
 import os
-import sys
 from typing import Optional
 from urllib.parse import urlencode
 
@@ -14,8 +13,8 @@ from ._failures import TaskFailed
 from ._function import block
 from ._future import TaskFuture
 from ._json import JSONError
+from ._passing.received import program_line
 
-FOLDER = os.path.dirname(os.path.abspath(__file__)) + os.sep
 FUTURE = ("args", "done", "id", "info", "logs", "progress", "stack", "status", "url")  # what steps have from TaskFuture
 
 
@@ -227,10 +226,8 @@ class StepError(Placeholder):
 
 def line_of_caller():
     """Returns the line of the program that has called this package."""
-    frame = sys._getframe()
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(FOLDER):
-        frame = frame.f_back
-    return "%s, line %d" % (os.path.basename(frame.f_code.co_filename), frame.f_lineno)
+    file, line, _ = program_line()
+    return "%s, line %d" % (os.path.basename(file), line)
 
 
 # ---- Options and arguments ----

@@ -12,6 +12,7 @@ import types
 from typing import Any, Dict, Iterable, Iterator, List
 
 from .._files import File
+from .by_value import cells_of
 from .pickling import ATOMS, MAX_APART, is_atom
 
 DEPTH = 3  # how far below an argument it looks
@@ -29,7 +30,8 @@ def changeable(value: Any, depth: int = DEPTH) -> Iterator[Any]:
         return
     parts: Iterable[Any]
     if isinstance(value, types.FunctionType):
-        parts = contents(value) if "<" in value.__qualname__ else ()  # the others travel by name
+        is_by_value = "<" in value.__qualname__  # the others travel by name
+        parts = [*(value.__defaults__ or ()), *cells_of(value).values()] if is_by_value else ()
     elif cls in (types.MethodType, types.BuiltinMethodType):
         parts = [value.__self__]
     elif cls is functools.partial:
@@ -62,15 +64,6 @@ def members(value: Any, depth: int = DEPTH) -> Iterator[Any]:
         if not is_atom(part) and not isinstance(part, NAMED):
             yield from members(part, depth - 1)
             yield part
-
-
-def contents(function: types.FunctionType) -> Iterator[Any]:
-    yield from function.__defaults__ or ()
-    for cell in function.__closure__ or ():
-        try:
-            yield cell.cell_contents
-        except ValueError:
-            pass  # the variable has no value yet
 
 
 def has_state(function: Any) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import itertools
 import pickle
 import sys
 import threading

@@ -158,10 +158,7 @@ def warn_once(message: str) -> None:
     if message in shown:
         return
     shown.add(message)
-    frame, level = sys._getframe(), 1
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(PACKAGE):
-        frame, level = frame.f_back, level + 1
-    warnings.warn("pytasks: " + message, UserWarning, level)
+    warnings.warn("pytasks: " + message, UserWarning, program_line()[2])
 
 
 def warn_without_error(message: str) -> None:
@@ -170,11 +167,12 @@ def warn_without_error(message: str) -> None:
     try:
         warn_once(message)
     except UserWarning as err:
-        warnings.showwarning(err, UserWarning, *program_line())
+        warnings.showwarning(err, UserWarning, *program_line()[:2])
 
 
-def program_line() -> tuple[str, int]:
-    frame = sys._getframe()
+def program_line() -> tuple[str, int, int]:
+    """Returns the file and the line that have called this package, and their stacklevel for the caller."""
+    frame, level = sys._getframe(), 0
     while frame.f_back is not None and frame.f_code.co_filename.startswith(PACKAGE):
-        frame = frame.f_back
-    return frame.f_code.co_filename, frame.f_lineno
+        frame, level = frame.f_back, level + 1
+    return frame.f_code.co_filename, frame.f_lineno, level

@@ -22,6 +22,7 @@ from .history import History, fixed_parts
 from .notes import tell
 from .patches import defines, has_own_methods, patches_of
 from .reach import Reach, Scope, attributes_of, closure_of
+from .sources import imports_in
 from .syntax import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now
 from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
 
@@ -275,15 +276,11 @@ class Definitions:
         """Returns a statement that imports a value under a name, or ""."""
         if isinstance(value, types.ModuleType):
             return "import %s" % name if value.__name__ == name else "import %s as %s" % (value.__name__, name)
-        for cell in reversed(self.cells):
-            for node in cell.statements:
-                if isinstance(node, ast.ImportFrom):
-                    package = (self.scope.get("__package__") or "").rsplit(".", node.level - 1)[0] if node.level else ""
-                    module = ".".join(filter(None, [package, node.module]))
-                    for alias in node.names:
-                        inner = name if alias.name == "*" else alias.name
-                        if attributes_of(sys.modules.get(module)).get(inner, self) is value:
-                            return "from %s import %s as %s" % (module, inner, name)
+        nodes = (node for cell in reversed(self.cells) for node in cell.statements if isinstance(node, ast.ImportFrom))
+        for module, scope, alias in (found for node in nodes for found in imports_in(node, self.scope)):
+            inner = name if alias.name == "*" else alias.name
+            if scope.get(inner, self) is value:
+                return "from %s import %s as %s" % (module, inner, name)
         module, inner = reference_to(value) or ("", ".")
         if module != self.scope["__name__"] and "." not in inner:
             return "from %s import %s as %s" % (module, inner, name)

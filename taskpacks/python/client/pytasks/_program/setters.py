@@ -18,7 +18,7 @@ from .._parts import chain_of
 from .notes import tell
 from .origins import Origins
 from .reach import Reach, Scope, attributes_of, read_code
-from .sources import is_own, main_frames
+from .sources import imports_in, is_own, main_frames
 from .syntax import called, configures, run_now
 
 SETTER = re.compile(
@@ -137,11 +137,10 @@ class Setters:
                 for alias in node.names if isinstance(node, ast.Import) else ():
                     top = alias.name.partition(".")[0]
                     names[alias.asname or top] = alias.name if alias.asname else top
-                for alias in node.names if isinstance(node, ast.ImportFrom) and not node.level else ():
-                    inner = attributes_of(sys.modules.get(getattr(node, "module")))
+                for module, inner, alias in imports_in(node, scope) if isinstance(node, ast.ImportFrom) else ():
                     for name in list(inner) if alias.name == "*" else inner.keys() & {alias.name}:
                         if scope.get(alias.asname or name, inner[name]) is inner[name]:
-                            names[alias.asname or name] = "%s.%s" % (inner["__name__"], name)
+                            names[alias.asname or name] = "%s.%s" % (module, name)
                 if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):  # as in c = lib.config
                     name = self.name_of(node.value, scope)
                     names.update({node.targets[0].id: name} if name else {})

@@ -123,10 +123,6 @@ def uses_pytasks(app: Any) -> bool:
     return _url.is_ours(app.conf.broker_write_url)
 
 
-def nodes_for(app: Any) -> Any:
-    return broker_of(app).nodes
-
-
 def types_for(app: Any, fresh: bool = False) -> Dict[str, Tuple[str, Dict[str, Any]]]:
     """Returns the type and its meta for each task that the application can send, by the name in Celery."""
     client = broker_of(app)
