@@ -58,6 +58,7 @@ class Nodes:
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
         self.has_tags = False  # whether a node has said that the cluster takes tags
         self.asked_at = None  # when takes_tags last asked for that
+        self.is_checked_for_plots = False  # see Options.check_cluster
         self.remedy = ""  # after takes_tags has said no: a sentence with what to do about it, without a full stop
         self.reset()
 

@@ -20,6 +20,7 @@ from pytasks import ClusterError, _login, cluster, workflow
 from pytasks._frames import ThreadFrames
 from pytasks._future import TaskFuture
 from pytasks._http import Nodes
+from pytasks._program.options import Options
 from pytasks._script import Script
 from pytasks._signature import NOT_CONVERTED
 
@@ -228,6 +229,22 @@ class NotANode(WithServer):
             ssl.SSLContext.wrap_socket.side_effect = err = ssl.SSLCertVerificationError(1, "verify failed")
             err.verify_code = code
             self.assertIn(want, self.error_at(address))
+
+
+class OldWorkers(WithServer):
+    def test_settings_of_matplotlib(self):
+        told, options = [], Options("", with_zone=False)
+        self.patch("pytasks._program.options.tell", told.append)
+        options.values = {"matplotlib": {"figure.dpi": "300"}}
+        for cluster, count in [
+            ({"level": 3}, 1), ({"level": 3, "upgrade": {"level": 4, "waiting_for": ["b"]}}, 1),
+            ({"level": 3, "upgrade": {"level": 4, "waiting_for": []}}, 0), ({"level": 4}, 0), (b"<html>", 0),
+        ]:
+            told.clear()
+            self.server.answers, nodes = [answer(cluster)] * 2, Nodes([self.server.url], wait=0)
+            options.check_cluster(nodes)
+            options.check_cluster(nodes)
+            self.assertEqual(len(told), count, cluster)
 
 
 class CtrlC(TestWithNode):

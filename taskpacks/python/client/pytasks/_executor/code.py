@@ -163,6 +163,7 @@ class CodeTracker:
         program.setters.warn()
         if self.options.read(threading.current_thread() is self.thread) is not self.known_options:
             self.known_options, self.options_text = self.options.values, json.dumps(self.options.values)
+        self.options.check_cluster(self.store.nodes)
         if self.options.left_out or self.options.plots.left_out:
             codes = [fn.__code__ for fn in program.reach.functions]
             self.options.warn("a worker", {name for code in codes for name in read_code(code)[2]})

@@ -55,6 +55,16 @@ def ask(nodes: Any) -> None:
         backoff.pause()
 
 
+def has_nodes_below(nodes: Any, level: int) -> bool:
+    """Reports whether a node says that some have a release without a level. If it cannot say, the answer is no."""
+    try:
+        cluster = json.loads(nodes.read("GET", "/cluster", patience=0))
+    except (ClusterError, ValueError):
+        return False
+    upgrade = cluster.get("upgrade") or {}
+    return bool(cluster.get("level", level) < level and (upgrade.get("waiting_for") or upgrade.get("level", 0) < level))
+
+
 def is_due(upgrade: Any) -> bool:
     """Reports whether the cluster is about to raise its level."""
     now = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())

@@ -31,6 +31,7 @@ SKLEARN = {
     "pairwise_dist_chunk_size": 256, "enable_cython_pairwise_dist": True, "array_api_dispatch": False,
     "enable_metadata_routing": False, "skip_parameter_validation": False,
 }
+PLOTS_LEVEL = 4  # workers of releases without this cluster level ignore the settings of matplotlib
 FORMATS = frozenset(("str", "repr", "format", "to_string", "to_html", "to_latex", "array2string", "array_str"))
 SETTERS = {  # words without which a program has not set the options of a library
     "decimal": ("getcontext", "setcontext"), "numpy": ("set_printoptions", "seterr"), "sklearn": ("set_config",),
@@ -146,6 +147,16 @@ class Options:
         """Tells about the options that are no data. names are those in the code that is sent."""
         for name in sorted(self.plots.left_out | (self.left_out if not FORMATS.isdisjoint(names) else set())):
             tell("%s does not get the option %s, which is no data: set it inside the function" % (user, name))
+
+    def check_cluster(self, nodes: Any) -> None:
+        """Warns if there are settings of matplotlib, and nodes that would ignore them. It asks a cluster only once."""
+        if self.values.get("matplotlib") and not nodes.is_checked_for_plots:
+            from .._passing.support import has_nodes_below
+
+            nodes.is_checked_for_plots = True
+            if has_nodes_below(nodes, PLOTS_LEVEL):
+                tell("nodes of release 0.3.0 ignore your settings of matplotlib: make them inside the function, or"
+                     " upgrade all nodes")
 
     def read_library(self, library: str, module: Any) -> None:
         found: Values = {}

@@ -378,6 +378,7 @@ class Look:
         if not nodes.takes_tags():
             self.explain_loss(nodes)
             return ""
+        self.libraries.check_cluster(nodes)
         return str(encode(self.members(nodes.upload), "settings", nodes.upload))
 
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
