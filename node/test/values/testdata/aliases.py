@@ -10,6 +10,8 @@ from support import Case, rest
 
 from pytasks import task, workflow
 
+Size = getattr(models, "Size", dict)
+
 
 @task
 def is_case(n: int, data):
@@ -42,7 +44,7 @@ def typed(user: User = None, team: Team = None):
 
 
 @task
-def sized(size: getattr(models, "Size", dict)):
+def sized(size: Size):
     return size
 
 
@@ -80,7 +82,7 @@ class Aliases(Case):
 
     @unittest.skipUnless(models.IS_NEW, "pydantic 1 has no aliases in dataclasses")
     def test_dataclass(self):
-        self.assertEqual([sized.remote(size) for size in (models.Size(cm=3), {"cm": 3})], [{"cm": 3}] * 2)
+        self.assertEqual([sized.remote(size) for size in (Size(cm=3), {"cm": 3})], [{"cm": 3}] * 2)
         future = sized.submit({"cm": 3})
         future.result()
         self.assertEqual(rest("/task/" + future.id)["result"], {"in_cm": 3})

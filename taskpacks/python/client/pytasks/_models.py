@@ -26,7 +26,8 @@ class Branch(Dict[Any, Any]):
 @functools.lru_cache(maxsize=256)
 def fields_of(cls: Any) -> list[Field]:
     """Returns the fields of a model or of any dataclass. A field keeps its key if the class accepts that."""
-    config, paths = config_of(cls), {}
+    config = config_of(cls)
+    paths: dict[str, list[Path]] = {}
     if hasattr(cls, "__custom_root_type__"):  # pydantic 1
         by_name = cls.__config__.allow_population_by_field_name
         paths = {name: [(info.alias,)] for name, info in cls.__fields__.items()}

@@ -236,15 +236,15 @@ class OldWorkers(WithServer):
         told, options = [], Options("", with_zone=False)
         self.patch("pytasks._program.options.tell", told.append)
         options.values = {"matplotlib": {"figure.dpi": "300"}}
-        for cluster, count in [
+        for status, count in [
             ({"level": 3}, 1), ({"level": 3, "upgrade": {"level": 4, "waiting_for": ["b"]}}, 1),
             ({"level": 3, "upgrade": {"level": 4, "waiting_for": []}}, 0), ({"level": 4}, 0), (b"<html>", 0),
         ]:
             told.clear()
-            self.server.answers, nodes = [answer(cluster)] * 2, Nodes([self.server.url], wait=0)
+            self.server.answers, nodes = [answer(status)] * 2, Nodes([self.server.url], wait=0)
             options.check_cluster(nodes)
             options.check_cluster(nodes)
-            self.assertEqual(len(told), count, cluster)
+            self.assertEqual(len(told), count, status)
 
 
 class CtrlC(TestWithNode):

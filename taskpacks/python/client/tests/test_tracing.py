@@ -50,7 +50,8 @@ class TracingTest(TestWithNode):
     def test_earlier_release(self):
         self.is_new = False
         self.assertNotIn("traceparent", self.sent(add.submit(1)))
-        self.assertIn("needs the new release", str(add.options(after="other").submit(1).exception(60)))
+        self.node.level = 2
+        self.assertIn("Upgrade all of its nodes", str(add.options(after="other").submit(1).exception(60)))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ from .._errors import TaskStopped
 from .session import Job, Session
 
 T = TypeVar("T")
-STABLE = (  # iterating runs no code of a program
+STABLE: Tuple[type, ...] = (  # iterating runs no code of a program
     list, tuple, range, str, bytes, set, frozenset, dict, type({}.keys()), type({}.values()), type({}.items()),
     itertools.repeat,
 )
