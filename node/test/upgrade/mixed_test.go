@@ -42,7 +42,7 @@ var requests = []struct {
 	{2, "POST", "/env", `{"name":"A","pack":"*","value":"x"}`},
 	{2, "POST", "/files?name=a.csv", "x,y"},
 	{2, "GET", "/events?wait=0s", ""},
-	{4, "POST", "/users/admin/apikeys", `{"name":"reader","read_only":true}`},
+	{4, "POST", "/apikeys", `{"name":"reader","read_only":true}`},
 }
 
 // TestMixedReleases: while a release and this program run together, an upgraded node accepts what
