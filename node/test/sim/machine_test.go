@@ -233,9 +233,12 @@ func (m *machine) kill() {
 
 // crash ends the process the way kill -9 does, but does not wait until it is gone.
 func (p *process) crash() {
-	p.disconnect()
-	if n := p.node.Load(); n != nil {
+	n := p.node.Load()
+	if n != nil { // first, because a node that loses its disk stops by itself, and would close its state properly
 		n.Parts().State.SimulateCrash()
+	}
+	p.disconnect()
+	if n != nil {
 		n.Fail(errKilled)
 	}
 	p.terminate()
