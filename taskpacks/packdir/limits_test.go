@@ -36,6 +36,9 @@ func TestChecksOfNewPacks(t *testing.T) {
 	header := func(text string) string {
 		return "# /// script\n# dependencies = ['a', './lib']\n# " + strings.ReplaceAll(text, "\n", "\n# ") + "\n# ///\n"
 	}
+	lock := func(a, b string) string {
+		return "[[package]]\nname = 'a'\nversion = '" + a + "'\ndependencies = [{name = 'b'}]\n[[package]]\nname = 'b'\nversion = '" + b + "'"
+	}
 	deep := strings.Repeat("a.", 200) + "a = 1\n"
 	for name, c := range map[string]struct{ manifest, file, text, want string }{
 		"pyproject.toml": {"", "pyproject.toml", deep, "100 levels"},
@@ -45,16 +48,20 @@ func TestChecksOfNewPacks(t *testing.T) {
 		"second header":  {script, "a.py", "# /// script\n# ///\n# it's\n# /// script\n# " + deep + "# ///\n", "100 levels"},
 		"comments after": {script, "a.py", "# /// script\n# ///\n# " + strings.Repeat(".", 200), ""},
 
-		"a script's index":     {script, "a.py", header(index), ownIndex},
-		"an unused index":      {script, "a.py", header(index + "explicit = true"), ""},
-		"a source's index":     {script, "a.py", header(index + "explicit = true\n[tool.uv.sources]\nA.index = 'own'"), ownIndex},
-		"the nodes' index":     {script, "a.py", header(index + "[tool.pytasks]\nindexes = false"), ""},
-		"a script's source":    {script, "a.py", header("[tool.uv.sources]\na.git = 'https://example.com/a'"), `"name @ URL"`},
-		"an unused source":     {script, "a.py", header("[tool.uv.sources]\nb.path = 'b'"), ""},
-		"exclude-newer":        {script, "a.py", header("[tool.uv]\nexclude-newer = '2024-01-01'"), "set lock = false"},
-		"constraints":          {script, "a.py", header("[tool.uv]\nconstraint-dependencies = ['b<2']"), "cannot follow constraints"},
-		"ignored settings":     {script, "a.py", header("[tool]\nuv.exclude-newer = '2024-01-01'\npytasks.lock = false"), ""},
-		"a plain pack's index": {"", "pyproject.toml", index, "take z from an index of its own"},
+		"a script's index":      {script, "a.py", header(index), ownIndex},
+		"an unused index":       {script, "a.py", header(index + "explicit = true"), ""},
+		"a source's index":      {script, "a.py", header(index + "explicit = true\n[tool.uv.sources]\nA.index = 'own'"), ownIndex},
+		"the nodes' index":      {script, "a.py", header(index + "[tool.pytasks]\nindexes = false"), ""},
+		"a script's source":     {script, "a.py", header("[tool.uv.sources]\na.git = 'https://example.com/a'"), `"name @ URL"`},
+		"an unused source":      {script, "a.py", header("[tool.uv.sources]\nb.path = 'b'"), ""},
+		"exclude-newer":         {script, "a.py", header("[tool.uv]\nexclude-newer = '2024-01-01'"), "set lock = false"},
+		"constraints":           {script, "a.py", header("[tool.uv]\nconstraint-dependencies = ['b<2']"), "cannot follow constraints"},
+		"ignored settings":      {script, "a.py", header("[tool]\nuv.exclude-newer = '2024-01-01'\npytasks.lock = false"), ""},
+		"a script's lock":       {script, "a.py.lock", lock("1.0", "2.0"), "such as b==2.0"},
+		"a stale lock":          {script, "a.py.lock", lock("1.1", "2.0"), "another version"},
+		"a lock that is pinned": {script, "a.py.lock", "[[package]]\nname = 'a'\nversion = '1.0'", ""},
+		"a script's uv.toml":    {script, "uv.toml", "index-url = 'https://example.com'", ownIndex},
+		"a plain pack's index":  {"", "pyproject.toml", index, "take z from an index of its own"},
 
 		"a wheel":        {"", "a.whl", wheel(t, "METADATA", "Requires-Dist: b (>=1)\n\n"+strings.Repeat("(", 200)), ""},
 		"no zip file":    {"", "a.whl", "version https://git-lfs", ""},
@@ -72,6 +79,9 @@ func TestChecksOfNewPacks(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		files := map[string]string{"package.json": c.manifest, c.file: c.text}
+		if c.manifest == script && c.file != "a.py" {
+			files["a.py"] = "# /// script\n# dependencies = ['a==1.0']\n# ///\n"
+		}
 		if c.manifest == "" {
 			files["requirements.txt"] = "-r more.txt\nz"
 		}

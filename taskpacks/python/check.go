@@ -49,7 +49,7 @@ func CheckNew(dir string, m *taskpacks.Manifest) error {
 	if len(header.Dependencies) > 0 { // they replace the requirements file
 		listed.all, table = header.Dependencies, map[string]any{"tool": header.Tool}
 	}
-	return cmp.Or(project.CheckPack(dir, listed.all, table), checkWheels(dir))
+	return cmp.Or(project.CheckPack(dir, m.Script, listed.all, table), checkWheels(dir))
 }
 
 // requiresDist matches a requirement in the metadata of a wheel, with the lines that continue it.

@@ -32,7 +32,8 @@ type dependencies struct {
 
 	groups, poetryGroups map[string]any // by normalized name; the former are lists
 
-	advice, indexAdvice string // what to do about a refusal
+	locks               []string // the files that may be the lock, of which the first counts
+	advice, indexAdvice string   // what to do about a refusal
 }
 
 // listed is a requirement with its index in dependencies.lines. Its URL may be a path.
@@ -46,7 +47,8 @@ func newDependencies(p *project) (d *dependencies, err error) {
 		project: p, direct: map[string][]listed{}, done: map[string]bool{}, top: p.file,
 		groups:       normalized(p.file.Tool.PDM["dev-dependencies"], p.file.Groups),
 		poetryGroups: normalized(p.file.Tool.Poetry["group"]),
-		advice:       useExport, indexAdvice: "name a requirements file that has --index-url with --requirements",
+		locks:        []string{"uv.lock", "poetry.lock", "pdm.lock", "pylock.toml", pipenvLock},
+		advice:       useExport, indexAdvice: "name a requirements file with --requirements, and give it " + oneIndex,
 	}
 	if p.options.Local && p.file.Tool.UV["workspace"] == nil {
 		err = d.findWorkspace()

@@ -97,7 +97,7 @@ func (d *dependencies) readLock() (lock lockFile, err error) {
 	if d.settings.noLock {
 		return lock, nil
 	}
-	name, table, err := d.readBeside("uv.lock", "poetry.lock", "pdm.lock", "pylock.toml", pipenvLock)
+	name, table, err := d.readBeside(d.locks...)
 	entries := slices.Concat(listOf(table["package"]), listOf(table["packages"]))
 	requested := normalized(d.pipfile["packages"])
 	for name, value := range normalized(table["default"]) { // Pipenv's entries get the form of PDM's

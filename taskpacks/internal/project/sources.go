@@ -17,12 +17,13 @@ import (
 
 const (
 	useExport  = "export a requirements file, and name it with --requirements"
+	oneIndex   = "--index-url and no --extra-index-url"
 	ignoreLock = "set lock = false under [tool.pytasks]"
 )
 
 // CheckPack applies the rule to a pack that is no application, and returns an error if its pyproject.toml is beyond a
 // limit. Nodes install its requirements as they are. header is the table in the script that lists them, or nil.
-func CheckPack(dir string, requirements []string, header map[string]any) error {
+func CheckPack(dir, script string, requirements []string, header map[string]any) error {
 	file, _, err := readPyproject(dir)
 	if errors.Is(err, textfile.ErrLimit) {
 		return err
@@ -39,20 +40,29 @@ func CheckPack(dir string, requirements []string, header map[string]any) error {
 	if err = cmp.Or(err, each(requirements, func(line string) error { return d.add(line, &d.lines) })); err != nil {
 		return err
 	}
-	if d.indexAdvice = "add --index-url to " + requirementsFile; header == nil {
+	if d.indexAdvice = "give " + requirementsFile + " " + oneIndex; header == nil {
 		return d.followTool(true, true)
 	}
-	d.advice = `write "name==version" or "name @ URL" in the dependencies`
+	d.advice = `replace that source with "name @ URL" in the dependencies`
 	d.indexAdvice = `write "name @ URL" in the dependencies`
 	for _, name := range d.needed(lockFile{}) {
 		if d.isLocatedBy(&d.direct[name][0].Requirement, listOf(d.sources[name])...) {
 			return d.refuse(name, "a source under [tool.uv.sources]")
 		}
 	}
-	if err = cmp.Or(d.checkIndexes(lockFile{}), d.addResolution(false)); err == nil && d.constraints != nil {
-		return fmt.Errorf("nodes cannot follow constraints in a script; %s, or %s to ignore them", d.advice, ignoreLock)
+	d.advice, d.locks = "pin all packages in the dependencies", []string{script + ".lock"}
+	if err := d.followTool(false, false); err != nil {
+		return err
 	}
-	return err
+	isOpen := func(constraint string) bool {
+		r := requirementOf(constraint)
+		return !slices.ContainsFunc(d.direct[r.Name], func(own listed) bool { return own.Versions == r.Versions })
+	}
+	if open := slices.IndexFunc(d.constraints, isOpen); open >= 0 {
+		return fmt.Errorf("nodes cannot follow constraints or a lock file of a script, such as %s; %s, or %s to ignore them",
+			d.constraints[open], d.advice, ignoreLock)
+	}
+	return nil
 }
 
 // followTool applies the project's lock file and settings. Requirements files that the author has chosen replace both,
@@ -169,18 +179,25 @@ func (d *dependencies) refuse(name, what string) error {
 var (
 	// onPyPI also matches the folder wheels, which nodes use.
 	onPyPI     = regexp.MustCompile(`^$|^https://(pypi\.(python\.)?org|files\.pythonhosted\.org)(/|$)|^(\./)?wheels/?$`)
-	namesIndex = regexp.MustCompile(`^(-[if]|--(index-url|extra-index-url|find-links|no-index))|--hash`)
+	namesIndex = regexp.MustCompile(`^(-i|--index-url|--no-index)`)
+	addsIndex  = regexp.MustCompile(`^--extra-index-url`) // installers then take the highest version of all indexes
 )
 
 // checkIndexes refuses packages from another index than PyPI, because the nodes' index may have others with the same
 // names.
 func (d *dependencies) checkIndexes(lock lockFile) error {
 	_, uvFile, err := d.readBeside("uv.toml")
-	if err != nil || d.settings.noIndexes || slices.ContainsFunc(d.lines, namesIndex.MatchString) {
+	_, pdmFile, pdmErr := d.readBeside("pdm.toml")
+	isSaid := slices.ContainsFunc(d.lines, namesIndex.MatchString) && !slices.ContainsFunc(d.lines, addsIndex.MatchString)
+	hasHashes := slices.ContainsFunc(d.lines, func(line string) bool { return strings.Contains(line, "--hash") })
+	if err = cmp.Or(err, pdmErr); err != nil || d.settings.noIndexes || isSaid || hasHashes {
 		return err
 	}
 	indexes := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]),
-		listOf(d.pipfile["source"]))
+		listOf(d.pipfile["source"]), listOf(pdmFile["pypi"]))
+	for _, named := range at[map[string]any](pdmFile["pypi"]) { // as in [pypi.own]
+		indexes = append(indexes, at[any](named, "url"))
+	}
 	for _, uv := range []map[string]any{d.top.Tool.UV, d.file.Tool.UV, uvFile} {
 		for _, key := range []string{"index", "index-url", "extra-index-url", "find-links"} {
 			indexes = append(indexes, listOf(uv[key])...)

@@ -63,6 +63,10 @@ class Files:
         for pattern in self.patterns:
             self.add_pattern(pattern)
         self.required = required_by(text, path)
+        for beside, inside in (("uv.toml", "uv.toml"), (name + ".lock", path + ".lock")) if self.required else ():
+            if os.path.isfile(os.path.join(self.folder, beside)):  # nodes check that uv would install the same
+                self.elsewhere[inside] = os.path.join(self.folder, beside)
+                self.add(inside)
         self.add_modules([*self.names_in(path), *modules])
         self.add_packages()
 

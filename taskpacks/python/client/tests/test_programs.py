@@ -101,6 +101,12 @@ if __name__ == "__main__":
             with self.subTest(code=code):
                 self.assertIn(want, run({"sim.py": DOUBLED + code + "\nprint(g.options().type)"}, "sim.py"))
 
+    def test_files_of_uv_go_along(self):
+        for dependencies, want in ('"a"', "['sim.py', 'sim.py.lock', 'uv.toml']"), ("", "['sim.py']"):
+            files = {"sim.py": "# /// script\n# dependencies = [%s]\n# ///\n" % dependencies}
+            code = "from pytasks._script import read_files; print(sorted(read_files('sim.py').contents))"
+            self.assertIn(want, run({**files, "sim.py.lock": "", "uv.toml": ""}, "-c", code))
+
     def test_include(self):
         for line, want in [
             ('include = "a.csv"', "sim.py: include: use a list of patterns"),
