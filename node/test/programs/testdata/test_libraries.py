@@ -21,6 +21,7 @@ def rescale(value):
     global _scale
     _scale *= value
 def set_hook(hook): _hooks.append(hook)
+def add_unit(name): _style[name] = 1
 def look():
     return [LIMIT, config["unit"], config.get("new"), defaults.depth, _scale, _style["colour"], _level[0], paths[:]]
 """
@@ -52,6 +53,7 @@ def setup(n):
     gauge.paths.append("p")
     socket.setdefaulttimeout(100 + n)
     gauge.rescale(n)
+    gauge.add_unit("mile")
 def main():
     with pytasks.Executor(1) as pool:
         for n in 2, 3:
@@ -63,6 +65,7 @@ if __name__ == "__main__":
         want = [
             "gauge.LIMIT", "gauge.defaults.depth", "gauge.config", "gauge.config.update", "gauge.set_scale",
             "gauge.configure", "gauge.set_level", "gauge.paths.append", "socket.setdefaulttimeout", "gauge.rescale",
+            "gauge.add_unit",
         ]
         for way in "task", "pool":
             self.assertEqual(re.findall(r"changes a setting with (\S+)", self.python("job.py", way)[1]), want)

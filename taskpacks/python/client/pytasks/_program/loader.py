@@ -36,7 +36,7 @@ class Missing:
         return self if _runtime.runtime.importing else self._fail()
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
+        if name.startswith("_") and name != "__version__":  # Python and libraries probe for the others
             raise AttributeError(name)
         return self._pass()
 

@@ -22,7 +22,7 @@ from .sources import imports_in, is_own, main_frames
 from .syntax import called, configures, run_now
 
 SETTER = re.compile(
-    r"(?i).*\.((re)?set[^.]+|(re)?configure\w*|init|use(_\w+)?|(en|dis)able_\w+|register_\w+"
+    r"(?i).*\.((re)?set[^.]+|(re)?configure\w*|init|use(_\w+)?|(en|dis)able_\w+|register\w*|add\w+"
     r"|\w*(config|settings|options|defaults|params)\.(set|update|load|reset))"
 )
 BLOCK = re.compile(r"set.+|.*(_context|options|errstate)|work(dps|prec)")  # as in "with mp.workdps(50):"
@@ -31,7 +31,8 @@ ELSEWHERE = re.compile(
     r"(asyncio|atexit|builtins|decimal|faulthandler|gc|IPython|joblib|logging|loguru|multiprocessing|os|pytasks|pytest"
     r"|random|resource|signal|structlog|threading|tqdm|warnings|pandas\.options)\b.*|sys\.(?!set_int_max).*"
     r"|(?i:.*(seed|threads|start_method|logg(er|ing)|log_?level|verbos|warnings).*)\(\)"
-    r"|(matplotlib|numpy|pandas|pylab|seaborn|sklearn)\b.*\(\)|.*\.(rcParams|ColorConverter)\b.*"
+    r"|(matplotlib|numpy|pandas|pylab|seaborn|sklearn)\b(?!.*\.(register|addfont)\().*\(\)"
+    r"|.*\.(rcParams|ColorConverter)\b.*"
 )
 
 
