@@ -54,7 +54,7 @@ func newDependencies(p *project) (d *dependencies, err error) {
 		err = d.findWorkspace()
 	}
 	d.sources = normalized(p.file.Tool.Poetry["dependencies"], d.top.Tool.UV["sources"], p.file.Tool.UV["sources"])
-	_, pipfile, pipErr := d.readBeside("Pipfile")
+	_, pipfile, pipErr := d.readBeside(pipenvFile)
 	d.pipfile = pipfile
 	return d, cmp.Or(err, pipErr)
 }
@@ -98,7 +98,7 @@ func (p *project) addDependencies() error {
 	}
 	if !isChosen && len(d.lines) == 0 {
 		if err := d.addTable(d.pipfile["packages"], nil); err != nil {
-			return fmt.Errorf("Pipfile: %w", err)
+			return fmt.Errorf("%s: %w", pipenvFile, err)
 		}
 	}
 	if err := d.followTool(isChosen && len(files) > 0, hasPins); err != nil {

@@ -21,6 +21,7 @@ import (
 )
 
 const (
+	pipenvFile    = "Pipfile"
 	pipenvLock    = "Pipfile.lock"
 	maxPipenvLock = 4 << 20 // bytes
 	maxEntries    = 100     // of one package in a lock file
