@@ -100,7 +100,7 @@ func TestDeleteFiles(t *testing.T) {
 		"call":   func(t *fsm.Task) { t.CustomId, t.Type, t.ResultFiles = "", "p.call.f", nil },
 	} {
 		task := &fsm.Task{CustomId: id, Owner: "ann", Status: fsm.Status_SUCCESS, ResultFiles: []*fsm.File{{}}}
-		task.Args, task.Result = []byte(`{"call":"2","data":{}}`), []byte(`{"value":",\"data\":","data":{}}`)
+		task.Args, task.Result = []byte(`{"call":"2","data":{}}`), []byte(`{"value":",\"data\":","data":"`+strings.Repeat("x", 9000)+`"}`)
 		change(task)
 		s.Tasks.Tasks[id] = task
 	}
@@ -108,7 +108,7 @@ func TestDeleteFiles(t *testing.T) {
 	apitest.WantStatus(t, s.Do("POST", path, all, "Authorization", eve), 403)
 	apitest.WantStatus(t, s.Do("POST", path, `{"ids":[]}`, "Authorization", ann), 400)
 	w := s.Do("POST", path, all, "Authorization", ann)
-	want := `own call{"call":"2"}{"value":",\"data\":"}`
+	want := `own call{"value":",\"data\":"}`
 	if apitest.WantStatus(t, w, 200); strings.Join(got, " ") != want || !strings.Contains(w.Body.String(), `"tasks":2`) {
 		t.Errorf("got the answer %s after deleting the files of %q, want %s", w.Body, got, want)
 	}

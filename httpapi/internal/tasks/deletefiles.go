@@ -13,8 +13,8 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// maxPreview is how many bytes of an Executor's args or result may come before the pickles.
-const maxPreview = 4 << 10
+// maxStaying is how many bytes of an Executor's args or result may stay.
+const maxStaying = 8 << 10
 
 // deleteFiles is POST /tasks/files/delete. It skips the tasks that do not exist for the caller, or must keep their
 // files, so repeating it is safe.
@@ -66,17 +66,20 @@ func (a *API) deleteFiles(c *rest.Call) (any, error) {
 }
 
 // withoutData returns the args or the result of an Executor's task without "data", its last member, which has the
-// pickles. The preview stays. It returns nil for other values, and for one that it cannot read.
+// pickles. The preview stays. It returns nil for small or other values, and for one that it cannot read.
 func (a *API) withoutData(c *rest.Call, value []byte, blob *fsm.Blob) []byte {
+	if blob == nil && len(value) <= maxStaying {
+		return nil
+	}
 	if blob != nil {
 		r, err := a.Tasks.Blob(c.Context(), blob)
 		if err != nil {
 			return nil // it stays until the task goes
 		}
 		defer r.Close()
-		value, _ = io.ReadAll(io.LimitReader(r, maxPreview))
+		value, _ = io.ReadAll(io.LimitReader(r, maxStaying))
 	}
-	preview, _, hasData := bytes.Cut(value[:min(len(value), maxPreview)], []byte(`,"data":`))
+	preview, _, hasData := bytes.Cut(value[:min(len(value), maxStaying)], []byte(`,"data":`))
 	if value = slices.Concat(preview, []byte("}")); !hasData || !json.Valid(value) {
 		return nil
 	}

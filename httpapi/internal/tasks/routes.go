@@ -189,7 +189,7 @@ func (a *API) Routes() []rest.Route {
 			Method: "POST", Pattern: "/tasks/files/delete", Needs: rest.TokenOrSubmit, Handle: a.deleteFiles,
 			ID: "deleteTaskFiles", Summary: "Delete the files of tasks that have succeeded, and keep the tasks",
 			Doc: "It skips tasks whose results others may need: those of workflows, and those with `cache` or in an `after`. " +
-				"The task of an Executor also loses its pickles: `data` in its args and its result.",
+				"The task of an Executor also loses its pickles: `data` in args or a result above 8 KiB.",
 			Body: wire.FilesToDelete{}, Answer: wire.FilesDeleted{},
 			Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors, rest.WriteErrors, "upgrade_needed"),
 		},

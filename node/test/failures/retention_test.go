@@ -72,9 +72,9 @@ func TestFinishedWorkMakesRoom(t *testing.T) {
 	if err := json.Unmarshal(list.Body, &page); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, time.Minute, "only the previews of a call stay", func() error {
+	harness.Eventually(t, time.Minute, "only the preview of a result stays", func() error {
 		task := string(ps[0].Request(http.StatusOK, http.MethodGet, "/task/"+page.Items[0].ID, "", harness.Bearer(token)...).Body)
-		if strings.Contains(task, `"data"`) || !strings.Contains(task, `"call":`) || !strings.Contains(task, `"value":`) {
+		if len(task) > 8<<10 || !strings.Contains(task, `"value":`) {
 			return fmt.Errorf("got %.1000s", task)
 		}
 		return nil
