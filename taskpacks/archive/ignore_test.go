@@ -70,7 +70,7 @@ func TestPackWithout(t *testing.T) {
 
 // FuzzIgnore checks that a pattern either works or is refused with its line.
 func FuzzIgnore(f *testing.F) {
-	for _, pattern := range []string{".env", "a/**/b", "[z-a]", "[", `\`, "!", "/", "(a|b)+"} {
+	for _, pattern := range []string{".env", "a/**/b", "[z-a]", "[", `\`, "!", "/", "(a|b)+", "\x00", "*\x00a"} {
 		f.Add(pattern)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -82,7 +82,10 @@ func FuzzIgnore(f *testing.F) {
 		if err != nil && !strings.HasPrefix(err.Error(), "line ") {
 			t.Errorf("%q: got %v, want an error with a line", text, err)
 		}
-		isPlain := !strings.ContainsAny(text, "*?[\\/!#\r\n") && text == strings.TrimSpace(text) && text != ""
+		if err == nil && strings.Contains(text, "\x00") && !strings.ContainsAny(text, "\r\n") && ignores("a") {
+			t.Errorf("%q matches a name without a NUL", text)
+		}
+		isPlain := !strings.ContainsAny(text, "*?[\\/!#\r\n\x00") && text == strings.TrimSpace(text) && text != ""
 		if err == nil && isPlain && (!ignores("a/"+text) || ignores(text+"x")) {
 			t.Errorf("%q does not match exactly the files with this name", text)
 		}

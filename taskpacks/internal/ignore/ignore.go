@@ -150,7 +150,8 @@ func (r *rule) compile() *regexp.Regexp {
 		}
 		const mode = pattern.Filenames | pattern.EntireString | pattern.GlobLeadingDot
 		text, err := pattern.Regexp(manyStars.ReplaceAllString(glob, "**"), mode)
-		if isOpen := strings.Contains(wildcards.ReplaceAllString(glob, ""), "["); err == nil && !isOpen {
+		isOpen := strings.Contains(wildcards.ReplaceAllString(glob, ""), "[")
+		if err == nil && !isOpen && !strings.Contains(glob, "\x00") { // the library would end the pattern at a NUL
 			r.paths, _ = regexp.Compile(withoutSlash.Replace(text))
 		}
 		r.isCompiled = true
