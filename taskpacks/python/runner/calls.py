@@ -28,7 +28,7 @@ from .sockets import Sockets
 
 NAME = "PytasksWorker-%d"
 # After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.
-ENOUGH_BYTES = 2 << 20
+ENOUGH_BYTES = 8 << 20
 MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
 
