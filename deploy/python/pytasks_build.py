@@ -74,9 +74,10 @@ def metadata() -> bytes:
 
 def client_files() -> dict[str, bytes]:
     """Returns the files that client.go puts into the binary."""
-    paths = [path for pattern in ("*.py", "*/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
-    modules = sorted(CLIENT.parent.glob("runner/[a-z]*.py"))  # for pytasks.testing
-    runner = {"pytasks/_runner/" + path.name: path.read_bytes() for path in modules}
+    paths = [path for pattern in ("**/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
+    source = CLIENT.parent / "runner"  # for pytasks.testing
+    modules = sorted([*source.glob("[a-z]*.py"), *source.glob("*/*.py")])
+    runner = {"pytasks/_runner/" + path.relative_to(source).as_posix(): path.read_bytes() for path in modules}
     return {**{path.relative_to(CLIENT).as_posix(): path.read_bytes() for path in sorted(paths)}, **runner}
 
 

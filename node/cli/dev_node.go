@@ -36,7 +36,7 @@ const (
 	privateFreeDisk = 32 << 20
 )
 
-// privateNode tells the owner how to use its node. pytasks/_local.py of every release reads it.
+// privateNode tells the owner how to use its node. pytasks.local() of every release reads it.
 type privateNode struct {
 	URL    string `json:"url"`
 	Token  string `json:"token"`

@@ -221,7 +221,8 @@ if sys.path[0] == "":
     del sys.path[0]
 import importlib.util, json, os, site
 try:
-    client = importlib.util.find_spec("pytasks._cluster") is not None  # an unrelated package has the same name
+    import pytasks
+    client = hasattr(pytasks, "task") and hasattr(pytasks, "Permanent")  # an unrelated package has the same name
 except Exception:
     client = False
 folders = []
@@ -273,7 +274,7 @@ func preparePython(ctx context.Context, cfg *config.Config, dir string) (python,
 		}
 	}
 	passOn("LD_LIBRARY_PATH", absolutePaths(os.Getenv("LD_LIBRARY_PATH")))
-	// For pytasks/_local_paths.py.
+	// For runner/base/local_paths.py.
 	passOn("_PYTASKS_PYTHONPATH", absolutePaths(os.Getenv("PYTHONPATH")))
 	passOn("_PYTASKS_PYTHONUSERBASE", setup.UserBase)
 	if !setup.HasClient {

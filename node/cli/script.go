@@ -60,7 +60,8 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 	if err := writeClient(dir); err != nil {
 		return nil, err
 	}
-	const program = "import sys; sys.path.insert(0, sys.argv[1]); from pytasks._script import main; main(*sys.argv[2:])"
+	const program = "import sys; sys.path.insert(0, sys.argv[1]); " +
+		"from pytasks._program.script import main; main(*sys.argv[2:])"
 	cmd := exec.CommandContext(ctx, python, "-I", "-B", "-c", program, dir, file, version)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

@@ -16,12 +16,12 @@ import (
 )
 
 // This file decides what counts as the code of a task (taskpacks.Spec.Code), apart from the digests
-// that the package pytasks computes in _code.py.
+// that the package pytasks computes in _source/digests.py.
 
 // codeDigits is the length of a digest of code.
 const codeDigits = 16
 
-// trustedDigest matches the digests of _code.py. Those with 12 digits, which older nodes store, stay
+// trustedDigest matches the digests of _source/digests.py. Those with 12 digits, which older nodes store, stay
 // the same after some edits that change answers.
 var trustedDigest = regexp.MustCompile(fmt.Sprintf("^[0-9a-f]{%d}$", codeDigits))
 

@@ -19,7 +19,7 @@ const (
 
 // application is what a Pack needs to start the processes of a taskpacks.Application.
 type application struct {
-	options   string // the variable that runner/application.py reads
+	options   string // the variable that runner/packs/application.py reads
 	defaults  []string
 	variables func() ([]string, error) // may be nil
 }

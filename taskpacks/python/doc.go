@@ -21,9 +21,9 @@
 //
 // The folder runner has the part that runs inside the interpreter, Python 3.8 or later. This package
 // checks the arguments with Spec.Check. The runner converts them to the annotated types, and results
-// to JSON. It uses modules of the package pytasks in client: _values.py for all values, _modules.py
-// and _discovery.py to import a pack, _wrappers.py for decorators, _logs.py, _workdir.py and
-// _exceptions.py.
+// to JSON. It uses modules of the package pytasks in client: _values/plain.py for all values, runner/base/modules.py
+// and _source/discovery.py to import a pack, _source/decorators.py for decorators, runner/base/logs.py, _program/workdir.py and
+// _values/exceptions.py.
 //
 // Start reading in pack.go, then in runner/__main__.py.
 package python

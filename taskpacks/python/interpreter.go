@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"embed"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -21,6 +20,8 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/python/client"
+	"pytasks/taskpacks/python/internal/embedfs"
+	"pytasks/taskpacks/python/runner"
 )
 
 // killGrace is how long to wait for the output of an interpreter that was killed.
@@ -32,9 +33,6 @@ const maxOutput = 4 << 10
 // runnerPackage is the name under which Python imports the folder runner. It must differ from the
 // names of all modules that a pack may have.
 const runnerPackage = "_pytasks_runner"
-
-//go:embed runner/*.py
-var runnerSource embed.FS
 
 // interpreter is a Python that can run packs.
 type interpreter struct {
@@ -163,13 +161,8 @@ func probeInterpreter(ctx context.Context, path, folder string, env []string) (i
 // name of the folder has a hash of its content.
 func writeRunner(dir string) (string, error) {
 	files := client.Files()
-	entries, err := runnerSource.ReadDir("runner")
-	for i := 0; i < len(entries) && err == nil; i++ {
-		name := entries[i].Name()
-		files[runnerPackage+"/"+name], err = runnerSource.ReadFile("runner/" + name)
-	}
-	if err != nil {
-		return "", fmt.Errorf("read the Python runner: %w", err)
+	for name, content := range embedfs.Read(runner.Source) {
+		files[runnerPackage+"/"+name] = content
 	}
 	sum := sha256.New()
 	for _, path := range slices.Sorted(maps.Keys(files)) {

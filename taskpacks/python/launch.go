@@ -20,7 +20,7 @@ const hashSeedVariable = "PYTHONHASHSEED"
 // sends a new release whenever it needs more code, and the old and the new workers must agree.
 const defaultHashSeed = "0"
 
-// hashWarning begins the warning that workers hash text in another way than the caller. See _script.py.
+// hashWarning begins the warning that workers hash text in another way than the caller. See _program/script.py.
 const hashWarning = "hashes: "
 
 // scriptVersion is the version of all scripts that are not installed.

@@ -130,7 +130,7 @@ func TestScriptLayouts(t *testing.T) {
 // modules, while the worker and the client in it keep working.
 func TestEveryLibraryNameIsTaken(t *testing.T) {
 	o := newOpener(t)
-	const list = "import sys; sys.path.insert(0, 'client'); from pytasks import _stdlib as s; " +
+	const list = "import sys; sys.path.insert(0, 'client'); from pytasks._base import stdlib as s; " +
 		"print(*s.hidden_by(s.modules_in(s.FOLDER)))"
 	out, err := exec.Command(python3(), "-I", "-B", "-c", list).Output()
 	names := slices.DeleteFunc(strings.Fields(string(out)), func(name string) bool { return name[0] == '_' })

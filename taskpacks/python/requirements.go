@@ -153,7 +153,7 @@ const (
 )
 
 // readMetadata returns the metadata of a script. It is empty if the script has none. The client's
-// _header.py finds the same block. isLimited refuses a script beyond the limits.
+// _source/header.py finds the same block. isLimited refuses a script beyond the limits.
 func readMetadata(file string, isLimited bool) (m metadata, err error) {
 	limit := int64(math.MaxInt64)
 	if isLimited {

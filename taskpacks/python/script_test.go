@@ -21,7 +21,7 @@ func readScript(t testing.TB, python, file string) (dir string, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(python, "-c", "import sys; from pytasks._script import main; main(sys.argv[1])", file)
+	cmd := exec.Command(python, "-c", "import sys; from pytasks._program.script import main; main(sys.argv[1])", file)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Dir(compiled.Runner), "PYTHONDONTWRITEBYTECODE=1")
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

@@ -1,6 +1,6 @@
 // Package textfile reads text as editors and shells save it: UTF-8, UTF-16 or UTF-32, with or without
 // a byte order mark. It refuses other encodings, because it could only guess which one it is. The
-// Python package does the same in _text.py.
+// Python package does the same in _base/text.py.
 //
 // Line ends stay as they are. JSON, YAML, TOML and PEM allow CRLF, and in the value of an argument
 // they are data.

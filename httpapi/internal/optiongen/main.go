@@ -26,8 +26,8 @@ var outputs = []string{
 	"docs/reference/task-options.md",
 	"httpapi/internal/site/dashboard/pages/run/optiontable.js",
 	"taskpacks/taskmanifest.go",
-	"taskpacks/python/client/pytasks/_decorator.py",
-	"taskpacks/python/client/pytasks/_option_table.py",
+	"taskpacks/python/client/pytasks/_api/decorator.py",
+	"taskpacks/python/client/pytasks/_calls/option_table.py",
 	"taskpacks/python/client/pytasks/_typed.pyi",
 }
 

@@ -16,7 +16,8 @@ import (
 // sharedPack has tasks that share processes. Those of hold run until a file exists.
 const sharedPack = `
 import asyncio, os
-from pytasks import _runtime, cluster, current, task
+from pytasks import cluster, current, task
+from pytasks._base import runtime as _runtime
 
 @task(concurrency=20)
 async def hold(gate: str) -> str:

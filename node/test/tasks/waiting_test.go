@@ -14,7 +14,8 @@ import (
 // fibPack has a task that calls itself twice and waits for both results.
 const fibPack = `
 import json, os, time, urllib.request
-from pytasks import _runtime, task
+from pytasks import task
+from pytasks._base import runtime as _runtime
 
 def send(method, path, body=None):
     headers = {"Content-Type": "application/json"}

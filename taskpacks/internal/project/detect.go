@@ -21,7 +21,7 @@ var (
 	declares = regexp.MustCompile(`(?s)\[tool\.pytasks\].*\n\s*(application|celery|django|modules)\s*=`)
 )
 
-// IsApplication reports whether a folder is an application. pytasks/_application.py has the same rule, of which the
+// IsApplication reports whether a folder is an application. pytasks/_source/application.py has the same rule, of which the
 // first part that applies decides:
 //
 //  1. No, if package.json describes a script, a command or a WebAssembly module.

@@ -133,7 +133,7 @@ func TestWhatIsAnApplication(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("needs python3")
 	}
-	python := exec.Command("python3", append([]string{"-B", "-c", "import sys; from pytasks._application import find\n" +
+	python := exec.Command("python3", append([]string{"-B", "-c", "import sys; from pytasks._source.application import find\n" +
 		"print(','.join(getattr(find(file), 'name', '') for file in sys.argv[1:]))"}, probes...)...)
 	python.Dir = "../../python/client"
 	if got, err := python.CombinedOutput(); err != nil || strings.TrimSpace(string(got)) != strings.Join(names, ",") {

@@ -5,43 +5,28 @@ package client
 
 import (
 	"embed"
-	"io/fs"
 	"regexp"
 	"slices"
 	"strings"
 
+	"pytasks/taskpacks/python/internal/embedfs"
 	"pytasks/taskpacks/python/runner"
 )
 
 const folder = "pytasks"
 
-//go:embed pytasks/*.py pytasks/*/*.py pytasks/*.pyi pytasks/py.typed
+//go:embed pytasks/*.py pytasks/*/*.py pytasks/*/*/*.py pytasks/*.pyi pytasks/py.typed
 var embedded embed.FS
 
 // Files returns the files of the package by their paths, such as "pytasks/__init__.py". The caller may
 // change the map.
 func Files() map[string][]byte {
-	files := map[string][]byte{}
-	err := fs.WalkDir(embedded, folder, func(name string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() {
-			files[name], err = embedded.ReadFile(name)
+	files := embedfs.Read(embedded)
+	// pytasks.testing uses the modules of the worker, but does not start one.
+	for name, content := range embedfs.Read(runner.Source) {
+		if !strings.HasPrefix(name, "__") {
+			files[folder+"/_runner/"+name] = content
 		}
-		return err
-	})
-	if err != nil {
-		panic(err) // the files are part of the program
-	}
-	return withRunner(files)
-}
-
-// withRunner adds the modules of the worker, which pytasks.testing uses.
-func withRunner(files map[string][]byte) map[string][]byte {
-	modules, err := fs.Glob(runner.Source, "[a-z]*.py")
-	for i := 0; i < len(modules) && err == nil; i++ {
-		files[folder+"/_runner/"+modules[i]], err = runner.Source.ReadFile(modules[i])
-	}
-	if err != nil {
-		panic(err)
 	}
 	return files
 }

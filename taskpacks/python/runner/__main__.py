@@ -22,17 +22,17 @@ import sys
 
 gc.disable()  # these imports leave little garbage, and looking for it would slow down the start
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
-from _pytasks_runner.errors import ArgumentError, PackError, ResultError  # pickle looks for them here
-from _pytasks_runner.pack import Pack, Script
-from _pytasks_runner.process import exit_process, keep_truncate_working
+from _pytasks_runner.base import logs
+from _pytasks_runner.base.errors import ArgumentError, PackError, ResultError  # pickle looks for them here
+from _pytasks_runner.calls.process import exit_process, keep_truncate_working
+from _pytasks_runner.packs.pack import Pack, Script
 from _pytasks_runner.worker import Worker
-from pytasks import _logs
 
 del sys.path[0]
 gc.freeze()
 gc.enable()
 if "_PYTASKS_PYTHONPATH" in os.environ or "_PYTASKS_PYTHONUSERBASE" in os.environ:  # from a temporary node
-    from pytasks._local_paths import add_paths
+    from _pytasks_runner.base.local_paths import add_paths
 
     add_paths()
 
@@ -70,7 +70,7 @@ def main(pack, worker):
     if mode == "serve":
         return worker.serve()
     if mode == "describe":
-        from _pytasks_runner.describe import describe
+        from _pytasks_runner.packs.describe import describe
 
         return describe(pack)
     return run_tests(pack, sys.argv[5:])
@@ -78,7 +78,7 @@ def main(pack, worker):
 
 def open_pack():
     if "_PYTASKS_APPLICATION" in os.environ:
-        from _pytasks_runner.application import Application
+        from _pytasks_runner.packs.application import Application
 
         return Application(*sys.argv[2:4], os.environ["_PYTASKS_APPLICATION"], describing=sys.argv[1] == "describe")
     return Script(*sys.argv[2:5]) if sys.argv[4] else Pack(*sys.argv[2:4])
@@ -94,6 +94,6 @@ if __name__ == "__main__":
         status = 1
     exit_process(status, worker.forked)
 elif __name__ == "__mp_main__":  # a process that the pack's code started with multiprocessing
-    _logs.show_info()
+    logs.show_info()
     keep_truncate_working()
     worker.install()

@@ -6,5 +6,5 @@ import "embed"
 // Source has the modules of the program. It is a package of its own, because the client needs them, too: see
 // pytasks/_runner there.
 //
-//go:embed *.py
+//go:embed *.py */*.py
 var Source embed.FS

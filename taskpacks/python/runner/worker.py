@@ -7,22 +7,25 @@ import sys
 import threading
 import types
 
-from pytasks import TaskStopped, _hooks, _logs, _runtime
-from pytasks._project import is_exact_folder
-from pytasks._values import SIMPLIFIERS, to_json
+from pytasks import TaskStopped
+from pytasks._base import runtime
+from pytasks._program import hooks as _hooks
+from pytasks._source.exact_default import is_exact_folder
+from pytasks._values.plain import SIMPLIFIERS, to_json
 
-from . import protocol
-from .channel import Channel, start_stack_thread
-from .errors import ArgumentError, PackError, describe_error
-from .pack import Task
-from .params import is_exact
-from .process import ProcessState
-from .results import Results
+from .base import logs
+from .base.channel import Channel, start_stack_thread
+from .base.errors import ArgumentError, PackError, describe_error
+from .calls import protocol
+from .calls.process import ProcessState
+from .packs.pack import Task
+from .values.params import is_exact
+from .values.results import Results
 
 call_of_context = contextvars.ContextVar("pytasks_call")  # the call that started the running coroutine or asyncio task
 
 
-class Worker(_runtime.Runtime):
+class Worker(runtime.Runtime):
     """Runs one call after the other in the main thread. It is also what the package pytasks knows of this process."""
 
     importing = True  # until the pack has been loaded
@@ -52,7 +55,7 @@ class Worker(_runtime.Runtime):
 
     def install(self):
         """Connects the package pytasks to this process, and makes it possible to import the pack."""
-        _runtime.runtime = self
+        runtime.runtime = self
         SIMPLIFIERS["pathlib.PurePath"] = lambda path: protocol.simplify_path(path, self.folder), "str"
         self.pack.modules.install()
 
@@ -66,7 +69,7 @@ class Worker(_runtime.Runtime):
         if call is not self.call or self.is_leftover():
             return super().checkpoints(call)
         if self.own_checkpoints is None:
-            from .checkpoints import Alone
+            from .calls.checkpoints import Alone
 
             with self.lock:
                 if call is not self.call:
@@ -75,9 +78,9 @@ class Worker(_runtime.Runtime):
         return self.own_checkpoints
 
     def read_stack(self):
-        from pytasks import _stack
+        from .calls import stack
 
-        return self.pack.shorten_paths(_stack.describe(self.main_thread, self.asyncio_task, self.pack.folder + os.sep))
+        return self.pack.shorten_paths(stack.describe(self.main_thread, self.asyncio_task, self.pack.folder + os.sep))
 
     def stop(self, signum, frame):
         """Handles SIGINT: raises TaskStopped in the pack's code, at most once per call."""
@@ -145,7 +148,7 @@ class Worker(_runtime.Runtime):
         """Runs calls until the node closes the connection. Returns the exit status of the
         process."""
         if "_PYTASKS_CONCURRENCY" in os.environ:
-            from .shared import SharedWorker
+            from .shared.worker import SharedWorker
 
             return SharedWorker(self.pack, int(os.environ.pop("_PYTASKS_CONCURRENCY"))).serve()
         self.channel = Channel(3, 4)
@@ -153,7 +156,7 @@ class Worker(_runtime.Runtime):
         os.register_at_fork(after_in_child=self.after_fork)
         _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
-        _logs.show_info()
+        logs.show_info()
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
@@ -207,7 +210,7 @@ class Worker(_runtime.Runtime):
 
     def find_task(self, request):
         if request.get("runs_code") and not protocol.is_adapter(self.pack.tasks.get(request["task"])):
-            from .calls import CallTask
+            from .adapters.executor import CallTask
 
             return CallTask(self)
         return protocol.find_task(self.pack, request["task"])
@@ -236,7 +239,7 @@ class Worker(_runtime.Runtime):
             finally:
                 self.running = False
                 if has_hooks:  # they may have submitted tasks, too
-                    _runtime.end_call()
+                    runtime.end_call()
         except BaseException as err:
             return protocol.error_frame(self.pack, err, task)
         finally:
@@ -258,7 +261,7 @@ class Worker(_runtime.Runtime):
                 if isinstance(result, types.CoroutineType):
                     result = self.run_coroutine(result)
             finally:
-                _runtime.end_call()
+                runtime.end_call()
         finally:
             self.running = False
             _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
@@ -280,7 +283,7 @@ class Worker(_runtime.Runtime):
         import asyncio
 
         if self.loop is None or self.loop.is_closed():
-            from .loops import event_loop
+            from .calls.loops import event_loop
 
             self.loop = event_loop()
         self.asyncio_task = self.loop.create_task(coroutine)
@@ -298,7 +301,7 @@ class Worker(_runtime.Runtime):
     def close_loop(self):
         loop, self.loop = self.loop, None
         if loop is not None and not loop.is_closed():
-            from .loops import cancel_all
+            from .calls.loops import cancel_all
 
             cancel_all(loop)
 

@@ -21,7 +21,7 @@ from orders import (
     Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
     picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
 )
-from pytasks import _shortcut
+from pytasks._transport import shortcut
 from pytasks.celery import _ahead, _attempt, _chords, _client, _waiting
 
 PATIENCE = 120  # only a test that fails waits that long
@@ -271,14 +271,14 @@ class Callers(unittest.TestCase):
     @mock.patch.object(client.nodes, "learn")  # its thread may take the idle connection
     def test_lost_answer(self, _):
         get(add.delay(1, 1))
-        id, read_answer = new_id(), _shortcut.read_answer
+        id, read_answer = new_id(), shortcut.read_answer
 
         def lose(sock):
             self.assertIn(id.encode(), read_answer(sock)[1])
             finished(id)
             raise ConnectionResetError
 
-        with mock.patch.object(_shortcut, "read_answer", side_effect=lose) as lost:
+        with mock.patch.object(shortcut, "read_answer", side_effect=lose) as lost:
             result = count_down.apply_async([1], task_id=id)
         self.assertEqual(get(result), "1")
         self.assertEqual((lost.call_count, len(client.request("GET", "/task?id=" + id)["items"])), (1, 1))

@@ -5,7 +5,8 @@ import time
 import numpy
 
 import pytasks
-from pytasks import _transfer, task
+from pytasks import task
+from pytasks._transport import transfer
 
 ITEMS = 1 << 17  # of an array of 1 MiB
 
@@ -21,11 +22,11 @@ def first_task(number, value):
 
 def push_out():
     """Sends other values until the cluster no longer has those that this program still uses."""
-    nodes, digests = pytasks.cluster._queue.nodes, [file.sha256 for file in _transfer.sent.values()]
+    nodes, digests = pytasks.cluster._queue.nodes, [file.sha256 for file in transfer.sent.values()]
     assert digests
     for _ in range(12):
         first_task.remote(0, numpy.random.random(ITEMS))
-    while any(_transfer.has(nodes, digest) for digest in digests):
+    while any(transfer.has(nodes, digest) for digest in digests):
         time.sleep(0.1)
 
 

@@ -158,7 +158,7 @@ class ExecutorTest(unittest.TestCase):
         pool = self.pool(1)
         pool.submit(start, "a").result()
         self.assertEqual(pool.submit(started).result()[0], "a")
-        pool.submit(exec, "import pytasks; pytasks._runtime.runtime.process.retire('as if it were idle')").result()
+        pool.submit(exec, "import pytasks; pytasks._base.runtime.runtime.process.retire('as if it were idle')").result()
         with self.assertWarnsRegex(RuntimeWarning, "another process"):
             self.assertIsNone(pool.submit(started).result()[0])
 

@@ -7,8 +7,8 @@ from typing import Any, Iterator, List
 
 import pytasks
 from pytasks import django, testing
-from pytasks._function import RemoteTask
-from pytasks._schedules import Schedules
+from pytasks._api.function import RemoteTask
+from pytasks._api.schedules import Schedules
 from pytasks.testing._records import RecordedCall
 
 SECTIONS = {

@@ -141,7 +141,7 @@ class Scripts(ProgramTest):
     def test_what_stays_the_workers_own(self):
         self.write({"own.py": """
             import itertools, os, random, sqlite3, pytasks
-            from pytasks._program.calls import program_of
+            from pytasks._executor.program import program_of
             HERE, PID = os.path.dirname(os.path.abspath(__file__)), os.getpid()
             TABLE = list(range(500_000))
             database, generator, models = sqlite3.connect(":memory:"), random.Random(1), {}

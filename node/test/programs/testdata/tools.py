@@ -33,7 +33,7 @@ def error_of(call, *args):
 
 def scripts():
     "Returns the files of each script that this program has made."
-    archives = [zipfile.ZipFile(io.BytesIO(script.archive)) for script in pytasks._script._scripts.values()]
+    archives = [zipfile.ZipFile(io.BytesIO(script.archive)) for script in pytasks._program.script._scripts.values()]
     return [{name: archive.read(name) for name in archive.namelist()} for archive in archives]
 """
 

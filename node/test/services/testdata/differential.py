@@ -11,7 +11,7 @@ import uuid
 import warnings
 
 from pytasks import File, TaskFailed, cluster
-from pytasks._passing import received
+from pytasks._calls import received
 from pytasks.testing import eager
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "lab"))

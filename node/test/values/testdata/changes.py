@@ -11,7 +11,8 @@ import warnings
 import numpy as np
 import pandas as pd
 
-from pytasks import _differences, task
+from pytasks import task
+from pytasks._checks import missed_files
 from support import Case
 
 
@@ -83,7 +84,7 @@ HARMLESS = [
 class Changes(Case):
     def setUp(self):
         super().setUp()
-        _differences.of_tasks.told.clear()
+        missed_files.of_tasks.told.clear()
 
     def test_changes(self):
         for value, code in CHANGES:

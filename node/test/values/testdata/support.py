@@ -8,8 +8,8 @@ import urllib.error
 import urllib.request
 import warnings
 
-from pytasks._http import local_token
-from pytasks._passing import received
+from pytasks._calls import received
+from pytasks._transport.nodes import local_token
 
 
 def rest(path, body=None):

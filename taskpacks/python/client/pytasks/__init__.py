@@ -13,34 +13,34 @@
 # Every process that runs tasks imports this package when it starts. So this file only loads what
 # packs need, and __getattr__ loads the rest when it is first used.
 
-from ._stdlib import protect_package
+from ._base.stdlib import protect_package
 
 protect_package()  # before anything imports a module that a file of the program may hide
 
-from ._errors import Permanent, Retry, TaskStopped
-from ._runtime import Call, current, progress
+from ._base.errors import Permanent, Retry, TaskStopped
+from ._base.runtime import Call, current, progress
 
 TaskTimeout = TaskCancelled = TaskStopped
 
 TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
-    from ._cluster import Cluster as Cluster, cluster as cluster, connect as connect
+    from ._api.cluster import Cluster as Cluster, cluster as cluster, connect as connect
+    from ._api.local import LocalCluster as LocalCluster, local as local
+    from ._api.map import TaskMap as TaskMap
+    from ._api.steps import Step as Step, item as item
+    from ._api.workflow import Workflow as Workflow, workflow as workflow
+    from ._calls.future import TaskFuture as TaskFuture
+    from ._calls.items import TaskItems as TaskItems
     from ._executor.executor import Executor as Executor
     from ._executor.joblib_backend import joblib_backend as joblib_backend
     from ._executor.pool import Pool as Pool
-    from ._failures import ClusterError as ClusterError, TaskFailed as TaskFailed
-    from ._files import File as File
-    from ._future import TaskFuture as TaskFuture
-    from ._hooks import HookError as HookError, around_task as around_task, on_worker_start as on_worker_start
-    from ._items import TaskItems as TaskItems
-    from ._local import LocalCluster as LocalCluster, local as local
-    from ._map import TaskMap as TaskMap
-    from ._steps import Step as Step, item as item
+    from ._program.hooks import HookError as HookError, around_task as around_task, on_worker_start as on_worker_start
     from ._typed import task as task
+    from ._values.failures import ClusterError as ClusterError, TaskFailed as TaskFailed
+    from ._values.files import File as File
     from ._version import __version__ as __version__
-    from ._workflow import Workflow as Workflow, workflow as workflow
 else:
-    from ._decorator import task
+    from ._api.decorator import task
 
 __all__ = [
     "Call", "Cluster", "ClusterError", "File", "Permanent", "Retry", "Step", "TaskCancelled", "TaskFailed", "TaskFuture",
@@ -49,27 +49,27 @@ __all__ = [
 ]
 
 _LATER = {  # what __getattr__ loads, and from which module
-    "Cluster": "_cluster",
-    "cluster": "_cluster",
-    "connect": "_cluster",
+    "Cluster": "_api.cluster",
+    "cluster": "_api.cluster",
+    "connect": "_api.cluster",
     "Executor": "_executor.executor",  # these two are not in __all__, where they would hide the standard ones
     "Pool": "_executor.pool",
     "joblib_backend": "_executor.joblib_backend",
-    "ClusterError": "_failures",
-    "TaskFailed": "_failures",
-    "File": "_files",
-    "around_task": "_hooks",
-    "HookError": "_hooks",
-    "on_worker_start": "_hooks",
-    "TaskFuture": "_future",
-    "TaskItems": "_items",
-    "local": "_local",  # not in __all__, where it would hide threading.local
-    "LocalCluster": "_local",
-    "TaskMap": "_map",
-    "item": "_steps",
-    "Step": "_steps",
-    "Workflow": "_workflow",
-    "workflow": "_workflow",
+    "ClusterError": "_values.failures",
+    "TaskFailed": "_values.failures",
+    "File": "_values.files",
+    "around_task": "_program.hooks",
+    "HookError": "_program.hooks",
+    "on_worker_start": "_program.hooks",
+    "TaskFuture": "_calls.future",
+    "TaskItems": "_calls.items",
+    "local": "_api.local",  # not in __all__, where it would hide threading.local
+    "LocalCluster": "_api.local",
+    "TaskMap": "_api.map",
+    "item": "_api.steps",
+    "Step": "_api.steps",
+    "Workflow": "_api.workflow",
+    "workflow": "_api.workflow",
     "__version__": "_version",
 }
 

@@ -9,10 +9,10 @@ import logging
 import time
 from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Optional, Set
 
-from . import _cluster
-from ._http import VALUES
-from ._signature import signature
-from ._task import is_labels
+from ._api import cluster
+from ._api.task import is_labels
+from ._base.signature import signature
+from ._transport.nodes import VALUES
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
 PLAIN = {VALUES: "plain"}  # adapters have their own ways to write values that JSON lacks
@@ -24,7 +24,7 @@ KEYWORDS = {"name": "**", "type": {"kind": "dict", "of": ANY}, "variadic": "kwar
 Record = Dict[str, Any]  # a task, as the API sends it
 Call = Mapping[str, Any]  # the parameters of a task, see describe_call
 
-own_cluster = _cluster.Cluster()  # of the running task, whatever the application has passed to pytasks.connect
+own_cluster = cluster.Cluster()  # of the running task, whatever the application has passed to pytasks.connect
 
 
 class TaskType(NamedTuple):
@@ -50,7 +50,7 @@ class Client:
 
     @property
     def nodes(self) -> Any:
-        """The pytasks._http.Nodes for the next request. In a worker, each task has its own token."""
+        """The pytasks._transport.nodes.Nodes for the next request. In a worker, each task has its own token."""
         raise NotImplementedError
 
     def request(self, method: str, path: str, body: Any = None, patience: Optional[float] = None) -> Any:

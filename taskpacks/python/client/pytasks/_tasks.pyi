@@ -4,7 +4,7 @@ has a version of this file that lists them, and "python -m pytasks stubs" gets t
 import datetime
 from typing import Any, Dict, Iterable, List, Literal, Mapping, Optional, TypedDict, Union
 
-from ._files import File
 from ._typed import Future, Later, Remote
+from ._values.files import File
 
 class Tasks: ...

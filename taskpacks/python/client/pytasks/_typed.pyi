@@ -11,9 +11,9 @@ from typing import (
 )
 from typing_extensions import ParamSpec
 
-from ._future import TaskFuture
-from ._items import TaskItems
-from ._map import TaskMap
+from ._api.map import TaskMap
+from ._calls.future import TaskFuture
+from ._calls.items import TaskItems
 
 P = ParamSpec("P")
 Here = TypeVar("Here")  # what a function returns if it runs here

@@ -7,8 +7,8 @@ import numpy as np
 from exact_values import trip
 from scipy import optimize, stats
 
-from pytasks._exact import DecodeError, decode, encode
-from pytasks._json import JSONError
+from pytasks._base.json_text import JSONError
+from pytasks._values.exact import DecodeError, decode, encode
 
 
 class BunchTest(unittest.TestCase):

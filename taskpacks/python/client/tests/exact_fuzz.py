@@ -9,7 +9,7 @@ import warnings
 
 from exact_values import constructed, from_wire, to_wire
 
-from pytasks._exact import DecodeError, decode, encode, kinds
+from pytasks._values.exact import DecodeError, decode, encode, kinds
 
 ODD = [
     None, True, 0, -1, 1, 7, 2**31, 2**40, 10**30, 1.5, "", "O", "|O", "|O8", "<U999999999", "|V0", "<M8[0s]", "../x",

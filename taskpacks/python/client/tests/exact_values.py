@@ -18,7 +18,7 @@ import typing
 import uuid
 
 from pytasks import File
-from pytasks._exact import decode, encode
+from pytasks._values.exact import decode, encode
 
 SEED = int(os.environ.get("EXACT_SEED", "1"))
 ROUNDS = int(os.environ.get("EXACT_ROUNDS", "60"))

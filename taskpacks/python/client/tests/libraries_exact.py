@@ -14,9 +14,9 @@ from exact_fuzz import fuzz
 from exact_libraries import Account, Reading, picture, value
 from exact_values import ROUNDS, SEED, constructed, to_wire, trip
 
-from pytasks import _values
-from pytasks._exact import DecodeError, decode, encode, plain
-from pytasks._json import JSONError
+from pytasks._base.json_text import JSONError
+from pytasks._values import plain as _values
+from pytasks._values.exact import DecodeError, decode, encode, plain
 
 
 class RandomTest(unittest.TestCase):
@@ -80,7 +80,7 @@ class FormatTest(unittest.TestCase):
         code = """if True:
             import json, sys
             sys.modules["pyarrow"] = None
-            from pytasks._exact import decode
+            from pytasks._values.exact import decode
             print(decode(json.load(sys.stdin)).city.tolist())
         """
         got = subprocess.check_output([sys.executable, "-B", "-c", code], input=json.dumps(tree), text=True)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 from with_node import TestWithNode
 
-from pytasks import _adapter, _hooks, _script
+from pytasks import _adapter
 from pytasks._executor import by_value
+from pytasks._program import hooks, script
 
 # Python 3.14 needs no import for that.
 FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
@@ -48,7 +49,7 @@ class Annotations(TestWithNode):
         linecache.cache["<cell>"] = len(cell), None, cell.splitlines(True), "<cell>"
         self.addCleanup(linecache.cache.pop, "<cell>")
         exec(compile(cell, "<cell>", "exec"), scope)
-        *definitions, _makes_it_a_task = _script.script_of_cells(scope["f"], (None, {})).source.decode().splitlines()
+        *definitions, _makes_it_a_task = script.script_of_cells(scope["f"], (None, {})).source.decode().splitlines()
         self.assertEqual(definitions, cell.splitlines())
 
 
@@ -57,12 +58,12 @@ class NoEvaluation(unittest.TestCase):
         scope = {}
         exec(FUTURE + "def f(call: Missing) -> sys.missing: yield", scope)
         self.assertEqual(_adapter.describe_call(scope["f"])["required"], ["call"])
-        _hooks.check(scope["f"], "around_task", 1, "the call")
+        hooks.check(scope["f"], "around_task", 1, "the call")
         sent = by_value.state_of(scope["f"])[0]["__annotations__"]
         self.assertEqual(sent, {"call": "Missing", "return": "sys.missing"})
 
     def test_only_one_module_reads_annotations(self):
-        """Each of these evaluates annotations on Python 3.14. Use pytasks._signature instead."""
+        """Each of these evaluates annotations on Python 3.14. Use pytasks._base.signature instead."""
         functions = {"signature", "getfullargspec", "getcallargs", "get_annotations", "get_type_hints"}
         modules = {"inspect", "typing", "annotationlib"}
 
@@ -79,7 +80,7 @@ class NoEvaluation(unittest.TestCase):
         top = Path(__file__).resolve().parents[2]
         files = [*top.glob("client/pytasks/**/*.py"), *top.glob("runner/**/*.py")]
         found = {file.name for file in files if any(map(evaluates, ast.walk(ast.parse(file.read_bytes()))))}
-        self.assertEqual(found, {"_signature.py"})
+        self.assertEqual(found, {"signature.py"})
 
 
 if __name__ == "__main__":

@@ -9,8 +9,9 @@ import unittest.mock
 
 from scripted import BREAK, Server, answer
 
-from pytasks import ClusterError, File, _buffers, _files
-from pytasks._http import Nodes
+from pytasks import ClusterError, File
+from pytasks._transport.nodes import Nodes
+from pytasks._values import buffers as _buffers, files
 
 
 class BuffersTest(unittest.TestCase):
@@ -18,7 +19,7 @@ class BuffersTest(unittest.TestCase):
         self.server = Server()
         self.addCleanup(self.server.close)
         self.nodes = Nodes([self.server.url])
-        patch = unittest.mock.patch("pytasks._backoff.Backoff.pause")
+        patch = unittest.mock.patch("pytasks._transport.backoff.Backoff.pause")
         patch.start()
         self.addCleanup(patch.stop)
 
@@ -29,7 +30,7 @@ class BuffersTest(unittest.TestCase):
         file._buffer()[2] = 1
         self.assertEqual((file.size, bytes(file._buffer()), file.read_bytes()), (len(want), want, want))
 
-    @unittest.mock.patch("pytasks._transfer.has", return_value=False)
+    @unittest.mock.patch("pytasks._transport.transfer.has", return_value=False)
     def test_sent_once_and_unchanged(self, _):
         self.server.answers = [answer({"$file": hashlib.sha256(b"abc").hexdigest()})] * 2
         file = File._of_buffers([b"a", b"bc"], "x")
@@ -41,7 +42,7 @@ class BuffersTest(unittest.TestCase):
     def test_download_is_checked(self):
         for size in 10, _buffers.HUGE_PAGE + 10:
             content = os.urandom(size)
-            file = _files.from_json({"$file": hashlib.sha256(content).hexdigest(), "size": size})
+            file = files.from_json({"$file": hashlib.sha256(content).hexdigest(), "size": size})
             file._source = self.nodes, None
             wrong = [answer(content[:5], BREAK), answer(content[:5]), answer(content + b"x"), answer(bytes(size))]
             self.server.answers = [*wrong, answer(content)]
@@ -51,7 +52,7 @@ class BuffersTest(unittest.TestCase):
 
     def test_more_buffers_than_mappings(self):
         content = os.urandom(_buffers.SMALLEST_MAPPING)
-        with tempfile.TemporaryDirectory() as folder, unittest.mock.patch("pytasks._buffers.MAX_MAPPINGS", 2):
+        with tempfile.TemporaryDirectory() as folder, unittest.mock.patch("pytasks._values.buffers.MAX_MAPPINGS", 2):
             with open(folder + "/data", "wb") as out:
                 out.write(content)
             buffers = [File(folder + "/data")._buffer() for _ in range(4)]

@@ -16,7 +16,8 @@ from fake import SCHEMA
 from with_node import TestWithNode, add, wait
 
 import pytasks
-from pytasks import ClusterError, _runtime, cluster, task, workflow
+from pytasks import ClusterError, cluster, task, workflow
+from pytasks._base import runtime
 
 
 class UnreadMaps(TestWithNode):
@@ -60,7 +61,7 @@ class UnreadMaps(TestWithNode):
                 return result
 
         warnings = queue.Queue()  # a thread of asyncio may drop the map
-        self.patch("pytasks._map.log.warning", lambda text, *values: warnings.put(text % values))
+        self.patch("pytasks._api.map.log.warning", lambda text, *values: warnings.put(text % values))
         for read in lambda: next(wait.map([0, 1, 1, 1], window=2)), lambda: asyncio.run(first()):
             self.assertEqual(read(), "done")
             self.assertRegex(warnings.get(timeout=30), "not read to its end, which stops 3 of its calls")
@@ -70,16 +71,16 @@ class UnreadMaps(TestWithNode):
 
     def test_slow_input(self):
         """A result is yielded before more of a slow input is read."""
-        self.patch("pytasks._map.SLOW_INPUT", -1)
-        self.patch("pytasks._map.TaskMap._has_result", lambda run: bool(run._open))
+        self.patch("pytasks._api.map.SLOW_INPUT", -1)
+        self.patch("pytasks._api.map.TaskMap._has_result", lambda run: bool(run._open))
         items = iter(range(10))
         run = add.map(item for item in items)
         self.assertEqual((next(run), next(items)), (1, 1))
         self.assertEqual(list(run), list(range(3, 11)))
 
     def test_slow_input_of_an_unread_map(self):
-        self.patch("pytasks._map.SLOW_INPUT", -1)
-        self.patch("pytasks._map.TaskMap._has_result", lambda run: bool(run._open))
+        self.patch("pytasks._api.map.SLOW_INPUT", -1)
+        self.patch("pytasks._api.map.TaskMap._has_result", lambda run: bool(run._open))
         add.map(item for item in range(10))
         self.flush()
         self.assertEqual(len(self.node.tasks), 10)
@@ -112,14 +113,14 @@ class RefusedCalls(TestWithNode):
 
     def in_task(self, function):
         """Runs a function as the node's runner does."""
-        self.patch("pytasks._lost.log")
-        with unittest.mock.patch.object(_runtime.runtime, "current", lambda: _runtime.Call("parent", 1, "n1")):
+        self.patch("pytasks._base.unread_calls.log")
+        with unittest.mock.patch.object(runtime.runtime, "current", lambda: runtime.Call("parent", 1, "n1")):
             try:
                 kept = function()
                 self.flush()  # the refusal is old when the task ends
                 return kept
             finally:
-                _runtime.end_call()
+                runtime.end_call()
 
     def test_refused_child_fails_its_parent(self):
         for function, message in [

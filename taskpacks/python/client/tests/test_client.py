@@ -25,12 +25,15 @@ import unittest.mock
 from fake import SCHEMA, Node
 
 import pytasks
-from pytasks import TaskFailed, _backoff, _cancel, _future, _runtime, cluster, task
-from pytasks._connection import Response, split_lines
-from pytasks._http import Nodes
+from pytasks import TaskFailed, cluster, task
+from pytasks._base import runtime
+from pytasks._calls import cancel, future as _future
+from pytasks._transport import backoff
+from pytasks._transport.connection import Response, split_lines
+from pytasks._transport.nodes import Nodes
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
-_backoff.STREAM_PATIENCE = 0
+backoff.STREAM_PATIENCE = 0
 
 
 # The tasks of the fake node, as if this file were its pack.
@@ -64,7 +67,7 @@ class ClientTest(unittest.TestCase):
     def setUp(self):
         self.node = Node()
         self.addCleanup(self.node.close)
-        self.addCleanup(_cancel.wait_for_cancelling)
+        self.addCleanup(cancel.wait_for_cancelling)
         pytasks.connect(self.node.url, token="secret")
 
     def test_local(self):
@@ -191,7 +194,7 @@ class ClientTest(unittest.TestCase):
         notes = ["See " + future.url] if sys.version_info >= (3, 11) else []
         for error in future.exception(), pickle.loads(pickle.dumps(future.exception())):
             self.assertEqual((error.url, getattr(error, "__notes__", [])), (future.url, notes))
-        with unittest.mock.patch.object(_runtime.runtime, "current", lambda: _runtime.Call("id", 1, "n1")):
+        with unittest.mock.patch.object(runtime.runtime, "current", lambda: runtime.Call("id", 1, "n1")):
             self.assertFalse(hasattr(fail.submit("OSError").exception(), "__notes__"))
 
     def test_nothing_runs_twice(self):
@@ -274,8 +277,8 @@ class ClientTest(unittest.TestCase):
         unknown = pytasks.ClusterError("no", "", 422, [{"task": 0, "code": "unknown_release", "message": "no"}])
         forbidden = pytasks.ClusterError("This token lacks the `packs:write` scope.", "forbidden", 403)
         refused = unittest.mock.patch.object(cluster._queue.nodes, "request", side_effect=unknown)
-        with refused, unittest.mock.patch("pytasks._queue.script_in") as script_in:
-            script_in.return_value.send.side_effect = forbidden
+        send = unittest.mock.patch("pytasks._calls.submitter.send_script", side_effect=forbidden)
+        with refused, send, unittest.mock.patch("pytasks._calls.submitter.script_in"):
             with self.assertRaisesRegex(pytasks.ClusterError, "lacks the `packs:write`.*call cluster.x.main.add instead"):
                 add.remote(1)
 
@@ -339,7 +342,7 @@ class ClientTest(unittest.TestCase):
 
     def test_rewritten_file(self):
         """The cluster gets the new content of a file, even if both versions have the same size and time."""
-        with tempfile.TemporaryDirectory() as folder, unittest.mock.patch("pytasks._transfer.has", return_value=True):
+        with tempfile.TemporaryDirectory() as folder, unittest.mock.patch("pytasks._transport.transfer.has", return_value=True):
             path, file = folder + "/data", None
             for text in "a", "b":
                 with open(path, "w") as out:
@@ -403,7 +406,7 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(concurrent.futures.wait(futures, 30).not_done, set())
 
     def test_more_tasks_than_a_request_can_have(self):
-        with unittest.mock.patch.multiple("pytasks._watcher", MAX_IDS=10, MAX_STREAMS=1, TURN=0.1):
+        with unittest.mock.patch.multiple("pytasks._calls.watcher", MAX_IDS=10, MAX_STREAMS=1, TURN=0.1):
             pytasks.connect(self.node.url)
             long = [wait.submit() for _ in range(15)]
             short = [add.submit(n) for n in range(100)]
@@ -427,7 +430,7 @@ class ClientTest(unittest.TestCase):
     def test_progress_bar(self):
         """The bar leaves its line before the program prints a result."""
         screen = io.StringIO()
-        with unittest.mock.patch("sys.stderr", screen), unittest.mock.patch("pytasks._progress.INTERVAL", 0):
+        with unittest.mock.patch("sys.stderr", screen), unittest.mock.patch("pytasks._api.progress.INTERVAL", 0):
             for result in add.map([1, 2, 3], ordered=False, progress=True):
                 screen.write("got\n")
         lines = [line.rstrip().rpartition("\r")[2] for line in screen.getvalue().split("\n")]
@@ -443,7 +446,7 @@ class ClientTest(unittest.TestCase):
                 return super().write(text)
 
         for ordered in True, False:
-            with unittest.mock.patch("sys.stderr", Screen()), unittest.mock.patch("pytasks._map.ASK_EVERY", 0):
+            with unittest.mock.patch("sys.stderr", Screen()), unittest.mock.patch("pytasks._api.map.ASK_EVERY", 0):
                 self.assertEqual(len(list(wait.map([1], ordered=ordered, progress=True, errors="return"))), 1)
 
     def test_interrupted_map(self):
@@ -540,13 +543,13 @@ class ClientTest(unittest.TestCase):
             self.node.changed.release()
             return contextlib.nullcontext()
 
-        soon = unittest.mock.patch("pytasks._queue.SOON", 0)
+        soon = unittest.mock.patch("pytasks._calls.submitter.SOON", 0)
         soon.start()
         self.addCleanup(soon.stop)
-        with unittest.mock.patch("pytasks._runtime.runtime.waiting", side_effect=waiting) as called:
+        with unittest.mock.patch("pytasks._base.runtime.runtime.waiting", side_effect=waiting) as called:
             for call in (
                 add.remote, lambda x: asyncio.run(call_async(add, x)), lambda x: list(add.map([x])),
-                lambda x: add.submit(x).id, lambda x: add.submit(x) and _runtime.end_call(),
+                lambda x: add.submit(x).id, lambda x: add.submit(x) and runtime.end_call(),
             ):
                 called.reset_mock()
                 self.node.changed.acquire()  # so that it gets no tasks
@@ -666,7 +669,7 @@ class ClientTest(unittest.TestCase):
         """The client asks again after a minute, and does without an answer if the cluster is down."""
         function = cluster.x.main.add
         function.remote(1)
-        with unittest.mock.patch("pytasks._cluster.KEEP_PACK", 0):
+        with unittest.mock.patch("pytasks._api.cluster.KEEP_PACK", 0):
             function.remote(1)
             self.assertEqual(self.node.count("/packs/x"), 2)
             self.node.faults = [503]

@@ -6,7 +6,7 @@ import sys
 import tempfile
 import unittest
 
-from pytasks._code import MAX_SOURCE, digests
+from pytasks._source.digests import MAX_SOURCE, digests
 
 PACK = {
     "main.py": '''

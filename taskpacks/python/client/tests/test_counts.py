@@ -13,8 +13,10 @@ import unittest
 from test_direct import WithDirectCalls
 from with_node import add, wait
 
-from pytasks import _queue, _waits, cluster
-from pytasks._passing.arguments import Parameters
+from pytasks import cluster
+from pytasks._base import interruptible
+from pytasks._calls import submitter
+from pytasks._calls.arguments import Parameters
 
 
 class Counts(WithDirectCalls):
@@ -73,9 +75,9 @@ class Counts(WithDirectCalls):
 
 class Wakeups(WithDirectCalls):
     def test_calls_in_a_row_wake_no_thread(self):
-        self.patch("pytasks._queue.TICK", 3600)
+        self.patch("pytasks._calls.submitter.TICK", 3600)
         del self.submitter.wait_for_work
-        for _ in range(100 * _queue.STREAK):  # the thread may win the race for some of them
+        for _ in range(100 * submitter.STREAK):  # the thread may win the race for some of them
             if not self.submitter.is_ticking:
                 add.remote(1)
         waiters = list(self.submitter.changed._waiters)
@@ -84,7 +86,7 @@ class Wakeups(WithDirectCalls):
 
     def test_results_gather_only_if_none_has_arrived(self):
         ours, theirs = socket.socketpair()
-        with ours, theirs, _waits.HTTPResponse(ours) as response:
+        with ours, theirs, interruptible.HTTPResponse(ours) as response:
             theirs.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n")
             response.begin()
             self.assertEqual((response.read1(9), response.is_drained()), (b"a", False))

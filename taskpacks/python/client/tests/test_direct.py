@@ -12,7 +12,10 @@ import unittest
 
 from with_node import TestWithNode, add, wait
 
-from pytasks import _queue, _runtime, _shortcut, cluster
+from pytasks import cluster
+from pytasks._base import runtime
+from pytasks._calls import submitter
+from pytasks._transport import shortcut
 
 
 class WithDirectCalls(TestWithNode):
@@ -20,8 +23,8 @@ class WithDirectCalls(TestWithNode):
 
     def setUp(self):
         super().setUp()
-        self.patch("pytasks._http.Nodes.learn", lambda nodes: None)  # its thread would take the connection
-        self.patch("pytasks._direct.WAIT", 30)
+        self.patch("pytasks._transport.nodes.Nodes.learn", lambda nodes: None)  # its thread would take the connection
+        self.patch("pytasks._calls.direct.WAIT", 30)
         self.submitter = cluster._queue.submitter
         cluster._queue.nodes.request("GET", "/packs/x")
         wait_for_work = self.submitter.wait_for_work
@@ -62,7 +65,7 @@ class Answers(WithDirectCalls):
         self.assertEqual((len(add.remote(1)), self.posts()), (500_000, ["/task"]))
 
     def test_slow_task(self):
-        self.patch("pytasks._direct.WAIT", 0.001)
+        self.patch("pytasks._calls.direct.WAIT", 0.001)
         self.node.wait_answers = [b'{"id":"a","status":"SUCCESS","result":7}\n']
         self.assertEqual((wait.options(id="a").remote(), self.posts()), (7, ["/task", "/tasks/wait"]))
 
@@ -77,7 +80,7 @@ class Answers(WithDirectCalls):
         self.assertEqual((self.posts(), self.statuses()), (["/task", "/task", "/tasks/batch"], []))
 
     def test_runs_once(self):
-        self.patch("pytasks._queue.DIRECT_PAUSE", 0)
+        self.patch("pytasks._calls.submitter.DIRECT_PAUSE", 0)
         for count, fault in enumerate(["drop", "answer lost", "half an answer", 503, (429, "queue_full")], 1):
             self.flush()
             cluster._queue.nodes.request("GET", "/packs/x")
@@ -122,11 +125,11 @@ class Interruptions(WithDirectCalls):
         self.assertEqual(self.statuses(), ["REVOKED"])
 
     def test_later_task_does_not_overtake(self):
-        def overtaken(*args, exchange=_shortcut.exchange):
+        def overtaken(*args, exchange=shortcut.exchange):
             add.submit(2).result(30)
             return exchange(*args)
 
-        self.patch("pytasks._shortcut.exchange", overtaken)
+        self.patch("pytasks._transport.shortcut.exchange", overtaken)
         self.assertEqual(add.remote(1), 2)
         self.assertEqual([task["args"]["x"] for task in self.node.tasks.values()], [1, 2])
 
@@ -140,7 +143,7 @@ class OtherCalls(WithDirectCalls):
         self.assertIsNot(threads.get(timeout=30), threading.current_thread())
 
     def test_inside_a_task(self):
-        self.patch("pytasks._runtime.runtime.current", return_value=_runtime.Call("a", 1, "n"))
+        self.patch("pytasks._base.runtime.runtime.current", return_value=runtime.Call("a", 1, "n"))
         self.assertEqual((add.remote(1), self.posts()), (2, ["/tasks/batch", "/tasks/wait"]))
 
     def test_task_that_nobody_waits_for(self):
@@ -150,7 +153,7 @@ class OtherCalls(WithDirectCalls):
         while future is None and time.monotonic() < end:
             add.remote(1)
             with self.submitter.lock:
-                self.submitter.streak += _queue.STREAK
+                self.submitter.streak += submitter.STREAK
                 future = add.submit(2) if self.submitter.is_ticking else None
         self.assertEqual(concurrent.futures.wait([future], 30).done, {future})
 

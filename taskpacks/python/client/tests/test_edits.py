@@ -10,7 +10,7 @@ import unittest
 import warnings
 
 import programs
-from pytasks._code import digests
+from pytasks._source.digests import digests
 
 SEED = int(os.environ.get("EDIT_SEED", 1))
 PROGRAMS = int(os.environ.get("EDIT_PROGRAMS", 100))

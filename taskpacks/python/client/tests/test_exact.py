@@ -18,9 +18,10 @@ from exact_values import (
     ROUNDS, SEED, Access, Color, Order, Pair, constructed, from_wire, picture, to_wire, trip, value, zones,
 )
 
-from pytasks import File, _values
-from pytasks._exact import DecodeError, decode, encode, plain
-from pytasks._json import JSONError
+from pytasks import File
+from pytasks._base.json_text import JSONError
+from pytasks._values import plain as _values
+from pytasks._values.exact import DecodeError, decode, encode, plain
 
 
 def depth_of(tree):

@@ -11,14 +11,15 @@ import sys
 import unittest
 import urllib.error
 
-from pytasks import TaskFailed, _exceptions
-from pytasks._failures import failure_of
+from pytasks import TaskFailed
+from pytasks._values import exceptions
+from pytasks._values.failures import failure_of
 
 
 def sent(err):
     """Returns what the caller of a task gets if it raises err."""
-    error = {"type": type(err).__name__, "message": str(err), "exception": _exceptions.describe(err, str(err))}
-    assert _exceptions.size_of(error["exception"]) <= _exceptions.MAX_SIZE
+    error = {"type": type(err).__name__, "message": str(err), "exception": exceptions.describe(err, str(err))}
+    assert exceptions.size_of(error["exception"]) <= exceptions.MAX_SIZE
     return failure_of(json.loads(json.dumps({"id": "1", "reason": "error", "error": error}, allow_nan=False)), "url")
 
 

@@ -16,8 +16,11 @@ import unittest.mock
 from with_node import TestWithNode, add, wait
 
 import pytasks
-from pytasks import ClusterError, File, _json, _values, _watcher, cluster, workflow
-from pytasks._transfer import Content
+from pytasks import ClusterError, File, cluster, workflow
+from pytasks._base import json_text
+from pytasks._calls import watcher
+from pytasks._transport.transfer import Content
+from pytasks._values import plain
 
 
 class TimeOfTest:
@@ -35,7 +38,7 @@ class Loops(TestWithNode):
         super().setUp()
         self.pauses = []
         self.clock = unittest.mock.Mock(monotonic=self.now, sleep=self.pauses.append)
-        self.patch("pytasks._backoff.time", TimeOfTest(self.clock))
+        self.patch("pytasks._transport.backoff.time", TimeOfTest(self.clock))
 
     def now(self):
         return sum(self.pauses)
@@ -63,7 +66,7 @@ class Loops(TestWithNode):
             add.remote(1)
 
     def test_results_that_never_arrive(self):
-        self.patch("pytasks._backoff.STREAM_PATIENCE", 5)
+        self.patch("pytasks._transport.backoff.STREAM_PATIENCE", 5)
         for answer in b"", b'{"id":"cut off', b'{"code":"no_leader","message":"no"}\n':
             self.node.wait_answers = [answer] * 100
             self.assertRegex(str(add.submit(1).exception(30)), "breaks every time")
@@ -79,7 +82,7 @@ class Loops(TestWithNode):
         self.assertRegex(str(add.submit(1).exception(30)), "not from a pytasks node")
 
     def test_items_that_never_arrive(self):
-        self.patch("pytasks._backoff.STREAM_PATIENCE", 5)
+        self.patch("pytasks._transport.backoff.STREAM_PATIENCE", 5)
         self.node.items = [b'{"item":1}\n'] * 100
         items = add.stream(1)
         self.assertEqual(next(items), 1)
@@ -109,7 +112,7 @@ class Values(TestWithNode):
             for number in draw.getrandbits(bits), -draw.getrandbits(bits), 10 ** (bits // 3):
                 value = {"a": [number, True, None, 1.5, "1"]}
                 text = '{"a":[%s,true,null,1.5,"1"]}' % decimal.Decimal(number)
-                self.assertTrue(_values.encode(value) == text and _json.loads(text) == value, bits)
+                self.assertTrue(plain.encode(value) == text and json_text.loads(text) == value, bits)
 
     def test_long_integer_as_result_and_item(self):
         digits = b"1" + b"0" * 5000
@@ -151,7 +154,7 @@ class Values(TestWithNode):
         self.assertEqual(len(self.sent(wait.submit("x" * 3_000_000))["args"]["n"]), 3_000_000)
 
     def test_proxy_that_ignores_expect(self):
-        self.patch("pytasks._large.CONSENT_TIMEOUT", 0.01)
+        self.patch("pytasks._transport.large_bodies.CONSENT_TIMEOUT", 0.01)
         self.patch("fake.Handler.handle_expect_100", return_value=True)
         self.test_large_body_that_fits()
 
@@ -197,7 +200,7 @@ class Callbacks(TestWithNode):
                 self.assertEqual(results.get(timeout=30), (first == 1, 6))
 
     def test_that_exits(self):
-        log = self.patch("pytasks._future.log")
+        log = self.patch("pytasks._calls.future.log")
         for first in 1, "bad":
             self.after(first, lambda future: sys.exit(future.exception()))
             self.assertEqual(add.submit(1).result(30), 2)
@@ -223,7 +226,7 @@ class Cost(TestWithNode):
             future = add.submit(1)
             future.result(30)
             asked = max(len(ids) for ids in self.node.waits if future.id in ids)
-            self.assertLessEqual(asked, _watcher.FEW_IDS + 1)
+            self.assertLessEqual(asked, watcher.FEW_IDS + 1)
         for future in kept:
             self.node.cancel(future.id)
         self.assertEqual(concurrent.futures.wait(kept, 30).not_done, set())
@@ -240,7 +243,7 @@ class Tokens(TestWithNode):
 
     def test_token_is_renewed_while_waiting(self):
         claims = json.dumps({"iat": time.time() - 3000, "exp": time.time() + 600})
-        old = "a.%s.b" % _values.simplify_bytes(claims.encode())
+        old = "a.%s.b" % plain.simplify_bytes(claims.encode())
         pytasks.connect(self.node.url, token=old)
         add.remote(1)
         add.remote(1)

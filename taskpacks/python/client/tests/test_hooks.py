@@ -4,7 +4,8 @@ import contextlib
 import io
 import unittest
 
-from pytasks import Call, TaskStopped, _hooks, around_task, on_worker_start
+from pytasks import Call, TaskStopped, around_task, on_worker_start
+from pytasks._program import hooks
 
 CALL = Call("id", 1, "node", type="shop.main.pay")
 
@@ -12,7 +13,7 @@ CALL = Call("id", 1, "node", type="shop.main.pay")
 class HooksTest(unittest.TestCase):
     def setUp(self):
         self.events = []
-        for cleanup in _hooks.start_hooks.clear, _hooks.task_hooks.clear, _hooks.worker_stopping:
+        for cleanup in hooks.start_hooks.clear, hooks.task_hooks.clear, hooks.worker_stopping:
             self.addCleanup(cleanup)
 
     def add(self, name, before=None, after=None):
@@ -29,7 +30,7 @@ class HooksTest(unittest.TestCase):
                 raise after
 
     def run_task(self, err=None):
-        with _hooks.around(CALL):
+        with hooks.around(CALL):
             self.events.append("task")
             if err:
                 raise err
@@ -57,13 +58,13 @@ class HooksTest(unittest.TestCase):
 
     def test_number_of_yields(self):
         for count, message in (0, "has returned before its yield"), (2, "has more than one yield"):
-            _hooks.task_hooks.clear()
+            hooks.task_hooks.clear()
 
             @around_task
             def hook(call):
                 yield from range(count)
 
-            self.assertRaisesRegex(_hooks.HookError, "the hook hook " + message, self.run_task)
+            self.assertRaisesRegex(hooks.HookError, "the hook hook " + message, self.run_task)
 
     def test_context_manager(self):
         @around_task
@@ -92,19 +93,19 @@ class HooksTest(unittest.TestCase):
             self.events.append("close")
 
         self.assertEqual(self.events, [])
-        _hooks.worker_started()
+        hooks.worker_started()
         on_worker_start(lambda: self.events.append("late"))
-        _hooks.worker_stopping()
+        hooks.worker_stopping()
         self.assertEqual(self.events, ["open", "late", "close"])
 
         on_worker_start(lambda: 1 / 0)
-        self.assertRaisesRegex(_hooks.HookError, "has failed: ZeroDivisionError", _hooks.worker_started)
+        self.assertRaisesRegex(hooks.HookError, "has failed: ZeroDivisionError", hooks.worker_started)
         self.assertEqual(self.events[3:], ["open", "late", "close"])
 
     def test_reload_replaces_a_hook(self):
         for version in 1, 2:
             exec("@on_worker_start\ndef start(): events.append(%d)" % version, {**globals(), "events": self.events})
-        _hooks.worker_started()
+        hooks.worker_started()
         self.assertEqual(self.events, [2])
 
 

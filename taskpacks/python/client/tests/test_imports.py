@@ -6,6 +6,17 @@ import unittest
 
 CLIENT = pathlib.Path(__file__).resolve().parent.parent
 PACKAGES = {"pytasks": CLIENT / "pytasks", "_pytasks_runner": CLIENT.parent / "runner"}
+# A module imports only from its own layer and from those before it. docs/architecture.md says what each is for.
+LAYERS = {
+    "pytasks": [
+        "_version", "_binary", "_base", "_source", "_values", "_transport", "_program", "_checks", "_calls",
+        "_api _typed _tasks", "_adapter _executor celery django", "testing _runner", "__init__ __main__",
+    ],
+    "_pytasks_runner": [
+        "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "__main__ seeded",
+    ],
+}
+MAX_FILES = 30  # of a folder; more hide a second subject
 
 
 def read_imports():
@@ -48,7 +59,29 @@ def find_cycle(imports):
     return next(filter(None, (visit(name, []) for name in sorted(imports))), [])
 
 
+def layer_of(module):
+    package, folder, *_ = module.split(".") + ["__init__"]
+    layer = next((number for number, names in enumerate(LAYERS[package]) if folder in names.split()), None)
+    assert layer is not None, "add %s to LAYERS" % module
+    return list(LAYERS).index(package), layer
+
+
+def upward(imports):
+    return sorted((name, other) for name in imports for other in imports[name] if layer_of(other) > layer_of(name))
+
+
 class ImportsTest(unittest.TestCase):
+    def test_layers(self):
+        self.assertEqual(upward(read_imports()), [("pytasks._program.state", "pytasks._api.task")])
+
+    def test_finds_an_import_from_a_higher_layer(self):
+        imports = {"pytasks._base.text": {"pytasks._api.map"}, "pytasks._api.map": {"pytasks._base.text"}}
+        self.assertEqual(upward(imports), [("pytasks._base.text", "pytasks._api.map")])
+
+    def test_folders_are_small(self):
+        folders = [path.parent for top in PACKAGES.values() for path in top.rglob("*.py")]
+        self.assertEqual({folder for folder in folders if folders.count(folder) > MAX_FILES}, set())
+
     def test_no_cycles(self):
         self.assertEqual(find_cycle(read_imports()), [])
 
@@ -62,8 +95,8 @@ class ImportsTest(unittest.TestCase):
 
     def test_finds_a_cycle_through_a_function(self):
         imports = read_imports()
-        imports["pytasks._transfer"].add("pytasks._http")  # _http imports _transfer only in a method
-        self.assertIn("pytasks._transfer", find_cycle(imports))
+        imports["pytasks._transport.transfer"].add("pytasks._transport.nodes")  # nodes imports it in a method
+        self.assertIn("pytasks._transport.transfer", find_cycle(imports))
 
 
 if __name__ == "__main__":

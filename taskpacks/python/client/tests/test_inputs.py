@@ -10,8 +10,8 @@ import time
 import unittest
 from unittest import mock
 
-from pytasks import _forms, _text, _toml
-from pytasks._header import script_header
+from pytasks._base import forms, text as _text, toml
+from pytasks._source.header import script_header
 
 try:
     import tomllib
@@ -20,8 +20,8 @@ except ImportError:
 
 TABLE = json.loads((pathlib.Path(__file__).resolve().parents[3] / "forms/testdata/forms.json").read_text())
 PARSERS = {
-    "duration": _forms.parse_duration, "size": _forms.parse_size, "time": _forms.parse_time, "cpu": _forms.parse_cpu,
-    "bool": _forms.parse_bool, "moment": lambda text: _forms.parse_moment(text)[1],
+    "duration": forms.parse_duration, "size": forms.parse_size, "time": forms.parse_time, "cpu": forms.parse_cpu,
+    "bool": forms.parse_bool, "moment": lambda text: forms.parse_moment(text)[1],
 }
 DOCUMENT = '''
 name = "a\\tb\\u00e9" # comment
@@ -66,9 +66,9 @@ class Forms(unittest.TestCase):
                     parse(text)
 
     def test_python_values(self):
-        self.assertEqual(_forms.parse_size(0.1 * 2**30), 107374182)
-        self.assertEqual(_forms.parse_moment(datetime.date(2026, 1, 2)), (True, 1767308400))
-        self.assertEqual(_forms.parse_moment(datetime.timedelta(hours=17)), (False, 61200))
+        self.assertEqual(forms.parse_size(0.1 * 2**30), 107374182)
+        self.assertEqual(forms.parse_moment(datetime.date(2026, 1, 2)), (True, 1767308400))
+        self.assertEqual(forms.parse_moment(datetime.timedelta(hours=17)), (False, 61200))
         for name in "duration", "size", "time", "cpu":
             for value in True, None, [], b"1", float("nan"), float("inf"), 10**400:
                 with self.subTest(name, value=value), self.assertRaises(ValueError):
@@ -78,10 +78,10 @@ class Forms(unittest.TestCase):
         rng = random.Random(1)
         for _ in range(500):
             span = datetime.timedelta(microseconds=rng.randrange(10 ** rng.randint(1, 15)))
-            self.assertEqual(_forms.parse_duration(str(span)), span.total_seconds())
+            self.assertEqual(forms.parse_duration(str(span)), span.total_seconds())
             zone = datetime.timezone(datetime.timedelta(minutes=rng.randint(-720, 840)))
             moment = datetime.datetime(2026, 1, 1, tzinfo=zone) + span
-            self.assertAlmostEqual(_forms.parse_time(str(moment)), moment.timestamp(), places=5)
+            self.assertAlmostEqual(forms.parse_time(str(moment)), moment.timestamp(), places=5)
 
     def test_random_text_has_a_value_or_our_error(self):
         rng, pieces = random.Random(2), [""] + list("0123456789.,:-+_ eEPTZdhmMsGiB\n\u0663")
@@ -157,7 +157,7 @@ class Header(unittest.TestCase):
             self.assertEqual(script_header("# /// script\n#a = 1\n# ///", "a.py"), {})
 
     def test_document(self):
-        table = _toml.loads(DOCUMENT)
+        table = toml.loads(DOCUMENT)
         self.assertEqual(table.pop("when")[0].isoformat(), "2026-01-02T03:04:05.500000-00:30")
         self.assertEqual(table, {
             "name": "a\tb\u00e9", "path": {"with dot.": "C:\\data"}, "long": 'one two "quoted"',
@@ -170,8 +170,8 @@ class Header(unittest.TestCase):
         pieces = [""] + list("\"'\\[]{}=.,#\n _-0e") + DOCUMENT.splitlines(keepends=True)
         for text in (mutate(rng, DOCUMENT, pieces) for _ in range(1000)):
             try:
-                got = repr(_toml.loads(text))
-            except _toml.TOMLError as err:
+                got = repr(toml.loads(text))
+            except toml.TOMLError as err:
                 got = None
                 self.assertLessEqual(err.line, text.count("\n") + 1)
             try:

@@ -7,15 +7,15 @@ import unittest
 import unittest.mock
 import weakref
 
-from pytasks import _buffers, _files, _mapped
+from pytasks._values import buffers, files, mappings
 
 
 class MappedTest(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        self.addCleanup(_mapped.kept.clear)
-        self.content, self.path = os.urandom(_buffers.SMALLEST_MAPPING + 1), folder.name + "/value"
+        self.addCleanup(mappings.kept.clear)
+        self.content, self.path = os.urandom(buffers.SMALLEST_MAPPING + 1), folder.name + "/value"
         self.write()
 
     def write(self):
@@ -23,14 +23,14 @@ class MappedTest(unittest.TestCase):
             out.write(self.content)
 
     def argument(self):
-        return _files.from_json({"$file": "0" * 64, "path": self.path})._buffer()
+        return files.from_json({"$file": "0" * 64, "path": self.path})._buffer()
 
     def test_stays_for_one_call(self):
         first = weakref.ref(self.argument().obj)
-        _mapped.end_call()
+        mappings.end_call()
         self.assertEqual(self.argument().obj is first(), os.path.exists("/proc/self/pagemap"))
-        _mapped.end_call()
-        _mapped.end_call()
+        mappings.end_call()
+        mappings.end_call()
         self.assertIsNone(first())
 
     def test_changes_are_not_seen(self):
@@ -38,12 +38,12 @@ class MappedTest(unittest.TestCase):
             self.argument()[index] ^= 1
             self.assertEqual(self.argument(), self.content)
         self.argument()[-1] ^= 1
-        _mapped.end_call()
-        self.assertEqual(_mapped.kept, [])
+        mappings.end_call()
+        self.assertEqual(mappings.kept, [])
 
     def test_not_while_it_is_used(self):
         held = [self.argument(), self.argument().obj]
-        _mapped.end_call()
+        mappings.end_call()
         self.argument()[0] ^= 1
         self.assertEqual([bytes(old) for old in held], [self.content] * 2)
 
@@ -60,8 +60,8 @@ class MappedTest(unittest.TestCase):
             self.assertEqual(self.argument(), self.content)
 
     def test_limit(self):
-        held = [self.argument() for _ in range(2 * _mapped.MAX_KEPT)]
-        self.assertEqual([old.mapping for old in _mapped.kept], [view.obj for view in held[_mapped.MAX_KEPT:]])
+        held = [self.argument() for _ in range(2 * mappings.MAX_KEPT)]
+        self.assertEqual([old.mapping for old in mappings.kept], [view.obj for view in held[mappings.MAX_KEPT:]])
 
 
 if __name__ == "__main__":

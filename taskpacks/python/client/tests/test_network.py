@@ -16,13 +16,15 @@ from test_hangs import TimeOfTest
 from with_node import TestWithNode, wait
 
 import pytasks
-from pytasks import ClusterError, _login, cluster, workflow
-from pytasks._frames import ThreadFrames
-from pytasks._future import TaskFuture
-from pytasks._http import Nodes
+from pytasks import ClusterError, cluster, workflow
+from pytasks._base.frames import ThreadFrames
+from pytasks._base.signature import NOT_CONVERTED
+from pytasks._calls.future import TaskFuture
 from pytasks._program.options import Options
-from pytasks._script import Script
-from pytasks._signature import NOT_CONVERTED
+from pytasks._calls.locate import send_script
+from pytasks._program.script import Script
+from pytasks._transport import login as _login
+from pytasks._transport.nodes import Nodes
 
 END = {"end": True}
 
@@ -35,7 +37,7 @@ class WithServer(TestWithNode):
         self.nodes = Nodes([self.server.url])
         self.pauses = []
         clock = unittest.mock.Mock(monotonic=lambda: sum(self.pauses), sleep=self.pauses.append)
-        self.patch("pytasks._backoff.time", TimeOfTest(clock))
+        self.patch("pytasks._transport.backoff.time", TimeOfTest(clock))
 
     def after(self, seconds):
         return lambda: self.pauses.append(seconds)
@@ -62,8 +64,8 @@ class Logs(WithServer):
         ])
 
     def test_silent_connection(self):
-        self.patch("pytasks._http.ANSWER_TIMEOUT", 1)
-        self.patch("pytasks._connection.ANSWER_TIMEOUT", 1)
+        self.patch("pytasks._transport.nodes.ANSWER_TIMEOUT", 1)
+        self.patch("pytasks._transport.connection.ANSWER_TIMEOUT", 1)
         lines = self.follow(
             answer({"after": "1", "text": "one\n"}, HANG, type=LINES),
             answer({"after": "2", "text": "two\n"}, END, type=LINES),
@@ -76,7 +78,7 @@ class Logs(WithServer):
         self.assertEqual(list(lines), ["late"])
 
     def test_gives_up(self):
-        self.patch("pytasks._backoff.STREAM_PATIENCE", 5)
+        self.patch("pytasks._transport.backoff.STREAM_PATIENCE", 5)
         with self.assertRaisesRegex(ClusterError, "breaks every time"):
             list(self.follow(*[answer(b"\n", BREAK, type=LINES)] * 100))
 
@@ -105,7 +107,7 @@ class CutOff(WithServer):
     def send(self, *answers):
         self.server.answers = list(answers)
         with contextlib.redirect_stderr(io.StringIO()) as printed:
-            Script("sim", "sim.py", {"sim.py": b""}).send(self.nodes)
+            send_script(Script("sim", "sim.py", {"sim.py": b""}), self.nodes)
         return printed.getvalue()
 
     def test_slow_installation(self):
@@ -293,8 +295,8 @@ class CtrlC(TestWithNode):
         self.interrupts(lambda: login.valid_token(None), "valid_token")
 
     def test_answers(self):
-        self.patch("pytasks._http.ANSWER_TIMEOUT", 3600)
-        self.patch("pytasks._connection.ANSWER_TIMEOUT", 3600)
+        self.patch("pytasks._transport.nodes.ANSWER_TIMEOUT", 3600)
+        self.patch("pytasks._transport.connection.ANSWER_TIMEOUT", 3600)
         server = Server()
         self.addCleanup(server.close)
         server.answers = [HANG, answer(b"one", HANG, type="text/plain")]

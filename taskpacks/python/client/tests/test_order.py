@@ -7,7 +7,7 @@ import types
 import unittest
 from unittest import mock
 
-from pytasks._program import hashes
+from pytasks._checks import hashes
 from pytasks._program.reach import Reach
 
 START = """

@@ -14,7 +14,7 @@ import warnings
 from test_exceptions import sent
 
 from pytasks import ClusterError, Permanent, TaskFailed
-from pytasks._failures import failure_of
+from pytasks._values.failures import failure_of
 
 calls = []
 

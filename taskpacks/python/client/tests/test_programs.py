@@ -9,7 +9,8 @@ import threading
 import unittest
 
 import pytasks
-from pytasks import Retry, _stdlib, task
+from pytasks import Retry, task
+from pytasks._base import stdlib
 
 CLIENT = os.path.dirname(os.path.dirname(os.path.abspath(pytasks.__file__)))
 DOUBLED = """
@@ -38,7 +39,7 @@ def run(files, *args):
 
 class ProgramsTest(unittest.TestCase):
     def test_every_library_name_is_taken(self):
-        names = [name for name in _stdlib.hidden_by(_stdlib.modules_in(_stdlib.FOLDER)) if name[0] != "_"]
+        names = [name for name in stdlib.hidden_by(stdlib.modules_in(stdlib.FOLDER)) if name[0] != "_"]
         files = {name + ".py": "mine = True\n" for name in names}
         files["queue.py"] = """
 import sys
@@ -78,8 +79,9 @@ if __name__ == "__main__":
     def test_module_beside_a_member_of_a_package(self):
         files = {
             "app/__init__.py": "", "app/json.py": "",
-            "app/jobs.py": "import json\nfrom pytasks import task, _script\n@task\ndef f(): pass\n"
-                           "print(b'app/' b'json.py' in _script._scripts[_script.locate(f.map.__self__)[1]].archive)",
+            "app/jobs.py": "import json\nfrom pytasks import task\nfrom pytasks._calls.locate import _scripts, locate\n"
+                           "@task\ndef f(): pass\n"
+                           "print(b'app/' b'json.py' in _scripts[locate(f.map.__self__)[1]].archive)",
         }
         self.assertEqual(run(files, "-m", "app.jobs"), "False\n")
         self.assertEqual(run(files, "app/jobs.py"), "True\n")
@@ -104,7 +106,7 @@ if __name__ == "__main__":
     def test_files_of_uv_go_along(self):
         for dependencies, want in ('"a"', "['sim.py', 'sim.py.lock', 'uv.toml']"), ("", "['sim.py']"):
             files = {"sim.py": "# /// script\n# dependencies = [%s]\n# ///\n" % dependencies}
-            code = "from pytasks._script import read_files; print(sorted(read_files('sim.py').contents))"
+            code = "from pytasks._program.script import read_files; print(sorted(read_files('sim.py').contents))"
             self.assertIn(want, run({**files, "sim.py.lock": "", "uv.toml": ""}, "-c", code))
 
     def test_include(self):
@@ -114,7 +116,8 @@ if __name__ == "__main__":
             ('include = ["a.csv"', "sim.py: line "),
         ]:
             files = {"sim.py": "# /// script\n# [tool.pytasks]\n# %s\n# ///\n" % line, "a.csv": ""}
-            self.assertIn(want, run(files, "-c", "from pytasks._script import read_files; read_files('sim.py')"))
+            code = "from pytasks._program.script import read_files; read_files('sim.py')"
+            self.assertIn(want, run(files, "-c", code))
 
     def test_included_file_changes(self):
         got = run({"d/a.csv": "0", "lib.py": "old = 1", "sim.py": """
@@ -123,13 +126,14 @@ if __name__ == "__main__":
 # include = ["d/*.csv"]
 # ///
 import io, zipfile, lib
-from pytasks import _script, task
+from pytasks import task
+from pytasks._calls.locate import _scripts, locate
 
 @task
 def f(): pass
 
 def show():
-    sent = zipfile.ZipFile(io.BytesIO(_script._scripts[_script.locate(f.map.__self__)[1]].archive))
+    sent = zipfile.ZipFile(io.BytesIO(_scripts[locate(f.map.__self__)[1]].archive))
     print(*(sent.read(name).decode() for name in sent.namelist() if name[0] in "dl"), end=";")
 
 show()

@@ -12,7 +12,8 @@ import unittest
 import unittest.mock
 import zipfile
 
-from pytasks import _script
+from pytasks._calls.locate import locate, send_script
+from pytasks._program import script
 
 
 class Notebook:
@@ -33,8 +34,8 @@ class Notebook:
 
 
 def files_of(fn):
-    _, release = _script.locate(fn.remote.__self__)
-    archive = zipfile.ZipFile(io.BytesIO(_script._scripts[release].archive))
+    _, release = locate(fn.remote.__self__)
+    archive = zipfile.ZipFile(io.BytesIO(script._scripts[release].archive))
     return {name: archive.read(name).decode() for name in archive.namelist()}
 
 
@@ -115,9 +116,9 @@ class ScriptsTest(unittest.TestCase):
 
         nodes = unittest.mock.Mock()
         nodes.request.return_value = {"tasks": [{"type": "night.main.f", "schedule": {"cron": "@daily"}}, {"type": "night.main.g"}]}
-        _, release = _script.locate(night.f.remote.__self__)
+        _, release = locate(night.f.remote.__self__)
         with contextlib.redirect_stderr(io.StringIO()) as printed:
-            _script._scripts[release].send(nodes)
+            send_script(script._scripts[release], nodes)
         self.assertEqual(
             printed.getvalue(),
             "pytasks: night.main.f has a schedule, which works only if you install the script: pytasks pack install night.py\n",

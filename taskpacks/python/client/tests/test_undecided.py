@@ -17,8 +17,8 @@ from with_node import TestWithNode, add
 
 import pytasks
 from pytasks import ClusterError, task
-from pytasks._passing import received
-from pytasks._program import notes
+from pytasks._base import notices
+from pytasks._calls import received
 
 
 @task(name="x.main.wait", exact=True)
@@ -115,7 +115,7 @@ class TagsTest(TestWithNode):
         self.patch("fake.Handler.batch", refuse)
         settings = {"$settings": {"values": {"__main__:STEPS": {"id": "a"}}}}
         calls = [("add", {"x": 1, **settings}), ("add", {"x": 2}), ("wait", settings)]
-        notes._told.clear()
+        notices._told.clear()
         with contextlib.redirect_stderr(io.StringIO()) as printed:
             futures = [pytasks.cluster._submit(json.dumps({"type": "x.main." + n, "args": a})) for n, a in calls]
             self.assertEqual([self.sent(future)["args"] for future in futures], [{"x": 1}, {"x": 2}, settings])

@@ -256,10 +256,11 @@ class WorkflowTest(unittest.TestCase):
             add.submit(1)
         script = unittest.mock.Mock()
         script.name = "sim"
-        located = unittest.mock.patch("pytasks._workflow.locate", lambda task: (task.name, "script+1" if task.fn is add else ""))
-        with located, unittest.mock.patch.dict("pytasks._workflow.scripts", {"script+1": script}):
-            w.rerun(changed=True)
-        script.send.assert_called_once_with(cluster._queue.nodes)
+        located = unittest.mock.patch("pytasks._api.workflow.locate", lambda task: (task.name, "script+1" if task.fn is add else ""))
+        with located, unittest.mock.patch.dict("pytasks._api.workflow.scripts", {"script+1": script}):
+            with unittest.mock.patch("pytasks._api.workflow.send_script") as send:
+                w.rerun(changed=True)
+        send.assert_called_once_with(script, cluster._queue.nodes)
         self.assertIn(("GET", "/packs/sim", "Bearer secret"), self.node.requests)
 
     def test_cancel(self):
@@ -304,18 +305,19 @@ class WorkflowTest(unittest.TestCase):
 
     def test_sends_scripts(self):
         self.node.workflows.refuse = [[{"step": name, "message": "no", "code": "unknown_release"} for name in ("add", "add_2")]]
-        with unittest.mock.patch("pytasks._workflow.script_in") as script_in, workflow("w") as w:
-            add.submit(1)
-            add.submit(1)
-        script_in.return_value.send.assert_called_once_with(cluster._queue.nodes)
+        with unittest.mock.patch("pytasks._api.workflow.script_in") as script_in:
+            with unittest.mock.patch("pytasks._api.workflow.send_script") as send, workflow("w") as w:
+                add.submit(1)
+                add.submit(1)
+        send.assert_called_once_with(script_in.return_value, cluster._queue.nodes)
         self.assertEqual(w.result(), 2)
 
     def test_progress_bar(self):
         screen = io.StringIO()
         with workflow("w") as w:
             add.submit(add.map(range(5))[0])
-        with unittest.mock.patch("pytasks._workflow.Bar", lambda name, total: Bar(name, total, True)), contextlib.redirect_stderr(screen):
-            from pytasks._progress import Bar
+        with unittest.mock.patch("pytasks._api.workflow.Bar", lambda name, total: Bar(name, total, True)), contextlib.redirect_stderr(screen):
+            from pytasks._api.progress import Bar
 
             w.wait()
         self.assertRegex(screen.getvalue(), r"w \[#{30}\] 6/6 in ")

@@ -6,7 +6,7 @@ import types
 import unittest
 from unittest import mock
 
-from pytasks._written import WrittenFiles
+from pytasks._checks.written_files import WrittenFiles
 
 
 class ChangeTimes(unittest.TestCase):

@@ -9,7 +9,9 @@ import unittest.mock
 from fake import Node
 
 import pytasks
-from pytasks import _cancel, _lost, task
+from pytasks import task
+from pytasks._base import unread_calls
+from pytasks._calls import cancel
 
 PRELUDE = "import itertools, pytasks\n@pytasks.task(name='x.main.add')\ndef add(x, y=1): pass\n"
 
@@ -28,9 +30,9 @@ class TestWithNode(unittest.TestCase):
     def setUp(self):
         self.node = Node()
         self.addCleanup(self.node.close)
-        self.addCleanup(_cancel.wait_for_cancelling)
+        self.addCleanup(cancel.wait_for_cancelling)
         self.addCleanup(self.end_tasks)
-        self.addCleanup(_lost.take)
+        self.addCleanup(unread_calls.take)
         pytasks.connect(self.node.url, token="secret")
 
     def end_tasks(self):

@@ -13,11 +13,11 @@ import warnings
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 
-from .. import _runtime
-from .._differences import Differences
-from .._failures import TaskFailed, failure_of
-from .._lost import log
-from .._program.assigned import check_assigned
+from .._base import runtime
+from .._base.unread_calls import log
+from .._checks.assigned_variables import check_assigned
+from .._checks.missed_files import Differences
+from .._values.failures import TaskFailed, failure_of
 from . import records
 from .envelope import Answer, Failure, unseal
 from .pickling import Incompatible, Parcel, differences, load
@@ -113,7 +113,7 @@ class Reader:
                 " or a seed of its own%s" % (name, notes["changed"]), RuntimeWarning
             )
         self.workers += "started" in notes
-        if "started" in notes and self.workers == 1 and not _runtime.current().id:
+        if "started" in notes and self.workers == 1 and not runtime.current().id:
             check_assigned()
         if "started" in notes and self.workers > 1 and self.needs_one_worker() and self.is_new("worker"):
             warnings.warn(
@@ -167,7 +167,7 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
             if advice:
                 vars(error).setdefault("__notes__", []).append(advice)  # Python prints them since 3.11
                 text += advice + "\n"
-            where = "" if _runtime.current().id else "See %s\n" % url
+            where = "" if runtime.current().id else "See %s\n" % url
             error.__cause__ = _RemoteTraceback('\n"""\n%s%s"""' % (text, where))  # type: ignore[arg-type]
             return error
     note = "This stands in for an exception of the class %s, which cannot be restored here: %s\n"

@@ -12,7 +12,7 @@ import sys
 import types
 from typing import Any, Dict, Optional, Sequence, Tuple
 
-from .._signature import sendable_annotations
+from .._base.signature import sendable_annotations
 from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Pickler, Recorder, find_cloudpickle, import_module
 
 ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
@@ -50,7 +50,7 @@ def cloud_pickler() -> Optional[type]:
     cloudpickle = find_cloudpickle()
     if cloudpickle is None:
         return None
-    from .._program.sources import is_own
+    from .._source.main_block import is_own
 
     base: Any = cloudpickle.CloudPickler
 

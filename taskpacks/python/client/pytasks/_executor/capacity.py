@@ -7,7 +7,7 @@ import time
 import weakref
 from typing import Any, Dict, List, Mapping, Tuple
 
-from .._failures import ClusterError
+from .._values.failures import ClusterError
 
 KEEP = 15.0  # how long to use a list of nodes, in seconds
 UNKNOWN = 64  # for a caller that may not list the nodes

@@ -6,9 +6,9 @@ import json
 import threading
 from typing import Any, Dict, List, Optional
 
-from .. import _cancel
-from .._failures import ClusterError
-from .._files import VALUE_TYPE
+from .._calls import cancel
+from .._values.failures import ClusterError
+from .._values.files import VALUE_TYPE
 from .jobs import Call
 
 MAX_IDS = 1000  # in one request
@@ -38,7 +38,7 @@ class Cleaner:
             self.ids.append(id)
             if self.thread is None:
                 thread = threading.Thread(target=self.run, args=(nodes,), name="pytasks cleanup", daemon=True)
-                self.thread = thread if _cancel.start(thread) else None
+                self.thread = thread if cancel.start(thread) else None
 
     def run(self, nodes: Any) -> None:
         while True:

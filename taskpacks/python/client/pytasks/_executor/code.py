@@ -11,19 +11,19 @@ import types
 import warnings
 from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 
-from .. import _runtime
-from .._program.calls import program_of
-from .._program.cells import cells_of
+from .._base import runtime
 from .._program.options import MODULE, Options
 from .._program.reach import read_code
-from .._program.sources import file_of
 from .._program.texts import sources_of
+from .._source.cells import cells_of
+from .._source.main_block import file_of
 from . import by_value, pickling
 from .connected import Connected, Name
 from .envelope import Setup
 from .inherited import Inherited
 from .jobs import Code
 from .pickling import Parcel, is_atom
+from .program import program_of
 from .store import Store
 
 LARGE = 64 << 10  # bytes; see Variable
@@ -77,7 +77,7 @@ class CodeTracker:
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
         self.known_options = self.options.read()
         self.options_text = json.dumps(self.known_options)
-        if not hasattr(_runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
+        if not hasattr(runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
             pickling.without_source.add("__main__")  # python -c, or a program from standard input
 
     def knows(self, named: Iterable[Any]) -> bool:
@@ -176,7 +176,7 @@ class CodeTracker:
 
 def place_of(program: Any) -> Tuple[str, str]:
     """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
-    source = program.script or getattr(_runtime.runtime, "pack")
+    source = program.script or getattr(runtime.runtime, "pack")
     return source.name, source.release
 
 

@@ -18,13 +18,14 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Deque, Dict, List, Optional, Set, Tuple
 from urllib.parse import quote
 
-from .. import _cancel, _queue, _runtime, _waits
-from .._failures import ClusterError
-from .._future import FINAL, TaskFuture
-from .._lost import Loss, log
-from .._passing.support import UPGRADE
-from .._passing.undecided import refusal
-from .._refusals import is_too_large
+from .._base import interruptible, runtime
+from .._base.unread_calls import Loss, log
+from .._calls import cancel, submitter
+from .._calls.future import FINAL, TaskFuture
+from .._calls.refusals import is_too_large
+from .._transport.deferred_tags import refusal
+from .._transport.features import UPGRADE
+from .._values.failures import ClusterError
 from . import answers, capacity, display, records
 from .cleanup import Cleaner
 from .envelope import Answer, Request, seal, unseal
@@ -73,13 +74,13 @@ class Dispatcher:
         self.finished: Deque[Chunk] = collections.deque()
         self.thread: Optional[threading.Thread] = None
         self.broken: Optional[BaseException] = None
-        self.scope: Optional[_runtime.Scope] = None  # of the thread
+        self.scope: Optional[runtime.Scope] = None  # of the thread
 
     def add(self, job: Calls, calls: List[Call]) -> None:
         with self.changed:
-            if self.thread is not None and self.scope is not _runtime.scope():  # it has the token of another call
+            if self.thread is not None and self.scope is not runtime.scope():  # it has the token of another call
                 raise RuntimeError("another call of a task with concurrency uses this pool: create one in each call")
-            self.scope = _runtime.scope()
+            self.scope = runtime.scope()
             job.waiting.extend(calls)
             if not job.is_listed:
                 job.is_listed = True
@@ -114,7 +115,7 @@ class Dispatcher:
             chunks, self.running = self.running, set()
         tasks = [chunk.task for chunk in chunks if chunk.task is not None]
         if tasks:
-            _cancel.cancel(tasks)
+            cancel.cancel(tasks)
         self.drop(waiting or error)
         for chunk in chunks:
             guard(chunk.job.fail, chunk.calls, error)
@@ -124,7 +125,7 @@ class Dispatcher:
         if self.thread is threading.current_thread():
             return False
         try:
-            return _waits.wait_for(self.changed, lambda: self.thread is None, timeout)
+            return interruptible.wait_for(self.changed, lambda: self.thread is None, timeout)
         except BaseException:
             self.interrupt()
             raise
@@ -134,7 +135,7 @@ class Dispatcher:
         self.abort(BrokenProcessPool("The program was interrupted."), CancelledError())
 
     def run(self) -> None:
-        with _runtime.waiting():  # inside a task, the calls may need its CPUs
+        with runtime.waiting():  # inside a task, the calls may need its CPUs
             try:
                 while self.step():
                     pass
@@ -194,7 +195,7 @@ class Dispatcher:
         with self.changed:
             chunk.task, is_aborted = task, chunk not in self.running
         if is_aborted:
-            _cancel.cancel([task])
+            cancel.cancel([task])
             return
 
         def finish(_: Any) -> None:
@@ -329,7 +330,7 @@ is_exiting = False
 
 
 def own_dispatchers() -> List[Dispatcher]:
-    return [dispatcher for dispatcher in active.copy() if dispatcher.scope is _runtime.scope()]
+    return [dispatcher for dispatcher in active.copy() if dispatcher.scope is runtime.scope()]
 
 
 def finish_all(is_interrupted: bool) -> None:
@@ -355,9 +356,9 @@ def at_exit() -> None:
 def before_flush(has_failed: bool) -> None:
     """Runs at the end of the program or of a task. A local pool would have run the calls that the cluster has refused,
     so it reports those whose error the program has not looked at."""
-    if _runtime.current().id:  # the token of the next task in this process may belong to another user
+    if runtime.current().id:  # the token of the next task in this process may belong to another user
         finish_all(has_failed)
-        _cancel.wait_for_cancelling()
+        cancel.wait_for_cancelling()
     errors = take_unsent()
     if errors and all(error.__traceback__ is None for error, _, _ in errors):
         Loss("a call of " + errors[0][1], errors[0][0])
@@ -373,7 +374,7 @@ try:  # where concurrent.futures waits: before all functions of atexit, and also
     getattr(threading, "_register_atexit")(at_exit)
 except AttributeError:
     pass  # Python 3.8
-_queue.before_flush.append(before_flush)
+submitter.before_flush.append(before_flush)
 if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=active.clear)
     os.register_at_fork(after_in_child=unsent.clear)

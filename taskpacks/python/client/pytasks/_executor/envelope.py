@@ -11,7 +11,7 @@ import io
 import pickle
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
-from .._files import File
+from .._values.files import File
 from .pickling import PROTOCOL, Incompatible, Parcel, Unpickler, file_at
 
 FORMAT = 1  # a client may be older or newer than the nodes

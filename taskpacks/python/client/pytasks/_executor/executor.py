@@ -11,8 +11,8 @@ import time
 import weakref
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
 
-from .. import _waits
-from .._errors import TaskStopped
+from .._base import interruptible
+from .._base.errors import TaskStopped
 from .session import Job, Session
 
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class Results:
             while self.position < job.count:
                 refill()
                 timeout = None if end is None else max(0, end - time.monotonic())
-                if not _waits.wait_for(self.changed, lambda: self.position in self.arrived, timeout):
+                if not interruptible.wait_for(self.changed, lambda: self.position in self.arrived, timeout):
                     raise concurrent.futures.TimeoutError()
                 values, errors = self.arrived.pop(self.position)
                 values.reverse()

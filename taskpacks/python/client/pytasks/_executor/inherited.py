@@ -10,7 +10,7 @@ import re
 import sys
 from typing import Any, Dict, List, Optional
 
-from .._program.sources import file_of, read
+from .._source.main_block import file_of, read
 
 THREADS = re.compile(r"[A-Z_]+_(NUM|MAX|MAXIMUM|INTRAOP|INTEROP)_THREADS|GOMAXPROCS")
 # Without these, libraries obey OMP_NUM_THREADS. On a node, they are always set.

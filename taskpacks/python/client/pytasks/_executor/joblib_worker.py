@@ -13,7 +13,7 @@ import types
 import warnings
 from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._program import module_for
+from .._base.module_names import module_for
 from . import by_value
 
 MAX_WARNINGS = 100  # of one batch

@@ -8,7 +8,7 @@ import math
 import time
 from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
 
-from .._runtime import Scope, scope
+from .._base.runtime import Scope, scope
 from .envelope import MAX_FILES, Setup
 from .pickling import Parcel
 

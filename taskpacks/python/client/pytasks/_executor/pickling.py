@@ -13,11 +13,11 @@ import types
 import zlib
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._files import File
-from .._program import module_for
+from .._base.module_names import module_for
+from .._base.stdlib import is_library_file
 from .._program.state import marker
 from .._program.views import is_array
-from .._stdlib import is_library_file
+from .._values.files import File
 from . import arrays, shared_memory
 
 PROTOCOL = 5

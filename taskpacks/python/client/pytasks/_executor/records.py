@@ -1,4 +1,4 @@
-"""Passes the log records of calls to the program's handlers. runner/records.py is the worker's side."""
+"""Passes the log records of calls to the program's handlers. runner/adapters/log_records.py is the worker's side."""
 
 from __future__ import annotations
 

@@ -10,10 +10,11 @@ from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Tuple
 
-from .. import _options, _runtime
-from .._cluster import cluster
-from .._failures import ClusterError
-from .._refusals import is_too_large
+from .._api.cluster import cluster
+from .._base import runtime
+from .._calls import options as _options
+from .._calls.refusals import is_too_large
+from .._values.failures import ClusterError
 from . import capacity, dispatch, display, sharing
 from .answers import Reader, Wrap
 from .code import CodeTracker
@@ -79,9 +80,9 @@ class Session:
             queue = cluster._queue
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             dispatch.wait_at_exit()
-        elif _runtime.current().id:
+        elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
-            if _runtime.scope() is not None and self.dispatcher.thread is None:
+            if runtime.scope() is not None and self.dispatcher.thread is None:
                 self.store.nodes, self.dispatcher.queue = queue.nodes, queue
 
     @property
@@ -111,7 +112,7 @@ class Session:
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         if self.process != os.getpid():
             raise RuntimeError("this pool belongs to the parent process: create a new one after a fork")
-        if _runtime.runtime.importing:
+        if runtime.runtime.importing:
             raise RuntimeError(
                 "the cluster imports this file, so it must not use a pool outside of functions:"
                 ' put such calls below `if __name__ == "__main__":`'

@@ -11,7 +11,7 @@ import itertools
 import types
 from typing import Any, Dict, Iterable, Iterator, List
 
-from .._files import File
+from .._values.files import File
 from .by_value import cells_of
 from .pickling import ATOMS, MAX_APART, is_atom
 

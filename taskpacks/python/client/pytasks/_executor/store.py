@@ -9,7 +9,7 @@ import threading
 import time
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
-from .._files import File
+from .._values.files import File
 from . import by_value, sharing
 from .envelope import MAX_INLINE
 from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom

@@ -1,100 +1,16 @@
 """Decides which code and which variables of a program reach the worker.
 
-Code travels as source, in a script (see _script.py). A worker imports it, but the import does not give it what the
+Code travels as source, in a script (see script.py). A worker imports it, but the import does not give it what the
 caller has computed since: options from the command line, or values that the main block has changed. So a call also
 carries the global variables that its functions use.
 
-    project.py      finds the program's own modules, wherever they are
-    cells.py        parses the cells of a notebook, or a script, into statements
-    definitions.py  takes definitions out of a notebook, or out of a script that must not run
-    history.py      finds the values that these have read
-    patches.py      finds what later cells have assigned to their classes
+    notebook.py     makes a script of cells
+    extraction.py   takes definitions out of a notebook, or out of a script that must not run
     reach.py        finds the variables that a function uses
-    texts.py        finds those that it names in a text
-    options.py      reads and sets the options of libraries
-    plots.py        does so for matplotlib
-    setters.py      warns about the settings in other libraries
-    order.py        finds code that depends on the order of a set, and hashes.py warns about it
     origins.py      finds out whether the worker's import gives a variable the same value
-    contents.py     finds what variables have in common, and views.py the arrays that share memory
-    markers.py      finds the objects that code compares with "is"
-    resources.py    finds the files and other objects that cannot be copied
-    calls.py        puts these together for an Executor, whose variables are pickled
-    settings.py     does so for @task, whose variables must be data
-    links.py        keeps those connected
-    seeds.py        finds the random generators that its workers would all start in the same state
+    contents.py     finds what variables have in common
+    options.py      reads and sets the options of libraries
     loader.py and state.py are the worker's side
 
-Workers import this file to look up classes, so it imports little."""
-
-from __future__ import annotations
-
-import os
-import sys
-
-from .. import _runtime
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from types import ModuleType
-    from typing import Any, Dict, Optional
-
-NOTEBOOK = "notebook"  # the name of scripts from notebooks
-PACKS = "tasks.packs."  # see _modules.PACKS
-SCRIPT_PACKAGE = "pytasks_script."  # see _modules.SCRIPT
-
-
-class NoSource(ValueError):
-    """Python has not kept the source of a function or class."""
-
-
-def module_for(name: str, load: bool = False) -> Optional[ModuleType]:
-    """Returns the module that the other side calls name, on a worker or in the caller. If it is not loaded, the result
-    is None, unless load allows importing it."""
-    pack = getattr(_runtime.runtime, "pack", None)
-    if pack is None:
-        if name.startswith(SCRIPT_PACKAGE):
-            name = name[len(SCRIPT_PACKAGE):]
-        if name in _runtime.module_names:
-            name = _runtime.module_names[name]
-        elif is_main(name):
-            name = "__main__"
-        elif name.startswith(PACKS):  # the caller imports the source of an installed pack under shorter names
-            inside = name[len(PACKS):]
-            name = first_loaded(name, inside, inside.partition(".")[2])
-    elif pack.script and (name == "__main__" or name not in sys.modules and is_script(name, pack)):
-        name = pack.modules.script_module()
-    elif name.partition(".")[0] in pack.modules.hiding:
-        own = pack.modules.package + "." + name
-        name = own if load or own in sys.modules else name
-    elif not pack.script:
-        name = first_loaded(name, pack.modules.package + "." + name, PACKS + name)
-    if load and name not in sys.modules:
-        __import__(name)
-    return sys.modules.get(name)
-
-
-def first_loaded(*names: str) -> str:
-    return next((name for name in names if name in sys.modules), names[0])
-
-
-def is_script(name: str, pack: Any) -> bool:
-    """Reports whether a name is that of a worker's script in a package that only the caller has, as lab.main is."""
-    has_package = os.path.exists(os.path.join(pack.folder, name.partition(".")[0]))
-    return not pack.has_calls and not has_package and name.endswith("." + pack.script[:-len(".py")].replace("/", "."))
-
-
-def is_main(name: str) -> bool:
-    """Reports whether a worker would import this program's main module under a name."""
-    file = getattr(sys.modules.get("__main__"), "__dict__", {}).get("__file__")
-    if not file:
-        return name == NOTEBOOK and name not in sys.modules
-    other = getattr(sys.modules.get(name), "__dict__", {}).get("__file__", file)
-    stem = os.sep + os.path.splitext(str(file))[0]
-    return bool(other == file) and stem.endswith(os.sep + name.replace(".", os.sep))
-
-
-def apply(state: Dict[str, Dict[str, Any]]) -> None:
-    """Gives a worker the variables in Program.state."""
-    pack = getattr(_runtime.runtime, "pack")
-    pack.variables().apply(state)
+_executor/program.py puts these together for an Executor, whose variables are pickled. _calls/settings.py does so for
+@task, whose variables must be data."""

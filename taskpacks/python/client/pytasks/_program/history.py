@@ -6,8 +6,8 @@ from __future__ import annotations
 import ast
 from typing import Protocol, Sequence
 
-from .._uses import FUNCTIONS
-from .syntax import DEFINITIONS, bound_by, changed_by
+from .._source.statements import DEFINITIONS, bound_by, changed_by
+from .._source.used_names import FUNCTIONS
 
 LOOPS = (ast.For, ast.While)
 

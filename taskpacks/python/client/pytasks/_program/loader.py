@@ -15,9 +15,9 @@ from importlib.machinery import SourceFileLoader
 from importlib.util import decode_source
 from typing import Any, Iterator
 
-from .. import _runtime
-from .._uses import FUNCTIONS, has_docstring
-from .syntax import bound_by, changed_by, first_line
+from .._base import runtime
+from .._source.statements import bound_by, changed_by, first_line
+from .._source.used_names import FUNCTIONS, has_docstring
 
 INSTALL = '; add its package to the dependencies of your program: see "Use other packages" in docs/guide/scripts.md'
 
@@ -33,7 +33,7 @@ class Missing:
         raise RuntimeError(vars(self)["_reason"]) from vars(self)["_cause"]
 
     def _pass(self, *args: object, **kwargs: object) -> Any:
-        return self if _runtime.runtime.importing else self._fail()
+        return self if runtime.runtime.importing else self._fail()
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") and name != "__version__":  # Python and libraries probe for the others
@@ -41,7 +41,7 @@ class Missing:
         return self._pass()
 
     def __repr__(self) -> str:
-        return "..." if _runtime.runtime.importing else str(self._fail())
+        return "..." if runtime.runtime.importing else str(self._fail())
 
 
 for _name in "add sub mul truediv floordiv mod pow matmul and or".split():

@@ -5,10 +5,10 @@ from __future__ import annotations
 import ast
 from typing import Any
 
-from .. import _hooks
-from .cells import cells_of, header_in
-from .definitions import Definitions, no_source
-from .reach import UNSET, Reach, Scope
+from .._source.cells import UNSET, Scope, cells_of, header_in
+from . import hooks as _hooks
+from .extraction import Definitions, no_source
+from .reach import Reach
 from .values import literal
 
 

@@ -10,7 +10,7 @@ import os
 import sys
 import time
 
-from .notes import tell
+from .._base.notices import tell
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ class Options:
     def check_cluster(self, nodes: Any) -> None:
         """Warns if there are settings of matplotlib, and nodes that would ignore them. It asks a cluster only once."""
         if self.values.get("matplotlib") and not nodes.is_checked_for_plots:
-            from .._passing.support import has_nodes_below
+            from .._transport.features import has_nodes_below
 
             nodes.is_checked_for_plots = True
             if has_nodes_below(nodes, PLOTS_LEVEL):

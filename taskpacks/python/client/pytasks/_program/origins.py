@@ -9,15 +9,16 @@ import sys
 import types
 from typing import Any, Callable, Iterable, Iterator, cast
 
-from .._parts import chain_of
-from .._signature import annotations_of
-from .._uses import FUNCTIONS
-from .changes import Changes, changes_of, effects_of
+from .._base.signature import annotations_of
+from .._source.cells import UNSET, Scope
+from .._source.definitions import chain_of
+from .._source.main_block import Source, file_of, imports_in, loaded_scopes, own_scopes, read
+from .._source.mutations import Changes, changes_of, effects_of
+from .._source.set_order import orders_a_set
+from .._source.statements import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
+from .._source.used_names import FUNCTIONS
 from .contents import memory_of
-from .order import orders_a_set
-from .reach import UNSET, Scope, Variable, attributes_of, read_code
-from .sources import Source, file_of, imports_in, loaded_scopes, own_scopes, read
-from .syntax import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
+from .reach import Variable, attributes_of, read_code
 from .values import is_immutable, is_proxy
 
 # Code with these names gives each process or machine its own answer, and means to.

@@ -12,12 +12,13 @@ from __future__ import annotations
 import sys
 from typing import AbstractSet, Any, Callable
 
-from .. import _exact
-from .._json import JSONError
+from .._base.json_text import JSONError
+from .._source.cells import Scope
+from .._source.main_block import is_own
+from .._values import exact
 from .contents import parts_of
 from .markers import Markers
-from .reach import MAX_ITEMS, Scope, attributes_of
-from .sources import is_own
+from .reach import MAX_ITEMS, attributes_of
 from .values import fingerprint, is_namespace, reference_to, secret_in
 
 MAX_DEPTH = 8
@@ -54,7 +55,7 @@ class Packer:
         is_open = depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS
         try:
             if not (is_open and self.has_marker(value)):
-                return {"value": _exact.encode(value, name, INLINE)}
+                return {"value": exact.encode(value, name, INLINE)}
         except JSONError:
             pass
         if reference_to(value) or getattr(value, "__module__", None) == self.main["__name__"] and callable(value):
@@ -76,7 +77,7 @@ class Packer:
         return content is None or content.size < INLINE
 
     def pack_anyway(self, name: str, value: object) -> dict[str, Any]:
-        return {"value": _exact.encode(value, name, INLINE)}
+        return {"value": exact.encode(value, name, INLINE)}
 
     def pack_namespace(self, name: str, value: Any, used: AbstractSet[str] | None, depth: int) -> dict[str, Any]:
         """Leaves out the options that the task does not read, so that --verbose does not defeat the cache."""

@@ -7,10 +7,10 @@ import linecache
 import types
 from typing import Any, Iterator, NamedTuple, cast
 
-from .cells import Cell
+from .._source.cells import Cell, Scope
+from .._source.statements import bound_by, first_line
 from .history import History
-from .reach import Scope, attributes_of
-from .syntax import bound_by, first_line
+from .reach import attributes_of
 
 KINDS = {types.FunctionType: "%s", staticmethod: "staticmethod(%s)", classmethod: "classmethod(%s)"}
 

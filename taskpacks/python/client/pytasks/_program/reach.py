@@ -10,18 +10,16 @@ import functools
 import itertools
 import sys
 import types
-from typing import Any, Callable, Dict, Iterable, Iterator
+from typing import Any, Callable, Iterable, Iterator
 
-from .._signature import annotations_of
-from .syntax import CURRENT, Chain
+from .._base.signature import annotations_of
+from .._source.cells import UNSET, Scope
+from .._source.statements import CURRENT, Chain
 from .texts import modules_named_by, named_by
-
-Scope = Dict[str, Any]  # the variables of a module
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 MAX_ITEMS = 1000  # how many items of a container are searched for functions and classes
 MAX_OBJECTS = 20_000  # the same for all containers together
-UNSET = object()
 
 
 class Variable:

@@ -10,10 +10,11 @@ from __future__ import annotations
 import ast
 from typing import Any, Callable, Sequence
 
+from .._source.cells import Scope
+from .._source.main_block import in_order
+from .._source.statements import DEFINITIONS, same_scope
 from .origins import Origin, Origins
-from .reach import Reach, Scope
-from .sources import in_order
-from .syntax import DEFINITIONS, same_scope
+from .reach import Reach
 
 
 def statements_for(fn: object, names: Sequence[str], contains: Callable[[Any], bool]) -> list[tuple[Scope, ast.stmt]]:

@@ -8,7 +8,8 @@ import os
 import sys
 import types
 
-from . import module_for, options
+from .._base.module_names import module_for
+from . import options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class Layer:
         """Runs a statement of a module again."""
         import ast
 
-        from .syntax import bound_by
+        from .._source.statements import bound_by
 
         for name in bound_by(node) - {"*"}:
             self.entries.append((scope, [name], scope.get(name, UNSET)))
@@ -195,7 +196,7 @@ class Variables:
 
 def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tuple[dict[str, Any], ast.stmt]]:
     """Returns what secrets.statements_for does. It first looks whether a file of the pack may read one of the variables
-    outside of a function, because few do. modules is a pytasks._modules.Modules."""
+    outside of a function, because few do. modules is a _pytasks_runner.base.modules.Modules."""
     for path in sorted(modules.imported() - {""}):
         with open(os.path.join(modules.folder, path), "rb") as file:
             lines = file.read().splitlines()
@@ -213,12 +214,12 @@ def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tupl
 
 def make_task(fn: Any, name: str | None, spec: dict[str, Any]) -> None:
     """Does what task(fn) has done in a notebook."""
-    from .. import _runtime
-    from .._task import Attributes, Task
+    from .._api.task import Attributes, Task
+    from .._base import runtime
 
     task = Task(fn, {})
     task.name, task._spec = name, spec
-    _runtime.runtime.add_task(task)
+    runtime.runtime.add_task(task)
     fn.__dict__ = Attributes({**vars(fn), **task.methods()})
 
 
@@ -233,7 +234,7 @@ def seed_again() -> None:
 def find_statement(file: str, digest: str) -> ast.stmt:
     import ast
 
-    from .._parts import fingerprint, statements
+    from .._source.definitions import fingerprint, statements
 
     with open(file, "rb") as source:
         for node in statements(ast.parse(source.read(), file).body):
@@ -247,7 +248,7 @@ def find_statement(file: str, digest: str) -> ast.stmt:
 def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
     """Reverses packing.Packer.pack. old is the worker's own value, which supplies attributes that were left out."""
     if "value" in packed:
-        from .._exact import decode
+        from .._values.exact import decode
 
         return decode(packed["value"])
     if "variable" in packed:

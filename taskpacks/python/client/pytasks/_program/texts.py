@@ -16,8 +16,8 @@ import types
 import warnings
 from typing import Any, Iterator, NamedTuple
 
-from .._parts import statements
-from .syntax import Chain, bound_by
+from .._source.definitions import statements
+from .._source.statements import Chain, bound_by
 
 NAME = r"[^\W\d]\w*(?:\.[^\W\d]\w*)*"
 PYTHON, QUERY, FORMULA = "python", "query", "formula"  # the languages

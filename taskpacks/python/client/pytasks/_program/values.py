@@ -13,7 +13,8 @@ import sys
 import types
 from typing import Any, NamedTuple
 
-from .reach import ATOMS, MAX_ITEMS, UNSET, attributes_of
+from .._source.cells import UNSET
+from .reach import ATOMS, MAX_ITEMS, attributes_of
 
 MAX_LITERAL = 10_000  # characters
 SECRET_NAME = re.compile(

@@ -7,8 +7,8 @@ import json
 from typing import Dict, Optional
 
 from .._adapter import Record
-from .. import _shortcut
-from .._failures import ClusterError
+from .._transport import shortcut
+from .._values.failures import ClusterError
 from . import _ids, _waiting
 from ._client import Client, Refused
 from ._outcomes import FINISHED
@@ -50,7 +50,7 @@ class Unread:
             record = self.records.pop(id, None)
             if record is None:
                 path = "/task/%s?omit_args=1&wait=%.3f" % (_ids.cluster_id(id), seconds)
-                record = json.loads(_shortcut.exchange(client.nodes, "GET", path) or "null")
+                record = json.loads(shortcut.exchange(client.nodes, "GET", path) or "null")
             return record if record and record["status"] in FINISHED else None
         return None
 

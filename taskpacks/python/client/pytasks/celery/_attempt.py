@@ -12,7 +12,7 @@ import hashlib
 import os
 from typing import Any, Counter, Dict, List, Mapping, Optional, Set
 
-from .. import _runtime
+from .._base import runtime
 from ._ids import cluster_id
 
 running: Dict[str, "Attempt"] = {}  # by the id in the cluster
@@ -23,7 +23,7 @@ class Attempt:
 
     def __init__(self, envelope: Mapping[str, Any], task_id: str = "") -> None:
         """task_id is the task in the cluster on whose behalf this one acts. The default is the running task."""
-        call = _runtime.current()
+        call = runtime.current()
         self.call_id, self.number = call.id, call.attempt
         self.task_id = task_id or call.id
         self.id: str = envelope.get("id", self.task_id)  # in Celery
@@ -57,7 +57,7 @@ class Attempt:
 
 
 def current() -> Optional[Attempt]:
-    call = _runtime.runtime.current() if running else None
+    call = runtime.runtime.current() if running else None
     return running.get(call.id) if call else None
 
 

@@ -14,8 +14,8 @@ from celery.exceptions import ImproperlyConfigured
 from celery.result import ResultSet, result_from_tuple
 from kombu.utils.functional import LRUCache
 
-from .. import _runtime
 from .._adapter import Record
+from .._base import runtime
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _outcomes, _publish, _url, _waiting
 from ._ahead import Unread
 from ._outcomes import Outcome
@@ -67,13 +67,13 @@ class Backend(BaseBackend):
     def is_local(self, id: str) -> bool:
         """Reports whether an id has its result in this process. Unit tests must not need a cluster, but send_task
         ignores task_always_eager."""
-        is_eager = not _runtime.runtime.current() and bool(self.app.conf.task_always_eager)
+        is_eager = not runtime.runtime.current() and bool(self.app.conf.task_always_eager)
         return is_eager and id not in sent_though_eager
 
     def on_task_call(self, producer: Any, task_id: str) -> None:
         if self.app.conf.task_always_eager:
             sent_though_eager[task_id] = True
-        if not _runtime.runtime.current():  # a task that waits has to lend its CPU
+        if not runtime.runtime.current():  # a task that waits has to lend its CPU
             self.unread.add(task_id)
         _internals.declare_once(producer)
 
@@ -130,7 +130,7 @@ class Backend(BaseBackend):
         if size > MAX_PROGRESS:
             _publish.store(self.cluster, self.app, attempt.id, outcome, {})
         shown = {**numbered, "history": attempt.history} if size <= MAX_PROGRESS else _outcomes.NOTHING
-        _runtime.runtime.progress(fraction_of(info), str(outcome["state"]), {KEY: shown})
+        runtime.runtime.progress(fraction_of(info), str(outcome["state"]), {KEY: shown})
         kept = numbered if size <= MAX_IN_HISTORY else {"number": numbered["number"]}
         attempt.history = [*attempt.history[1 - MAX_HISTORY:], kept]
 

@@ -10,10 +10,13 @@ from celery import current_app
 from celery.exceptions import NotRegistered
 from kombu.exceptions import OperationalError
 
-from .. import _adapter, _cluster, _runtime, _shortcut
+from .. import _adapter
 from .._adapter import PLAIN, TaskType, own_cluster
-from .._failures import ClusterError
-from .._http import PATIENCE
+from .._api import cluster
+from .._base import runtime
+from .._transport import shortcut
+from .._transport.nodes import PATIENCE
+from .._values.failures import ClusterError
 from . import _url
 
 NOT_REDIS = ": for locks and other data in Redis, connect to it with redis.Redis.from_url"
@@ -48,25 +51,25 @@ class Client(_adapter.Client):
     def __init__(self, target: _url.Target, wait: Any) -> None:
         super().__init__()
         self.pack = target.pack
-        self.cluster = _cluster.cluster
+        self.cluster = cluster.cluster
         if target[:-1] != _url.Target()[:-1] or wait is not None:
             wait = PATIENCE if wait is None else wait
-            self.cluster = _cluster.Cluster(target.address, target.token, target.user, target.password, wait)
+            self.cluster = cluster.Cluster(target.address, target.token, target.user, target.password, wait)
 
     @property
     def nodes(self) -> Any:
-        if _runtime.runtime.importing:
+        if runtime.runtime.importing:
             raise Refused(
                 "the cluster imports this application, so it cannot send tasks or read results yet: move the call into"
                 " a task, or into a receiver of the signal worker_ready"
             )
-        return (own_cluster if _runtime.runtime.current() else self.cluster)._queue.nodes
+        return (own_cluster if runtime.runtime.current() else self.cluster)._queue.nodes
 
     def request(self, method: str, path: str, body: Any = None, patience: Optional[float] = None) -> Any:
         data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
         nodes = self.nodes
         try:
-            answer = _shortcut.exchange(nodes, method, path, data) if data and path == "/task" else None
+            answer = shortcut.exchange(nodes, method, path, data) if data and path == "/task" else None
             return json.loads(answer or nodes.read(method, path, data, PLAIN, patience=patience))
         except ClusterError as err:
             raise refused(err) from None
@@ -90,12 +93,12 @@ class Client(_adapter.Client):
         raise NotInstalled(
             "%s has no Celery task %s that you may submit: install the application with `pytasks pack install"
             " . --celery MODULE:app`, or check the permissions of your login"
-            % ("the pack " + self.pack if self.pack and not _runtime.runtime.current() else "the cluster", name)
+            % ("the pack " + self.pack if self.pack and not runtime.runtime.current() else "the cluster", name)
         )
 
     def choose(self, found: List[TaskType], app: Any) -> List[TaskType]:
         """Narrows down the types with one name. Every pack has the tasks that are built into Celery."""
-        call = _runtime.runtime.current()
+        call = runtime.runtime.current()
         if call:
             own = [one for one in found if one.pack == call.type.partition(".")[0]]
             if own:

@@ -25,7 +25,7 @@ from kombu.utils import json as kombu_json
 
 from .. import _adapter
 from .._adapter import Call, bind
-from .._signature import signature
+from .._base.signature import signature
 from . import _payload
 from ._payload import JSON, KEY, Payload
 

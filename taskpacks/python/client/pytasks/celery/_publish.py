@@ -6,10 +6,10 @@ from typing import Any, Dict, Optional, Tuple
 
 from celery import states
 
-from .. import _runtime
 from .._adapter import Record, TaskType
-from .._forms import parse_time
-from .._tracing import TRACEPARENT, current_traceparent
+from .._base import runtime
+from .._base.forms import parse_time
+from .._transport.tracing import TRACEPARENT, current_traceparent
 from . import _attempt, _ids, _messages, _options, _outcomes
 from ._client import Client, Refused, log
 from ._outcomes import FINISHED, Outcome
@@ -26,7 +26,7 @@ def publish(client: Client, message: _messages.Message) -> None:
     name, id = message.headers["task"], str(message.headers["id"])
     attempt = _attempt.current()
     if attempt and id == attempt.id and not attempt.replacement and attempt.task_id == attempt.call_id:
-        if attempt.next_message is None and client.find(name).name == _runtime.current().type:
+        if attempt.next_message is None and client.find(name).name == runtime.current().type:
             attempt.next_message = message
             return
     key = _attempt.new_key(id)

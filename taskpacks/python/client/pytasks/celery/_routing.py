@@ -8,7 +8,7 @@ ORDERS = ("redis", "rabbitmq")
 
 
 def priority_order(app: Any, options: Mapping[str, Any]) -> Dict[str, Any]:
-    """Returns the order for _options.priority_of. options are those of the pack.
+    """Returns the order for _calls.options.priority_of. options are those of the pack.
 
     RabbitMQ ignores priorities unless a queue has a maximum, so an application without one has the order of Redis."""
     chosen = options.get("priorities")

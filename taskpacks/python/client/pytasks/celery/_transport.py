@@ -8,9 +8,10 @@ from celery import current_app
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
-from .. import _runtime, _version
+from .. import _version
 from .._adapter import queue_tag
-from .._connection import is_temporary
+from .._base import runtime
+from .._transport.connection import is_temporary
 from . import _client, _control, _publish, _url
 from ._messages import Message
 
@@ -93,7 +94,7 @@ class Transport(virtual.Transport):
 
     def establish_connection(self) -> Any:
         """Asks the cluster for its types. Health checks rely on a connection failing if the broker is down."""
-        if not _runtime.runtime.current() and not _runtime.runtime.importing:
+        if not runtime.runtime.current() and not runtime.runtime.importing:
             try:
                 self.cluster.types(fresh=True, patience=0)
             except _client.Refused as err:

@@ -4,7 +4,7 @@ import re
 from typing import List, NamedTuple
 from urllib.parse import unquote
 
-from .._settings import read_addresses
+from .._transport.credentials import read_addresses
 
 SCHEMES = ("pytasks", "pytasks+https")
 API_KEY = "ptk_"  # the beginning of each

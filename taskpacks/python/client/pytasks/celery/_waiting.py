@@ -10,9 +10,10 @@ from typing import Any, Callable, Dict, Generator, Iterable, Iterator, List, Opt
 
 from celery.exceptions import TimeoutError
 
-from .. import _backoff, _runtime
 from .._adapter import PLAIN, Record
-from .._failures import ClusterError
+from .._base import runtime
+from .._transport import backoff as _backoff
+from .._values.failures import ClusterError
 from . import _ids, _outcomes, _publish
 from ._client import Client, Refused, refused
 from ._outcomes import Outcome
@@ -118,7 +119,7 @@ def results(
     without_result: Dict[str, Any] = {}
     beside: Dict[str, str] = {}  # for results that are stored from outside of unfinished tasks
     is_slow = False
-    with _runtime.waiting():
+    with runtime.waiting():
         while ids:
             left = timeout and max(end - time.monotonic(), 0.001)
             with contextlib.closing(records(client, [*ids, *beside], left, tick, "&missing=wait")) as stream:

@@ -13,8 +13,8 @@ from typing import Any, Callable, Dict, Iterator, Mapping, Optional
 from celery import exceptions, signals, states
 from kombu import serialization
 
-from .. import _runtime
 from .._adapter import Record
+from .._base import runtime
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _options, _outcomes, _payload, _waiting
 from ._attempt import Attempt, Ended
 from ._backend import Backend
@@ -68,14 +68,14 @@ class Worker:
         """Sends worker_ready. Receivers often send tasks, which needs the token of a running one."""
         with self.ready_lock:
             if not self.is_ready:
-                self.hostname = "celery@" + _runtime.current().node
+                self.hostname = "celery@" + runtime.current().node
                 signals.worker_ready.send(sender=self)
                 self.is_ready = True
 
     def execute(self, task: Any, meta: Mapping[str, Any], arguments: Dict[str, Any]) -> str:
         """Runs an attempt. Returns its result as JSON, or raises Ended."""
         envelope = self.envelope_of(task, meta, arguments)
-        if _runtime.current().attempt == 1:
+        if runtime.current().attempt == 1:
             envelope = as_first_attempt(envelope)
         elif KEY not in arguments:
             self.count_retries(envelope)
@@ -95,13 +95,13 @@ class Worker:
         return envelope
 
     def own_record(self) -> Record:
-        return _client.broker_of(self.app).record(_runtime.current().id, is_latest=True) or {}
+        return _client.broker_of(self.app).record(runtime.current().id, is_latest=True) or {}
 
     def count_retries(self, envelope: Dict[str, Any]) -> None:
         """A step of a workflow cannot change its arguments, so only its timeline says how often it was retried."""
         past = self.own_record().get("attempts", [])  # only the latest
         retries = [attempt["attempt"] for attempt in past if attempt["reason"] == "again"]
-        envelope["options"]["headers"]["retries"] = _runtime.current().attempt - 1 - (len(past) - len(retries))
+        envelope["options"]["headers"]["retries"] = runtime.current().attempt - 1 - (len(past) - len(retries))
         envelope["round"] = max(retries, default=0)
 
     def follow(self, envelope: Mapping[str, Any]) -> str:
@@ -121,7 +121,7 @@ class Worker:
     def handle_abort(self, find: Callable[[str], Any], arguments: Dict[str, Any]) -> str:
         """Runs the task ABORT: does what Celery does for a task that was revoked, or that has lost its process. find
         returns the task and the meta for a type."""
-        client, parent = _client.broker_of(self.app), _runtime.current().parent
+        client, parent = _client.broker_of(self.app), runtime.current().parent
         record = client.record(parent, is_latest=True) if parent else None
         if record is None or record["status"] not in ("FAILURE", "REVOKED"):
             raise exceptions.InvalidTaskError("only the cluster submits this task, after it has ended another one")

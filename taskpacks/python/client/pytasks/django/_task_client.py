@@ -9,9 +9,11 @@ from typing import Any, List, Mapping
 
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 
-from .. import _adapter, _cluster, _runtime
+from .. import _adapter
 from .._adapter import TaskType
-from .._settings import read_addresses
+from .._api import cluster
+from .._base import runtime
+from .._transport.credentials import read_addresses
 
 TEXTS = ("ADDRESS", "API_KEY", "USER", "PASSWORD", "PACK")
 OPTIONS = (*TEXTS, "WAIT")
@@ -32,18 +34,18 @@ class Client(_adapter.Client):
     def __init__(self, address: str, key: str, user: str, password: str, pack: str, wait: Any, is_home: bool) -> None:
         super().__init__()
         self.pack, self.is_home = pack, is_home
-        self.cluster = _cluster.cluster
+        self.cluster = cluster.cluster
         if address or key or user or password or wait is not None:
-            self.cluster = _cluster.Cluster(address, key, user, password, wait)
+            self.cluster = cluster.Cluster(address, key, user, password, wait)
 
     @property
     def nodes(self) -> Any:
-        if _runtime.runtime.importing:
+        if runtime.runtime.importing:
             raise RuntimeError(
                 "the cluster imports this project, so it cannot enqueue tasks or read results yet: move the call into"
                 " a view, a command or a task"
             )
-        return (_adapter.own_cluster if self.is_home and _runtime.runtime.current() else self.cluster)._queue.nodes
+        return (_adapter.own_cluster if self.is_home and runtime.runtime.current() else self.cluster)._queue.nodes
 
     def find(self, path: str, fresh: bool = False) -> TaskType:
         """Returns the type for the module_path of a task."""
@@ -65,7 +67,7 @@ class Client(_adapter.Client):
     def choose(self, found: List[TaskType]) -> List[TaskType]:
         if self.pack:
             return [one for one in found if one.pack == self.pack]
-        call = _runtime.runtime.current()
+        call = runtime.runtime.current()
         return [one for one in found if call and one.pack == call.type.partition(".")[0]] or found
 
 

@@ -13,7 +13,7 @@ from django.tasks.base import TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import TaskException
 
 from .._adapter import Record, describe_call
-from .._signature import signature
+from .._base.signature import signature
 from ._task_values import KEY, decode, from_arguments
 
 # The lowest priority of Django for each of the cluster's priorities 1 to 9. So 0 becomes 5, the default of both.

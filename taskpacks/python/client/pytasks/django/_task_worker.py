@@ -14,8 +14,8 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.json import normalize_json
 from django.utils.timezone import now
 
-from .. import _runtime
-from .._errors import TaskStopped
+from .._base import runtime
+from .._base.errors import TaskStopped
 from ._task_client import client_of
 from ._task_results import CLASS_PATH, class_path, result_of, update
 from ._task_values import encode
@@ -95,7 +95,7 @@ class Attempt:
 
 def running_record(arguments: Dict[str, Any]) -> Dict[str, Any]:
     """Returns the record of the running task. The first attempt needs no request for it."""
-    call, start = _runtime.current(), now().astimezone().isoformat()
+    call, start = runtime.current(), now().astimezone().isoformat()
     stored = None
     if call.attempt > 1:
         stored = client_of({}, True).record(call.id, is_latest=True)

@@ -27,8 +27,8 @@ from django.tasks.signals import task_enqueued
 from django.utils.timezone import now
 
 from .._adapter import TaskType, queue_tag
-from .._failures import ClusterError
-from .._tracing import current_traceparent
+from .._transport.tracing import current_traceparent
+from .._values.failures import ClusterError
 from ._task_client import Client, NotInstalled, client_of
 from ._task_results import TaskAborted, details_of, new_result, priority_of, result_of
 from ._task_values import to_arguments

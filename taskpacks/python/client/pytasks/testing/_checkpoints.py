@@ -6,11 +6,11 @@ import importlib
 from concurrent.futures import Future
 from typing import Any
 
-from .. import _runtime
-from .._values import decode_with_files
+from .._base import runtime
+from .._values.plain import decode_with_files
 
 checkpoints, values = (
-    importlib.import_module("pytasks._runner." + name) for name in ("checkpoints", "checkpoint_values")
+    importlib.import_module("pytasks._runner.calls." + name) for name in ("checkpoints", "checkpoint_values")
 )
 
 
@@ -18,7 +18,7 @@ class Checkpoints(checkpoints.Checkpoints):  # type: ignore[name-defined,misc]
     """The checkpoints of one attempt."""
 
     def __init__(self, record: Any, files: Any) -> None:
-        super().__init__(record._code, list(_runtime.tasks.values()), record._saved is not None)
+        super().__init__(record._code, list(runtime.tasks.values()), record._saved is not None)
         self.record, self.files, self.first = record, files, record._saved
 
     def fetch(self) -> Any:

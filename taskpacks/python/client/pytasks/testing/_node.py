@@ -11,13 +11,14 @@ import time
 import types
 from typing import Any, Iterable, NoReturn
 
-from .. import _hooks, _runtime
-from .._cluster import Cluster
-from .._failures import ClusterError, InvalidCall
-from .._future import FINAL, TaskFuture
-from .._http import Nodes
-from .._json import loads
-from .._values import dump
+from .._api.cluster import Cluster
+from .._base import runtime
+from .._base.json_text import loads
+from .._calls.future import FINAL, TaskFuture
+from .._program import hooks as _hooks
+from .._transport.nodes import Nodes
+from .._values.failures import ClusterError, InvalidCall
+from .._values.plain import dump
 from ._policy import Policy, option_faults
 from ._records import API, RecordedCall, refuse
 from ._tasks import RELEASE, EagerPack, Tasks, is_exact_by_default
@@ -50,7 +51,7 @@ class Node:
         if self in active:
             raise RuntimeError("this eager mode has already started")
         if not active:
-            _runtime.runtime = Runtime(_runtime.runtime)
+            runtime.runtime = Runtime(runtime.runtime)
         active.append(self)
         Nodes.eager = self
 
@@ -66,7 +67,7 @@ class Node:
             active.remove(self)
             Nodes.eager = active[-1] if active else None
             if not active:
-                _runtime.runtime = getattr(_runtime.runtime, "outer")
+                runtime.runtime = getattr(runtime.runtime, "outer")
         message = unnoticed(self.refused)
         if message and complain:
             raise ClusterError(message)
@@ -240,7 +241,7 @@ class EagerCluster(Cluster):
         return EagerPack(self._node.tasks, name)
 
 
-class Runtime(_runtime.Runtime):
+class Runtime(runtime.Runtime):
     """What the package knows of this process in eager mode."""
 
     process = types.SimpleNamespace(messages=lambda task, continues: [])  # a worker has notes about files
@@ -251,11 +252,11 @@ class Runtime(_runtime.Runtime):
     def add_task(self, task: Any) -> None:
         self.outer.add_task(task)
 
-    def current(self) -> _runtime.Call | None:
+    def current(self) -> runtime.Call | None:
         attempt = active[-1].current() if active else None
         return attempt.call if attempt else None
 
-    def checkpoints(self, call: _runtime.Call) -> _runtime.Checkpoints:
+    def checkpoints(self, call: runtime.Call) -> runtime.Checkpoints:
         for attempt in [attempt for node in active for attempt in node.attempts]:
             if attempt.call is call:
                 return attempt.checkpoints

@@ -7,8 +7,8 @@ from __future__ import annotations
 import re
 from typing import Any, Callable, Iterator
 
-from .._errors import REASONS
-from .._tracing import TRACEPARENT
+from .._base.errors import REASONS
+from .._transport.tracing import TRACEPARENT
 
 DEFAULT_ATTEMPTS = 3  # of a retry policy that names no number
 ASKED_ATTEMPTS = 10  # of a task without a policy that raises Retry

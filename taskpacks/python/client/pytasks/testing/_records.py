@@ -13,10 +13,10 @@ import weakref
 from typing import Any, NoReturn
 from urllib.parse import parse_qsl, unquote
 
-from .._failures import ClusterError
-from .._files import safe_name
-from .._future import FINAL, TaskFuture
-from .._http import Nodes
+from .._calls.future import FINAL, TaskFuture
+from .._transport.nodes import Nodes
+from .._values.failures import ClusterError
+from .._values.files import safe_name
 
 
 class RecordedCall:

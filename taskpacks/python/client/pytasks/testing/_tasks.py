@@ -7,12 +7,14 @@ import inspect
 import os
 from typing import Any, Callable
 
-from .. import _project, _runtime
-from .._failures import ClusterError
-from .._imported import installed_type, pack_of
-from .._installed import Description, Name, Pack
-from .._script import CELLS, check_wrapper, pack_name
-from .._task import Task, task_of
+from .._api.imported import installed_type, pack_of
+from .._api.installed import Description, Name, Pack
+from .._api.task import Task, task_of
+from .._base import runtime
+from .._calls.locate import check_wrapper
+from .._program.script import CELLS, pack_name
+from .._source import exact_default
+from .._values.failures import ClusterError
 from ._types import annotations_of, schema_of_fields
 from ._worker import Code
 
@@ -20,7 +22,7 @@ RELEASE = "eager+"  # the releases of scripts begin with it
 
 
 def file_of(task: Task) -> str:
-    file: str | None = _runtime.original(task.fn).__globals__.get("__file__")
+    file: str | None = runtime.original(task.fn).__globals__.get("__file__")
     return os.path.abspath(file) if file and os.path.isfile(file) else ""
 
 
@@ -48,8 +50,8 @@ def is_named(task: Task, type: str) -> bool:
 
 def is_exact_by_default(task: Task) -> bool:
     file = file_of(task)
-    files = _project.files_for(os.path.dirname(file) or os.getcwd())
-    return _project.is_exact({**files, "script": _project.read_file(file)}.get, "script")
+    files = exact_default.files_for(os.path.dirname(file) or os.getcwd())
+    return exact_default.is_exact({**files, "script": exact_default.read_file(file)}.get, "script")
 
 
 class Tasks:
@@ -63,7 +65,7 @@ class Tasks:
         self.checked: set[Task] = set()  # for check_wrapper
 
     def locate(self, task: Task) -> tuple[str, str]:
-        """Takes the place of _script.locate, which would collect the files to send."""
+        """Takes the place of _calls.locate.locate, which would collect the files to send."""
         type = type_of(task)
         is_script = not task.type and not installed_type(task) and "." not in (task.name or "")
         if is_script and "<locals>" in task.fn.__qualname__:
@@ -90,9 +92,9 @@ class Tasks:
         self.defined[type] = Code(type, task, task.is_exact(False))
 
     def imported(self) -> list[Task]:
-        worker = getattr(getattr(_runtime.runtime, "outer", _runtime.runtime), "pack", None)  # in `pytasks pack test`
+        worker = getattr(getattr(runtime.runtime, "outer", runtime.runtime), "pack", None)  # in `pytasks pack test`
         installed = [getattr(task, "definition", None) for task in worker.tasks.values()] if worker else []
-        return [*self.located.values(), *reversed(list(_runtime.tasks.values())), *filter(None, installed)]
+        return [*self.located.values(), *reversed(list(runtime.tasks.values())), *filter(None, installed)]
 
     def find(self, type: str, release: str = "") -> Code:
         """Returns the code of a type. It imports the module that the type names, if need be."""
@@ -101,7 +103,8 @@ class Tasks:
         task = self.releases.get(release) or self.located.get(type) or self.search(type)
         pack, _, rest = type.partition(".")
         modules = [type.rpartition(".")[0]]
-        if pack_of(os.path.join(os.getcwd(), _project.PROJECT))[0] == pack:  # its modules need not begin with its name
+        # The modules of this project need not begin with the name of its pack.
+        if pack_of(os.path.join(os.getcwd(), exact_default.PROJECT))[0] == pack:
             modules.append(rest.rpartition(".")[0])
         for module in filter(None, modules):
             if task is None:

@@ -8,8 +8,8 @@ import datetime
 import re
 from typing import Any, Dict, Optional, Tuple
 
-from .._passing.converted import TAG
-from .._passing.received import kind_of
+from .._calls.received import kind_of
+from .._values.converted import TAG
 
 Type = Dict[str, Any]  # as the worker describes it, such as {"kind": "list", "of": {"kind": "int"}}
 Mismatch = Optional[Tuple[str, str]]  # what a value has in place of the type, and the path of that part

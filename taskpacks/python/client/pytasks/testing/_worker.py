@@ -13,15 +13,17 @@ import threading
 import types
 from typing import Any, Callable
 
-from .. import _hooks, _runtime
-from .._errors import TaskStopped
-from .._failures import ClusterError
-from .._values import decode_with_files, to_json
+from .._base import runtime
+from .._base.errors import TaskStopped
+from .._program import hooks as _hooks
+from .._values.failures import ClusterError
+from .._values.plain import decode_with_files, to_json
 from ._checkpoints import Checkpoints
 
 # These modules are not in this package's source, so type checkers cannot find them: see pytasks._runner.
 errors, pack, params, results = (
-    importlib.import_module("pytasks._runner." + name) for name in ("errors", "pack", "params", "results")
+    importlib.import_module("pytasks._runner." + name)
+    for name in ("base.errors", "packs.pack", "values.params", "values.results")
 )
 
 running: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("pytasks_eager_attempt", default=None)
@@ -50,7 +52,7 @@ class Attempt:
 
     def __init__(self, record: Any, files: Any, loops: Loops, hooks: bool) -> None:
         self.record, self.files, self.loops, self.hooks = record, files, loops, hooks
-        self.call = _runtime.Call(record.id, record.attempts, "eager", record.parent or "", record._trace, record.type)
+        self.call = runtime.Call(record.id, record.attempts, "eager", record.parent or "", record._trace, record.type)
         self.refused: list[Any] = []  # the futures of its calls that were not accepted
         self.results = results.Results({"task": record.type, "dir": "", "tags": True}, record._code.exact, id)
         self.results.send_file = files.upload

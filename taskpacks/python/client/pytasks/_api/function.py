@@ -1,0 +1,247 @@
+"""What a task can do on the cluster: remote, submit, stream, map and options."""
+
+import contextvars
+import itertools
+import json
+import math
+
+from .._base import runtime
+from .._base.json_text import loads
+from .._base.signature import signature as signature_of
+from .._calls.arguments import Parameters, shrink
+from .._calls.locate import _located as located, locate, settings_for
+from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
+from .._program.script import _scripts as scripts
+from .._transport.deferred_tags import Guess, MustAsk, guess, refusal, warn, write_call
+from .._transport.nodes import Nodes
+from .._transport.tracing import current_traceparent
+from .._values.converted import has_tags
+from .._values.plain import encode, to_json
+
+# The Workflow whose block the current code is in, or None.
+block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
+
+
+class RemoteTask:
+    """A task type of a cluster, with the options for its next calls."""
+
+    task = None  # the pytasks._api.task.Task, if its code is on this machine
+    release = None  # where of_task has found that code
+    settings = None  # the JSON of settings_for, if all calls get the same
+
+    def __init__(self, cluster, type, signature, options=None, parameters=None):
+        self.cluster, self.type, self.signature = cluster, type, signature
+        self.parameters = parameters or signature and Parameters.of_function(type, signature, False)
+        self._options = options or {}
+        self.step_options = {key: value for key, value in self._options.items() if key in STEP_OPTIONS}
+        self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
+        self._suffix = "".join(  # the other options, as the end of the JSON in request
+            ",%s:%s" % (json.dumps(key), encode(value, key))
+            for key, value in self._options.items() if key not in STEP_OPTIONS + MAP_OPTIONS
+        )
+
+    def __repr__(self):
+        return "<task %s%s>" % (self.type, self.signature)
+
+    def options(self, /, **options):
+        """Returns the task with other options for its calls, such as timeout="5m" or gpu=1."""
+        return self.with_options(merge(self._options, options))
+
+    def with_options(self, options):
+        remote = RemoteTask(self.cluster, self.type, self.signature, options, self.parameters)
+        remote.task = self.task
+        return remote
+
+    def submit(self, /, *args, **kwargs):
+        """Starts a task on the cluster and returns a TaskFuture at once. In the block of a workflow, adds a step to it
+        and returns a Step."""
+        if self.map_options:
+            raise TypeError("the option %s is only for map" % next(iter(self.map_options)))
+        workflow = self.workflow()
+        if workflow is not None:
+            return workflow._add(self, args, kwargs)
+        return self.start(args, kwargs)
+
+    def workflow(self):
+        """Returns the Workflow whose block contains this call, or None."""
+        workflow = block.get()
+        # An asyncio task that was started in the block may continue after it. Then the workflow is no longer open.
+        if workflow is not None and workflow.is_open:
+            return workflow
+        for option in self.step_options:
+            if option != "after":
+                raise TypeError(
+                    "the option %s is only for the steps of a workflow: call it inside `with workflow(...)`" % option
+                )
+        return None
+
+    def start(self, args, kwargs):
+        """Starts a task."""
+        is_map = self.settings is not None  # it would wait for the cluster again for each call
+        queue = self.cluster._queue
+        nodes = queue.nodes
+        request = write_call(self.type, lambda: self.with_context(self.describe(args, kwargs), nodes), nodes, is_map)
+        return self.cluster._submit(request, self.look_again if len(request) > 2000 else None, queue)
+
+    def with_context(self, request, nodes):
+        """Adds what only a call that starts now has, unlike a step or a schedule: the tasks before it, and the trace."""
+        more = ""
+        for option in ("after", "on_abort") if self._options else ():
+            if option in self._options and not nodes.takes_tags():  # nodes of earlier releases would ignore it
+                raise refusal("The option %s cannot be used with this cluster." % option, nodes)
+        if "after" in self._options:
+            more = ',"after":' + json.dumps(ids_of(self._options["after"]))
+        traceparent = "" if "traceparent" in self._options else current_traceparent()
+        if traceparent and traceparent != runtime.current().traceparent:  # a child inherits that of its parent
+            # Nodes of earlier releases, which take no tags, would warn about the option.
+            if nodes.has_tags or guess.get() is not None and nodes.takes_tags():
+                more += ',"traceparent":%s' % json.dumps(traceparent)
+        return "%s%s}" % (request[:-1], more) if more else request
+
+    def look_again(self, request, err):
+        """Returns what to send instead of a request that the cluster has refused."""
+        return shrink(request, self.cluster._queue.nodes) if getattr(err, "status", 0) == 413 else request
+
+    def current_settings(self):
+        """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
+        if self.task is None or Nodes.eager is not None:
+            return ""
+        queue = self.cluster._queue
+        if queue.nodes.has_tags:
+            return settings_for(self.task, queue)
+        # settings_for remembers what it has written, so it must not depend on a guess. request leaves the settings out
+        # if need be. But what goes into the script of a notebook depends on the true answer.
+        if not getattr(located.get(self.task), "notebook", None):
+            try:
+                return Guess(True).run(lambda: settings_for(self.task, queue))
+            except MustAsk:
+                pass
+        if guess.get() is not None:
+            raise MustAsk
+        return settings_for(self.task, queue)
+
+    def current_parameters(self):
+        return self.parameters
+
+    def describe(self, args, kwargs):
+        """Returns a call as JSON for POST /task."""
+        return self.request(self, args, kwargs)
+
+    def check(self, arguments):
+        """Does nothing: if the code of a task is on this machine, only the node checks the arguments."""
+
+    def request(self, description, args, kwargs):
+        """Returns a call as JSON for POST /task. description has the signature and checks the arguments."""
+        try:
+            arguments = description.parameters.bind(args, kwargs)
+        except TypeError as err:
+            # For a mistyped name, bind only says that the right one is missing.
+            unknown = [name for name in kwargs if name not in description.signature.parameters]
+            also = ""
+            if unknown and "missing" in str(err):
+                also = "; there is no argument %s" % ", ".join(map(repr, unknown))
+            raise TypeError("%s: %s%s" % (self.type, err, also)) from None
+        text = description.parameters.write(arguments, self.cluster)
+        if "null" in text and not (description.parameters.reads_tags and has_tags(text)):
+            refuse_nan(arguments, description.signature)
+        description.check(text)
+        settings = self.current_settings() if self.settings is None else self.settings
+        if settings and not self.task.type and not self.cluster._queue.nodes.takes_tags():
+            from .._transport.settings_fallback import advice_for, explain
+
+            warn(lambda: explain(self.type, loads(settings), advice_for(self.cluster._queue.nodes)))
+        elif settings:
+            text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
+        return '{"type":%s,"args":%s%s}' % (to_json(self.type), text, self._suffix)
+
+    def encode(self, arguments, name="arguments"):
+        """Returns arguments as JSON. If they contain files, it sends those to the cluster first. name is what errors
+        call the arguments."""
+        return encode(arguments, name, lambda file: self.cluster._queue.nodes.upload(file))
+
+    def remote(self, /, *args, **kwargs):
+        """Runs a task on the cluster and returns its result. If you interrupt it, the task is cancelled."""
+        future = self.submit(*args, **kwargs)
+        try:
+            return future.result()
+        except KeyboardInterrupt:
+            future.cancel()
+            raise
+
+    def stream(self, /, *args, **kwargs):
+        """Runs a generator function on the cluster, and yields its items as they come. If you stop reading, the
+        task is cancelled."""
+        from .._calls.items import TaskItems
+
+        if self.workflow() is not None:
+            raise TypeError(
+                "stream does not work in a workflow: use submit. The result of the step is the list of the items"
+            )
+        return TaskItems(self.submit(*args, **kwargs), cancel=True)
+
+    def map(self, /, *iterables, **named):
+        """Runs a task on the cluster for every item. See TaskMap for the options."""
+        workflow = self.workflow()
+        if workflow is not None:
+            return workflow._map(self, iterables, named)
+        from .map import TaskMap
+
+        options, positional = dict(self.map_options), len(iterables)
+        if any(name in MAP_OPTIONS for name in named):
+            signature = self.current_signature()
+            unpack = options.get("unpack") if takes(signature, "unpack", positional) else named.get("unpack")
+            if (unpack or options.get("unpack")) and positional == 1 and named.keys() & signature.parameters.keys():
+                positional, iterables = count_positional(iterables[0])
+            options.update(self.split(named, signature, positional))
+        return TaskMap._of(self, iterables, options, named)
+
+    def current_signature(self):
+        return self.signature
+
+    @staticmethod
+    def split(named, signature, positional):
+        """Removes the options of map from its named arguments, and returns them. What the function can take is no
+        option. positional is the number of arguments that each item provides."""
+        return {name: named.pop(name) for name in MAP_OPTIONS if name in named and not takes(signature, name, positional)}
+
+
+def count_positional(items):
+    """Returns how many positional arguments the first item has for unpack=True, and the iterables for map."""
+    if iter(items) is items or not hasattr(items, "__len__"):
+        rest = iter(items)
+        first = list(itertools.islice(rest, 1))
+        items = itertools.chain(first, rest)
+    else:
+        first = list(itertools.islice(items, 1))
+    return len(first[0]) if first and hasattr(first[0], "__len__") and not isinstance(first[0], dict) else 0, (items,)
+
+
+def refuse_nan(arguments, signature):
+    """Raises a ValueError if an argument must be a number and is NaN or infinite. encode has written null for it,
+    and the node's error would not say why."""
+    for name, value in arguments.items():
+        annotation = getattr(signature.parameters.get(name), "annotation", None)
+        must_be_float = getattr(annotation, "__name__", str(annotation)) == "float"
+        if must_be_float and isinstance(value, float) and not math.isfinite(value):
+            raise ValueError(
+                "%s is %s, which JSON cannot represent: declare it as Optional[float], and pass None" % (name, value)
+            )
+
+
+def of_task(task, cluster, known=None):
+    """Returns the RemoteTask of a pytasks._api.task.Task. known is the result of the last call. If the code has not
+    changed since, this returns the same."""
+    eager = Nodes.eager
+    type, release = locate(task) if eager is None else eager.locate(task)
+    if known is not None and (known.type, known.release) == (type, release):
+        return known
+    if eager is not None:
+        pack = eager.is_exact(task)
+    else:
+        pack = scripts[release].exact if release in scripts else getattr(runtime.runtime, "is_exact", False)
+    signature = signature_of(task.fn)
+    parameters = Parameters.of_function(type, signature, task.is_exact(pack))
+    follows = task.type and task.spec().get("release") == "latest" and not release.startswith("script+")
+    remote = RemoteTask(cluster, type, signature, {"release": release} if release and not follows else None, parameters)
+    remote.release, remote.task = release, task
+    return remote

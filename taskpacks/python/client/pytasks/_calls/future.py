@@ -1,0 +1,355 @@
+"""The future of a task on the cluster."""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import copy
+import os
+import re
+import threading
+from typing import Optional
+from urllib.parse import quote
+
+from .._base import interruptible, runtime
+from .._base.json_text import loads
+from .._base.unread_calls import Loss, Reporter, log
+from .._values.failures import ClusterError, explain_type, failure_of
+from .._values.plain import Tagged
+from .received import Received, readable, without_tags
+from .watcher import before_blocking
+
+cancelling = threading.RLock()  # held while a future becomes cancelled
+FINAL = ("SUCCESS", "FAILURE", "REVOKED")
+SKIPPED = "SKIPPED"
+
+
+def status_of(task):
+    """Returns the status of a task. The API describes skipped steps of workflows as a kind of cancelled tasks."""
+    return SKIPPED if task.get("reason") == "skipped" else task["status"]
+
+
+class Progress:
+    """What a running task has reported: fraction is from 0 to 1. data is a JSON value that came with it, or None."""
+
+    __slots__ = ("fraction", "text", "data")
+
+    def __init__(self, fraction: float, text: str, data: object = None):
+        self.fraction, self.text, self.data = fraction, text, data
+
+    def __repr__(self):
+        return "Progress(%r, %r)" % (self.fraction, self.text)
+
+
+class TaskFuture(concurrent.futures.Future):
+    """A task on the cluster.
+
+    It works like the futures of concurrent.futures, for example with as_completed and wait, and you can
+    await it. If the task fails, result() raises a TaskFailed.
+
+    If an await is cancelled, for example by a timeout or because a browser has disconnected, the task
+    continues. To stop it, call cancel().
+    """
+
+    def __init__(self, queue, request=None, id=None, look_again=None):
+        """Takes the task's JSON if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
+        look_again gets the JSON and the error, and returns the JSON to try instead."""
+        super().__init__()
+        self.queue, self.request, self.look_again = queue, request, look_again
+        self.direct = None  # a DirectCall, once the thread that waits for the result has sent the request
+        self._id, self._task = id, None  # _task is the result of info once the task has finished
+        self._status = ""  # one of FINAL, or SKIPPED
+        self._args = None  # known if the future comes from cluster.tasks
+        self._process = os.getpid()
+        self._unread = None  # a Reporter if the task was not submitted
+        self._acknowledged = False
+        self._has_result = False  # then it never changes again, so reading it needs no lock
+
+    def __repr__(self):
+        return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
+
+    # ---- What _queue calls ----
+
+    def queued(self, id):
+        self._id, self.request, self.look_again, self.direct = id, None, None, None
+
+    def refuse(self, err):
+        """Takes the reason why the cluster refuses the task. Returns True if the future has a new request that
+        may work."""
+        look_again, self.look_again = self.look_again, None
+        if look_again is not None:
+            refused = self.request
+            try:
+                self.request = look_again(refused, err)
+            except Exception as better:  # this error is about the current parameters
+                err = better.with_traceback(None)
+            if self.request != refused:
+                return True
+        try:
+            err = explain_type(err, without_tags(self.request))
+        except (ValueError, RecursionError):
+            pass  # the value cannot be shown
+        self.fail(err)
+        return False
+
+    def is_queued(self):
+        """Reports whether the cluster has the task."""
+        return self._id is not None
+
+    def finish(self, task):
+        """Takes the finished task, as the API describes it. If the task has succeeded, this keeps only its result,
+        because programs may have many futures."""
+        task = self._task or task  # info returns it without its tags
+        self._status = status_of(task)
+        try:
+            if self._status in ("SUCCESS", SKIPPED):
+                self.set_result(None if self._status == SKIPPED else part_of(task, "result"))
+                self._has_result = True
+            elif self._status == "REVOKED":
+                self._set_cancelled()
+            else:
+                self.set_exception(failure_of(task, self.queue.nodes.page_of(task["id"])))
+        except concurrent.futures.InvalidStateError:
+            pass  # cancel was faster
+
+    def fail(self, err):
+        """Takes the reason why the result will never be known here."""
+        if isinstance(err, ClusterError):
+            # The futures of a batch fail together. Each needs an exception of its own, because raising one adds
+            # to its traceback. A copy has no traceback, which would keep the future alive.
+            err = copy.copy(err)
+        if not self.is_queued() and not self.done():
+            self._unread = Reporter(Loss("the task " + type_in(self.request), err))
+            if self._acknowledged:
+                self._acknowledge()
+        try:
+            self.set_exception(err)
+        except concurrent.futures.InvalidStateError:
+            pass
+
+    def _set_cancelled(self):
+        with cancelling:
+            if not self.cancelled() and super().cancel():
+                self.set_running_or_notify_cancel()  # tells as_completed and wait
+
+    def _when_done(self, callback):
+        """Adds a callback that runs only if somebody keeps the future."""
+        if self._id is None and not self.done():
+            self.queue.submitter.hurry()  # callbacks must not run in a thread that calls result
+        super().add_done_callback(callback)
+
+    def _has_failed(self):
+        """Reports whether a future that is done has no result. The program learns nothing from this."""
+        return self.cancelled() or super().exception(0) is not None
+
+    def _acknowledge(self):
+        """Notes that the program knows if the task was not submitted, or does not want it."""
+        self._acknowledged = True
+        if self._unread is not None:
+            self._unread.loss.acknowledge()
+
+    def _path(self, rest=""):
+        return "/task/" + quote(self.id, safe=":") + rest
+
+    # ---- What users call ----
+
+    def add_done_callback(self, fn):
+        """Calls fn(future) when the task has finished, even if the program has dropped the future."""
+        held, key = self.queue.watcher.held, object()
+
+        def call(future):
+            held.pop(key, None)
+            try:
+                fn(future)
+            except BaseException as err:
+                if isinstance(err, Exception) or threading.current_thread() is threading.main_thread():
+                    raise
+                log.exception("a callback of %r has raised an exception", future)  # the thread has other work
+
+        held[key] = self
+        self._when_done(call)
+
+    @property
+    def id(self) -> str:
+        """The task's id. With it, cluster.task(id) finds the task from any program. Right after submit, this
+        waits for a moment until the cluster has the task."""
+        if self._id is None:
+            self._check_process()
+            self.queue.submitter.wait_for(self)
+            if self._id is None:
+                raise self.exception() or concurrent.futures.CancelledError()
+        return self._id
+
+    @property
+    def url(self) -> str:
+        """The address of the task's page on the dashboard."""
+        return self.queue.nodes.page_of(self.id)
+
+    @property
+    def status(self) -> str:
+        """SCHEDULED, PENDING, STARTED, RETRY, SUCCESS, FAILURE or REVOKED, which means cancelled. A step of a workflow
+        can also be SKIPPED."""
+        return self._status or status_of(self.info())
+
+    @property
+    def progress(self) -> Optional[Progress]:
+        """What the running task last reported, or None."""
+        progress = self.info().get("progress")
+        return progress and Progress(progress["fraction"], progress.get("text", ""), progress.get("data"))
+
+    @property
+    def parent(self) -> Optional[str]:
+        """The id of the task that has submitted this one, or None."""
+        return self._describe().get("parent") or None
+
+    @property
+    def args(self) -> dict:
+        """The arguments of the task, by name."""
+        args = part_of(self._describe(), "args") if self._args is None else self._args
+        return args.get() if type(args) is Received else args
+
+    def info(self) -> dict:
+        """Everything that the cluster knows about the task, as GET /task/:id describes it."""
+        task = self._describe()
+        return readable(dict(task)) if type(task) is Tagged else task
+
+    def _describe(self):
+        if self._task is None:
+            task = self.queue.nodes.request("GET", self._path())
+            if task["status"] not in FINAL:
+                return task
+            self._task = task
+        return self._task
+
+    def logs(self, follow: bool = False):
+        """Returns what the task has printed. With follow=True, returns an iterator that yields the lines
+        while the task prints them."""
+        if not follow:
+            return self.queue.nodes.read("GET", self._path("/logs")).decode(errors="replace")
+        from .._transport.log_stream import follow_log
+
+        return follow_log(self.queue.nodes, self._path())
+
+    def stack(self) -> str:
+        """Returns the current stack trace of the running task, as text like a traceback. The task keeps running."""
+        return self.queue.nodes.read("GET", self._path("/stack")).decode(errors="replace")
+
+    def items(self):
+        """Returns an iterator over the items of a task whose function is a generator. It yields them while the
+        task runs. See TaskItems."""
+        from .items import TaskItems
+
+        return TaskItems(self)
+
+    def running(self) -> bool:
+        """Asks the cluster whether the task runs right now."""
+        return not self.done() and self.status == "STARTED"
+
+    def cancel(self) -> bool:
+        """Cancels the task. If its code runs, it is stopped. Returns False if the task has finished."""
+        if self.done():
+            self._acknowledge()
+            return self.cancelled()
+        if self._id is None and self.queue.submitter.remove(self):
+            self._set_cancelled()
+            return True
+        try:
+            self.queue.nodes.request("POST", self._path("/cancel"), b"")
+        except ClusterError as err:
+            if err.status == 409:  # it has just finished
+                return False
+            raise
+        self._set_cancelled()
+        return True
+
+    def result(self, timeout=None):
+        """Waits for the task and returns its result. Raises a TaskFailed if it failed."""
+        if not self._has_result:
+            with self._waiting():
+                self._send(timeout)
+                if not self._has_result:
+                    return self._read(super().result, timeout)
+        return self._result.get() if type(self._result) is Received else self._result
+
+    def exception(self, timeout=None):
+        """Waits for the task and returns its exception, or None."""
+        if self._has_result:
+            return None
+        with self._waiting():
+            self._send(timeout)
+            return self._read(super().exception, timeout)
+
+    def _send(self, timeout):
+        """Gets the task on its way, because the caller is going to wait for it."""
+        if self._id is None and not self.done():
+            if timeout is None:
+                self.queue.submitter.call(self)
+            else:  # a request could take longer
+                self.queue.submitter.hurry()
+
+    def _read(self, get, timeout):
+        """Calls get, and notes that the caller knows what happened to the task."""
+        try:
+            self._wait(timeout)
+            value = get(0)
+            return value.get() if type(value) is Received else value
+        finally:
+            if self._unread is not None and self.done():
+                self._acknowledge()
+
+    def _wait(self, timeout=None):
+        """Waits until the future is done, or the timeout has passed."""
+        interruptible.wait_for(self._condition, self.done, timeout)
+
+    def _check_process(self):
+        if self._id is None and self._process != os.getpid():
+            raise ClusterError("the process forked before the cluster had this task: wait for it in the parent")
+
+    def _waiting(self):
+        """Returns a context manager for code that blocks until the task is finished."""
+        forked = self._process != os.getpid()
+        if forked:  # a thread of the parent may have held the lock
+            self._condition = threading.Condition()
+        if self.done():
+            return contextlib.nullcontext()
+        if forked:  # the threads that wait for results are in the parent
+            self._check_process()
+            self._process = os.getpid()
+            self.queue.watcher.add([self])
+        before_blocking()
+        return runtime.waiting()
+
+    def __await__(self):
+        loop = asyncio.get_running_loop()
+        done = loop.create_future()
+
+        def wake(_):
+            try:
+                loop.call_soon_threadsafe(lambda: done.done() or done.set_result(None))
+            except RuntimeError:
+                pass  # the loop is closed
+
+        held = self.queue.watcher.held
+        held[done] = self  # the event loop has only a weak reference to the asyncio task that waits here
+        try:
+            self._when_done(wake)
+            with self._waiting():
+                yield from done  # if this is cancelled, the task continues: see TaskFuture
+        finally:
+            held.pop(done, None)
+        if self.cancelled():
+            raise asyncio.CancelledError()
+        return self._read(super().result, 0)
+
+
+def part_of(task, name):
+    """Returns the args or the result of a task, as a Received if it may have tags."""
+    part = task[name]
+    return Received(part) if type(task) is Tagged and type(part) in (list, dict) else part
+
+
+def type_in(request):
+    """Returns the type of a task, which is JSON as for POST /task. Its arguments may be too large to decode."""
+    return loads(re.match(r'{"type": ?("[^"]*")', request).group(1))
+
+
+TaskFuture.__module__ = "pytasks"

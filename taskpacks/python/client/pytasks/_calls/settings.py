@@ -1,0 +1,421 @@
+"""The settings of a call of a @task in a script or notebook: the variables that it uses and that differ on a worker.
+
+They are the argument $settings. So the cache, retries and schedules have them, and a sweep needs only one script. Most
+calls have none. It is an object with these members:
+
+    values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
+    views    the arrays among the values that share memory, each with its offset and strides there
+    again    statements of the import that the worker runs again with these values, because their results are no data
+    argv     the options of the program, if a function reads them
+    options  of libraries, and the time zone: see options.py
+    code     the script's release, if the values name its code, which the cache would not know otherwise"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import json
+import os
+import sys
+import time
+from typing import Any, Callable
+
+from .._base.notices import tell
+from .._base.runtime import original
+from .._checks.assigned_variables import check_assigned
+from .._checks.library_settings import Setters
+from .._program import hooks
+from .._program.extraction import Definitions
+from .._program.markers import markers_in, nans_in
+from .._program.options import Options
+from .._program.origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
+from .._program.packing import NotData, Packer, Secret
+from .._program.reach import Reach, Variable, read_code
+from .._program.resources import is_stale
+from .._program.texts import sources_of
+from .._program.values import (
+    fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_per_process, is_proxy, literal,
+    looks_secret, reference_to, secret_in, snapshot,
+)
+from .._source.cells import UNSET, Scope
+from .._source.definitions import fingerprint as tree_hash
+from .._source.main_block import in_order, is_own, main_frames
+from .._source.statements import CURRENT, DEFINITIONS, configures, same_scope
+from .._transport.settings_fallback import advice_for
+from .._values.plain import encode
+from .links import check_sharing, views_in
+
+SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
+UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
+LOCAL_TIME = frozenset((
+    "fromtimestamp", "timestamp", "astimezone", "now", "today", "localtime", "mktime", "ctime", "asctime", "strftime",
+    "tzname", "timezone", "altzone", "tzlocal",
+))
+
+
+class Settings:
+    """Follows the settings of one task while the program runs."""
+
+    def __init__(self, task: Any, release: str, origins: Origins, cells: Definitions | None) -> None:
+        """task is a pytasks._api.task.Task. cells are the definitions in its script, if it is from a notebook."""
+        self.task, self.release, self.origins, self.cells = task, release, origins, cells
+        self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
+        self.look: Look | None = None
+        self.text, self.nodes, self.written_at = "", None, 0.0
+        self.setters: tuple[object, Setters] | None = None
+
+    def setters_for(self, reach: Reach) -> Setters:
+        """Keeps the analysis while only values change, as in a sweep."""
+        key = reach.functions, [frame.f_code for frame in main_frames() if is_own(frame.f_globals)]
+        if self.setters is None or self.setters[0] != key:
+            self.setters = key, Setters(self.origins, reach, self.cells.copied if self.cells else set(), is_task=True)
+        return self.setters[1]
+
+    def for_call(self, nodes: Any) -> str:
+        """Returns the argument as JSON, or "" if there are no settings. nodes is a pytasks._transport.nodes.Nodes."""
+        look = self.look
+        if look is None or look.is_outdated():
+            look = Look(self)
+        look.setters.warn()
+        is_recent = nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN
+        if look is self.look and (look.is_empty() or is_recent):
+            return self.text
+        self.text = look.write(nodes)
+        self.look, self.nodes, self.written_at = look, nodes, time.monotonic()
+        return self.text
+
+
+class Look:
+    """The variables of a task at one moment."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings, self.origins, self.cells = settings, settings.origins, settings.cells
+        self.fn = original(settings.task.fn)
+        self.main: Scope = self.fn.__globals__
+        self.secrets = set(settings.task.spec().get("secrets", ()))
+        self.packer = Packer(self.main, self.origins.is_sent)
+        self.reach = Reach(self.origins.is_sent, self.main)
+        self.reach.add([settings.task.fn, *hooks.defined_in(self.main, hooks.task_hooks)])
+        if self.cells is not None:
+            self.reach.add_closures(self.main, self.cells.computed)
+        self.values: dict[str, dict[str, Any]] = {}
+        self.again: dict[int, tuple[Scope, ast.stmt]] = {}
+        self.argv: Variable | None = None  # if the functions read it
+        self.inputs = Origin()  # what those statements read from outside
+        self.differing: list[Variable | None] = []  # None stands for a statement
+        self.explained: list[Variable | None] = []  # the user knows that these differ
+        self.watched: list[tuple[Variable, Callable[[object], object], object]] = []  # may change in place
+        self.origins.watch(self.reach.scopes.values())
+        self.add_library_options()
+        done = 0
+        while done < len(self.reach.variables):  # running a statement again needs more variables
+            variables = list(self.reach.variables.values())[done:]
+            done += len(variables)
+            for variable in variables:
+                try:
+                    self.add(variable)
+                except RecursionError:  # the code is nested too deeply
+                    tell("%s uses %s, which may differ on the cluster" % (self.fn.__name__, variable.name))
+        own = (variable for variable in self.reach.variables.values() if variable not in self.differing)
+        self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
+        for variable in filter(None, self.differing):  # only now are all uses of its attributes known
+            self.add_value(variable)
+            if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
+                self.watch(variable)
+        sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
+        self.views = views_in(sent)
+        self.check_environment()
+        check_sharing(self.fn, self.reach, self.origins, list(sent.values()), self.explained)
+        self.setters = settings.setters_for(self.reach)
+        self.libraries = self.follow_options()
+        self.options = self.libraries.values
+
+    def follow_options(self) -> Options:
+        names = {name for fn in self.reach.functions for name in read_code(fn.__code__)[2]}
+        scopes = [vars(sys.modules["__main__"]), *self.reach.scopes.values()]
+        has_zone = not LOCAL_TIME.isdisjoint(names) or "TZ" in os.environ and time.tzname != ("UTC", "UTC")
+        options = Options("\n".join(text for scope in scopes for text in sources_of(scope)), has_zone)
+        options.read()
+        options.warn(self.fn.__name__, names)
+        return options
+
+    def is_empty(self) -> bool:
+        return not self.differing and not self.options
+
+    def is_outdated(self) -> bool:
+        if self.reach.is_outdated() or self.libraries.read() is not self.options:
+            return True
+        for variable, read, known in self.watched:
+            if read(variable.value) != known:
+                return True
+        return False
+
+    def add(self, variable: Variable) -> None:
+        if variable.is_guess and (is_proxy(variable.value) or secret_in(variable.name, variable.value)):
+            return
+        if CURRENT in variable.path:
+            differs = True
+        elif self.cells is not None and variable.scope is self.main:
+            differs = self.differs_from_cells(variable, self.cells)
+        else:
+            differs = self.differs_from_import(variable)
+        if differs:
+            self.differing.append(variable)
+
+    def watch(self, variable: Variable) -> None:
+        if not is_immutable(variable.value) and not is_code(variable.value):
+            known = fingerprint(variable.value)
+            if known is not None and known.size < SMALL:
+                self.watched.append((variable, snapshot, snapshot(variable.value)))
+            else:
+                self.watched.append((variable, fingerprint, known))
+
+    def differs_from_cells(self, variable: Variable, cells: Definitions) -> bool:
+        if len(variable.path) > 1:
+            is_computed = variable.path[0] in cells.computed and not is_per_process(variable.value)
+            return is_computed and not has_metaclass(variable) or self.is_changed(variable)
+        if variable.name in cells.literals:
+            if literal(variable.value) != cells.literals[variable.name] or "version" in self.settings.task.spec():
+                return True  # with a version, the cache does not look at the script
+            self.watch(variable)
+            return False
+        return variable.name not in cells.sources
+
+    def differs_from_import(self, variable: Variable) -> bool:
+        source, value, is_member = self.origins.source(variable.scope), variable.value, len(variable.path) > 1
+        makers = source.makers_of(variable.path[0])
+        if not makers:
+            return self.is_changed(variable) if is_member else not self.is_side_effect(variable)
+        if is_proxy(value):
+            return False
+        if value is sys.argv:
+            return len(sys.argv) > 1 and not has_secret_option(sys.argv)
+        if not is_member and reference_to(value) == (variable.module, variable.name):
+            self.check_definition(variable, makers)
+            return False
+        constant = UNSET if is_member else source.constant(variable.name)
+        if constant is not UNSET:
+            if fingerprint(constant) != fingerprint(value) and repr(constant) != repr(value):
+                return not self.is_side_effect(variable)
+            if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
+                self.watch(variable)
+            return False
+        origin = self.origins.of_variable(variable)
+        if is_per_process(value) or not is_member and not origin.is_input and self.origins.is_imported_again(variable):
+            return False
+        if origin.variables and origin.variables <= self.secrets and not origin.arguments and not origin.typed:
+            return self.is_changed(variable, by_name=True)  # the worker reads them: see secrets.py
+        if origin.is_input:
+            return not (is_member and has_metaclass(variable))
+        if origin.machine or is_member and has_metaclass(variable):
+            return self.is_changed(variable, by_name=True)
+        is_random = origin.chance and not is_code(value)
+        return is_random or self.is_changed(variable) or self.origins.is_changed_through_other(variable)
+
+    def is_side_effect(self, variable: Variable) -> bool:
+        """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
+        origin = self.origins.of_side_effects(variable)
+        if origin is None or origin.is_input or origin.chance and not origin.machine:
+            return False
+        return not self.is_changed(variable, by_name=origin.machine)
+
+    def is_changed(self, variable: Variable, by_name: bool = False) -> bool:
+        first = self.settings.first.setdefault((id(variable.scope), variable.name), variable.value)
+        return first is not variable.value or self.origins.is_changed(variable, by_name=by_name)
+
+    def name_of(self, scope: Scope) -> str:
+        return "__main__" if scope is self.main else str(scope["__name__"])
+
+    def key_of(self, variable: Variable) -> str:
+        return "%s:%s" % (self.name_of(variable.scope), variable.name)
+
+    def add_value(self, variable: Variable) -> None:
+        key, name = self.key_of(variable), variable.name.replace("." + CURRENT, "")
+        origin = self.origins.of_variable(variable)
+        hidden = sorted(item for item in origin.variables if looks_secret(item, os.environ.get(item, "")))
+        try:
+            if hidden and not hasattr(variable.value, "__dict__"):
+                raise Secret(variable.name)
+            if origin.machine and origin.is_input and not self.is_changed(variable, by_name=True):
+                if not hasattr(variable.value, "__dict__") and has_path(variable.value):
+                    raise NotData(variable.name)  # as in Path(__file__).parent / flags.table
+            self.values[key] = self.packer.pack(name, variable.value, variable.attributes)
+        except NotData as err:
+            self.replace(key, variable, origin, err, hidden)
+        while self.packer.left_out:
+            self.explain(self.packer.left_out.pop(), None, hidden)
+
+    def replace(self, key: str, variable: Variable, origin: Origin, err: NotData, hidden: list[str]) -> None:
+        """Finds another way for a value that cannot be sent, or says that there is none."""
+        value = variable.value
+        if self.cells is not None and variable.scope is self.main and len(variable.path) == 1:
+            names = [name for name in sorted(self.secrets) if isinstance(value, str) and os.environ.get(name) == value]
+            if names:
+                self.values[key] = {"variable": names[0]}
+            elif isinstance(err, Secret) and literal(value) is not None and not has_environment(value):
+                # Notebooks have always sent it, and the task cannot run without it.
+                tell('%s looks like a secret, and others can read it in the arguments of %s: add secrets=["NAME"] to'
+                     ' @task, and read os.environ["NAME"] in the function' % (err, self.fn.__name__))
+                self.values[key] = self.packer.pack_anyway(variable.name, value)
+            elif not variable.is_guess and (not is_per_process(value) or variable.name not in self.cells.sources):
+                raise ValueError(
+                    "%s uses the variable %s, a %s of this session: pass it as an argument, or create it inside the"
+                    " function" % (self.cells.absent.get(variable.name, self.fn.__name__), variable.name,
+                                   type(value).__name__)
+                )
+            return
+        is_hidden = not self.secrets.issuperset(hidden) or isinstance(err, Secret) and not hidden
+        if origin.is_input and not is_hidden and len(variable.path) == 1 and self.run_again(variable):
+            if self.origins.is_changed(variable, self.reach.lines(), by_name=True):
+                self.explain(err, variable, hidden)
+        elif origin.is_input or isinstance(err, Secret) or self.matters(variable):
+            self.explain(err, variable, hidden)
+
+    def matters(self, variable: Variable) -> bool:
+        """Reports whether the worker's own object is likely to be wrong. A connection or a cache is not."""
+        if CURRENT in variable.path:
+            return True
+        source, outside = self.origins.source(variable.scope), self.reach.lines()
+        if self.origins.is_changed(variable, outside, by_name=True):
+            return True
+        if self.origins.is_changed(variable, outside):
+            return fingerprint(variable.value) is not None or is_stale(variable, self.origins, outside)
+        is_constant = source.constant(variable.name) is not UNSET
+        is_new = len(variable.path) == 1 and not source.makers_of(variable.name)
+        effects = self.origins.of_side_effects(variable)
+        if effects is not None:
+            return effects.is_input
+        return (is_constant or is_new) and not self.origins.is_changed(variable)
+
+    def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:
+        self.explained.append(variable)
+        if isinstance(err, Secret) or hidden:
+            tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add'
+                 ' secrets=["%s"] to @task, and set it with `pytasks env set`' % (
+                     self.fn.__name__, err, hidden[0] if hidden else str(err).rpartition(".")[2].upper(),
+                 ))
+        else:
+            kind = ", a %s" % type(variable.value).__name__ if variable and variable.name == str(err) else ""
+            other = "" if variable and fingerprint(variable.value) is None else ", or use pytasks.Executor"
+            tell("%s uses %s%s, which differs on the cluster: only data can be sent. Create it inside the function%s"
+                 % (self.fn.__name__, err, kind, other))
+
+    def run_again(self, variable: Variable) -> bool:
+        """Lets the worker make a value as the import did. Returns False if that is impossible."""
+        makers = self.origins.source(variable.scope).makers_of(variable.name)
+        return all([self.add_statement(variable.scope, node) for node in makers])
+
+    def add_statement(self, scope: Scope, node: ast.stmt) -> bool:
+        if any(isinstance(inner, DEFINITIONS) and inner.decorator_list for inner in same_scope(node)):
+            return False  # it may define a task
+        whole = self.origins.of_statements(scope, [node])
+        own = Origin()
+        reads = list(self.origins.read_statement(own, scope, node, False))
+        for home, chain, is_called in reads:  # what a function reads from outside is not in any variable
+            for maker in self.origins.source(home).makers_of(chain[0]) if is_called else ():
+                own.arguments |= isinstance(maker, DEFINITIONS) and whole.arguments
+                own.typed |= isinstance(maker, DEFINITIONS) and whole.typed
+                own.variables |= whole.variables if isinstance(maker, DEFINITIONS) else set()
+        own.variables |= whole.variables if own.computes_names else set()
+        if own.typed or own.arguments and has_secret_option(sys.argv):
+            return False
+        self.inputs.arguments |= own.arguments
+        self.inputs.variables |= own.variables - self.secrets
+        self.again[id(node)] = scope, node
+        self.differing.append(None)
+        for home, chain, _ in reads:
+            self.reach.use(home, chain)
+        self.reach.add([])
+        return True
+
+    def add_library_options(self) -> None:
+        """Adds statements such as numpy.random.seed(flags.seed)."""
+        for scope in list(self.reach.scopes.values()):
+            for node in self.origins.input_statements(self.origins.source(scope)):
+                chain = configures(node)
+                if chain and self.origins.is_library(scope, chain):
+                    self.add_statement(scope, node)
+
+    def check_definition(self, variable: Variable, makers: list[ast.stmt]) -> None:
+        """Says so if the worker's import defines a function or class in another way than the caller's has."""
+        source = self.origins.source(variable.scope)
+        for node in makers:
+            parts: list[ast.AST] = [node]
+            if isinstance(node, DEFINITIONS):  # defaults and plain class attributes are variables of their own
+                parts = [*node.decorator_list, *getattr(node, "bases", ())]
+                is_built = type(variable.value).__module__ not in ("builtins", "abc", "functools")
+                parts += node.body if isinstance(node, ast.ClassDef) and is_built else []
+            elif not isinstance(node, (ast.If, ast.Try, ast.With, ast.For)):
+                continue
+            if node in self.origins.input_statements(source) and self.origins.of_parts(variable.scope, parts).is_input:
+                if isinstance(node, DEFINITIONS) or not self.add_statement(variable.scope, node):
+                    hint = "use %s.options(...)" % variable.name if variable.value is self.settings.task.fn else ""
+                    tell("the definition of %s depends on options or environment variables that the cluster does not"
+                         " have when it imports %s: %s" % (
+                             variable.name, os.path.basename(source.file), hint or "pass them as arguments",
+                         ))
+        if self.origins.is_defined_again(variable.scope, variable.name):
+            tell("%s uses %s, which is defined again below the main guard, where the cluster does not see it: define it"
+                 " at the top level" % (self.fn.__name__, variable.name))
+
+    def check_environment(self) -> None:
+        check_assigned()
+        if self.cells is None and len(sys.argv) > 1 and self.reach.reads_command_line():
+            if has_secret_option(sys.argv):
+                tell("%s reads sys.argv, which is not sent, because an option looks like a secret: use secrets= in"
+                     " @task" % self.fn.__name__)
+            else:
+                self.argv = Variable(vars(sys), ("argv",), sys.argv)
+                self.differing.append(self.argv)
+                self.watch(self.argv)
+        for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
+            if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
+                tell('%s reads the environment variable %s, and does not get your value: read it at the top level of'
+                     ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
+
+    def write(self, nodes: Any) -> str:
+        if not self.values and not self.again and not self.argv and not self.options:
+            return ""
+        if not nodes.takes_tags():
+            self.explain_loss(nodes)
+            return ""
+        self.libraries.check_cluster(nodes)
+        return str(encode(self.members(nodes.upload), "settings", nodes.upload))
+
+    def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
+        values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
+        members: dict[str, Any] = {"values": dict(sorted(values.items()))}
+        if self.views:
+            members["views"] = self.views
+        if self.again:
+            steps = in_order(self.again.values())
+            again = members["again"] = {
+                "statements": [[self.name_of(scope), tree_hash(node, False).hex()[:16]] for scope, node in steps],
+                "environment": {name: os.environ[name] for name in sorted(self.inputs.variables) if name in os.environ},
+                "secrets": sorted(self.secrets), "argv": sys.argv[1:] if self.inputs.arguments else [],
+            }
+            reads = {chain[0] for scope, node in steps for _, chain in self.origins.of_statements(scope, [node]).reads}
+            ids = [entry["id"] for key, entry in sorted(values.items()) if key.partition(":")[2].split(".")[0] in reads]
+            again["id"] = digest(json.dumps([again, ids]))
+        if self.argv:
+            members["argv"] = sys.argv[1:]
+        if self.options:
+            members["options"] = dict(sorted(self.options.items()))
+        if self.packer.names_code and "version" not in self.settings.task.spec():
+            members["code"] = self.settings.release
+        return members
+
+    def explain_loss(self, nodes: Any) -> None:
+        """Names the variables that a cluster without tags does not get."""
+        for variable in filter(None, self.differing):
+            advice = "pass it as an argument, or " + advice_for(nodes)
+            if self.cells is not None and variable.name in self.cells.absent:
+                raise ValueError("%s uses the variable %s, a %s of this session: %s" % (
+                    self.fn.__name__, variable.name, type(variable.value).__name__, advice,
+                ))
+            if self.cells is None or len(variable.path) > 1:
+                tell("%s uses %s, which may differ on the cluster: %s" % (self.fn.__name__, variable.name, advice))
+
+
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]

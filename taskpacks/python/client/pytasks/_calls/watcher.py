@@ -1,0 +1,274 @@
+"""Waits for the results of any number of tasks with a few requests, whose answers bring results as they finish.
+
+A request names all of its tasks, so adding one means asking again for the others. Two things keep that cheap: new tasks
+join only a request with few tasks, and a future that the program has dropped is no longer asked for."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import json
+import re
+import threading
+import time
+import weakref
+from typing import Any, Iterable
+
+from .._transport import backoff as _backoff
+from .._values.failures import ClusterError
+from .._values.plain import Tagged
+from .prefetch import Fetcher
+
+MAX_STREAMS = 4
+MAX_LARGE_STREAMS = 16  # the limit instead if many new tasks would mean asking again for many others
+MAX_IDS = 10_000  # that one request can wait for
+FEW_IDS = 100  # asking again for so many costs little
+IDLE = 60.0  # how long a thread waits for work, in seconds
+TURN = 5.0  # how long one request waits if other ids need their turn, in seconds
+MIN_GATHER, MAX_GATHER = 0.001, 0.025  # see Stream.gather; in seconds
+GATHER_SHARE = 0.05  # of the time that the other tasks of a request will probably take
+SHORT_LINE = 4 << 10  # longer results would fill the connection's buffer while they gather, in bytes
+
+# In the threads that run done-callbacks, here.hand_over lets the thread's work go on while a callback waits.
+here = threading.local()
+
+
+class Watch(weakref.ref):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
+    """A weak reference to a future, which still knows the task's id when the future is gone."""
+
+    __slots__ = ("id",)
+    id: str
+
+
+class Watcher:
+    """Passes the results of tasks to their futures."""
+
+    def __init__(self, nodes: Any) -> None:
+        self.nodes = nodes
+        self.max_ids = MAX_IDS  # less if the node has a small --max-body
+        self.is_closed = False
+        self.reset()
+
+    def reset(self) -> None:
+        """Forgets everything: a child process does not have the threads of its parent."""
+        self.lock = threading.Lock()
+        self.streams: list[Stream] = []  # guarded by lock
+        self.dropped: collections.deque[Any] = collections.deque()  # the garbage collector appends each dead Watch
+        self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
+        self.fetcher = Fetcher(here)
+
+    def add(self, futures: Iterable[Any]) -> None:
+        """Waits for the results of futures whose tasks are queued."""
+        watches: dict[str, list[Watch]] = {}  # several futures may be for the same task
+        for future in futures:
+            watch = Watch(future, self.dropped.append)
+            watch.id = future.id
+            watches.setdefault(watch.id, []).append(watch)
+        with self.lock:
+            self.forget_dropped()
+            self.choose(len(watches)).add(watches)
+
+    def close(self) -> None:
+        """Stops waiting, because the call whose token it uses has ended."""
+        with self.lock:
+            self.is_closed, left = True, []
+            for stream in self.streams:
+                left += [watch() for watches in stream.give_up().values() for watch in watches]
+                stream.changed.notify()
+        for future in [future for future in left if future is not None]:
+            future.fail(ClusterError(
+                "The call that has submitted this task has ended, and so has its token. Keep the id instead of the"
+                " future, and use cluster.task(id)."
+            ))
+
+    def choose(self, count: int) -> Stream:
+        """Returns the stream for so many new tasks. The caller holds the lock."""
+        by_size = sorted(self.streams, key=lambda stream: len(stream.watches))
+        if not by_size or by_size[0].watches and len(by_size) < MAX_STREAMS:
+            self.streams.append(Stream(self))
+            return self.streams[-1]
+        smallest = by_size[0]
+        if min(count, len(smallest.watches)) > FEW_IDS and len(by_size) < MAX_LARGE_STREAMS:
+            self.streams.append(Stream(self))
+            return self.streams[-1]
+        if len(by_size) > 1 and len(smallest.watches) > max(FEW_IDS, 4 * count):
+            by_size[1].add(smallest.give_up())
+        return smallest
+
+    def forget_dropped(self) -> None:
+        """Stops waiting for futures that are gone. The caller holds the lock."""
+        while self.dropped:
+            id = self.dropped.popleft().id
+            for stream in self.streams:
+                if id in stream.watches:
+                    stream.watches[id] = [watch for watch in stream.watches[id] if watch() is not None]
+                    if not stream.watches[id]:
+                        del stream.watches[id]
+
+
+def before_blocking() -> None:
+    """Must be called before waiting for a task. A done-callback would otherwise wait for its own thread."""
+    hand_over = getattr(here, "hand_over", None)
+    if hand_over is not None:
+        hand_over()
+
+
+class Stream:
+    """A thread that waits for the results of some tasks. The lock of the Watcher guards its fields."""
+
+    def __init__(self, watcher: Watcher) -> None:
+        self.watcher = watcher
+        self.changed = threading.Condition(watcher.lock)
+        self.watches: dict[str, list[Watch]] = {}  # of the tasks without a result, by id
+        self.response: Any = None  # from which the thread reads
+        self.outdated = False  # the current request lacks tasks
+        self.retired = False
+        threading.Thread(target=self.run, name="pytasks results", daemon=True).start()
+
+    def add(self, watches: dict[str, list[Watch]]) -> None:
+        """Waits for more tasks. The caller holds the lock."""
+        if len(self.watches) < self.watcher.max_ids:  # otherwise they wait for their turn
+            self.interrupt()
+        for id, more in watches.items():
+            self.watches.setdefault(id, []).extend(more)
+        self.changed.notify()
+
+    def give_up(self) -> dict[str, list[Watch]]:
+        """Removes all tasks and returns them. The caller holds the lock."""
+        watches, self.watches = self.watches, {}
+        self.interrupt()
+        return watches
+
+    def interrupt(self) -> None:
+        self.outdated = True
+        if self.response is not None:
+            self.response.close()
+
+    def retire(self) -> None:
+        """Lets a new thread take over. This one ends after its callback."""
+        streams = self.watcher.streams
+        with self.changed:
+            if not self.retired:
+                successor = streams[streams.index(self)] = Stream(self.watcher)
+                successor.add(self.give_up())
+                self.retired = True
+
+    def run(self) -> None:
+        here.hand_over = self.retire
+        backoff = _backoff.Backoff()
+        while ids := self.next_ids(backoff):
+            try:
+                if self.read(ids):
+                    backoff.reset()
+                elif not backoff.reconnect():
+                    raise ClusterError(
+                        "The result did not arrive: the connection to the cluster breaks every time. The task may still"
+                        " run; cluster.task(id) finds it."
+                    )
+            except BaseException as err:  # nobody else would notice
+                if isinstance(err, ClusterError) and err.status == 413 and len(ids) > 1:
+                    self.watcher.max_ids = len(ids) // 2
+                    continue
+                for id in ids:
+                    self.fail(id, err)
+                backoff.reset()
+
+    def next_ids(self, backoff: _backoff.Backoff) -> list[str]:
+        """Waits for work, and returns the ids for the next request. Returns none if the thread must end."""
+        with self.changed:
+            self.watcher.forget_dropped()
+            while not self.watches:
+                if self.retired:
+                    return []
+                if self.watcher.is_closed or not self.changed.wait(IDLE) and not self.watches:
+                    self.watcher.streams.remove(self)
+                    return []
+                backoff.reset()
+            self.outdated = False
+            ids = list(itertools.islice(self.watches, self.watcher.max_ids))
+            if len(ids) < len(self.watches):
+                for id in ids:  # the others are next
+                    self.watches[id] = self.watches.pop(id)
+            return ids
+
+    def read(self, ids: list[str]) -> bool:
+        """Asks for results, and passes them on. Returns False if the answer has ended early without any."""
+        nodes = self.watcher.nodes
+        body = json.dumps({"ids": ids}).encode()
+        response = nodes.open("POST", "/tasks/wait", body, patience=_backoff.STREAM_PATIENCE)
+        left, began, first_result = len(ids), time.monotonic(), 0.0
+        try:
+            with self.changed:
+                if self.outdated:
+                    return True
+                self.response = response
+            for lines in response.lines():
+                for line in filter(bool, lines):
+                    if not self.deliver(line):  # the last line says why the node stops
+                        nodes.avoid(response.address)
+                        return left < len(ids)
+                    left -= 1
+                if left:
+                    nodes.keep_token_valid()
+                with self.watcher.lock:
+                    self.watcher.forget_dropped()
+                    waiting = len(self.watches)
+                # Some of these tasks may take days, so the ids that are not in the request get their turn.
+                if waiting > left > 0 and (left < len(ids) // 2 or time.monotonic() - began > TURN):
+                    return True
+                if left and not waiting:
+                    return True
+                if len(ids) > FEW_IDS and 0 < len(lines[-1]) < SHORT_LINE:
+                    first_result = first_result or time.monotonic()
+                    self.gather(response, (time.monotonic() - first_result) * left / (len(ids) - left))
+            return left < len(ids) or self.outdated
+        finally:
+            with self.changed:
+                self.response = None
+            response.close()
+
+    def gather(self, response: Any, time_left: float) -> None:
+        """Lets the next results of a large request gather. Waking this thread and the program for each one would cost
+        more than all their other work. New tasks end the pause."""
+        pause = min(MAX_GATHER, time_left * GATHER_SHARE)
+        if pause >= MIN_GATHER and response.response.is_drained():
+            with self.changed:
+                if not self.outdated:
+                    self.changed.wait(pause)
+
+    def deliver(self, line: bytes) -> bool:
+        """Passes a line of the answer to the futures of its task. Returns False if it is about no task."""
+        try:
+            task = self.watcher.nodes.decode(line)
+        except (ValueError, RecursionError, MemoryError) as err:  # asking again would bring the same line
+            start = re.match(rb'{"id": ?"([^"]+)"', line)
+            if start is None:
+                raise ClusterError("The answer to POST /tasks/wait is not from a pytasks node: %s" % err) from None
+            self.fail(start[1].decode(), ClusterError("This program cannot read the result of the task: %r" % err))
+            return True
+        if "id" not in task:
+            return False
+        futures = self.take(task["id"])
+        if futures and type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line:
+            task.pop("args", None)
+            self.watcher.fetcher.add(futures, task)
+            return True
+        for future in futures:
+            try:
+                if "status" in task:
+                    future.finish(task)
+                else:
+                    future.fail(ClusterError(task["message"], task["code"], 404))
+            except Exception as err:
+                future.fail(err)
+        return True
+
+    def fail(self, id: str, err: BaseException) -> None:
+        for future in self.take(id):
+            future.fail(err)
+
+    def take(self, id: str) -> list[Any]:
+        """Removes a task and returns its futures."""
+        with self.watcher.lock:
+            watches = self.watches.pop(id, ())
+        return [future for watch in watches if (future := watch()) is not None]

@@ -1,0 +1,171 @@
+"""Tells the program about files and variables that a call has missed on a node, if this machine has them.
+
+The notes come from runner/checks/missed_files.py. Each one about a file has one of these keys:
+
+    relative    to the working directory
+    beside      relative to the folder with the program's top modules
+    absolute
+
+With "even_empty", an empty folder at a missing path would have made a difference.
+
+The note "changed" is from runner/checks/changed_arguments.py. For "environment", see _checks/missed_variables.py."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import Any, Dict, Iterator, List, Set, Tuple
+
+from . import missed_variables, written_files
+from .missed_variables import is_of_machine
+
+MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
+INCLUDE = "add it to the list include in the header of the script, or pass a pytasks.File"
+REMEDIES = {
+    "relative": INCLUDE,
+    "beside": INCLUDE,
+    "above": "pass a pytasks.File, or move it beside the script and add it to the list include in the script's header",
+    "absolute": "tasks run in a sandbox, so pass a pytasks.File, or use a shared disk and start the nodes with"
+                " --task-read",
+}
+TEXTS = {
+    "missing": "%s looked for %s, which is on this machine but not on the cluster: ",
+    "empty": "%s looked for the folder %s, which is on this machine but not on the cluster: workers have other files."
+             " If it is for output, ",
+    "removed": "%s cannot delete %s from this machine: delete it in this program",
+    "folders": "%s tried to write into %s, which is on this machine but not on the cluster: workers have other files,"
+               " so ",
+    "refused": "%s tried to write %s, but tasks run in a sandbox, in which their code is read-only: ",
+}
+WRITE = (
+    "return the content or a pytasks.File and save it in this program, or use a shared disk and start the nodes with"
+    " --task-write"
+)
+
+
+class Differences:
+    """Names each path once for each function, in a few warnings of each kind."""
+
+    def __init__(self) -> None:
+        self.told: Set[Tuple[str, ...]] = set()
+        self.counts: Dict[Tuple[str, str, str], int] = {}  # of the warnings, by function, kind and place
+
+    def messages(self, notes: Dict[str, Any], name: str) -> List[str]:
+        """Returns the new warnings about the notes of a call. name is that of its function."""
+        found: Dict[Tuple[str, str], Dict[str, None]] = {}  # the paths, by kind and place
+        roots: List[str] = []
+        for kind in "missing", "listed", "removed", "folders", "refused":
+            for note in notes.get(kind, ()):
+                place = next(place for place in REMEDIES if place in note)
+                path = note[place]
+                if place == "beside" and not roots:
+                    roots = roots_of(notes["script"])
+                paths = [os.path.join(root, path) for root in roots] if place == "beside" else [path]
+                place = "above" if path.startswith("../") else place
+                for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
+                    if self.counts.get((name, text, place), 0) < MAX_WARNINGS:
+                        for path in paths[:1] if kind == "refused" else paths:
+                            differ = differing("empty" if text == "empty" else kind, path, note)
+                            found.setdefault((text, place), {}).update(dict.fromkeys(map(shown, differ)))
+        messages = []
+        if notes.get("written") and self.is_new(name, "written"):
+            messages.append(written_files.message(notes["written"], name))
+        for (kind, place), names in found.items():
+            new = [path for path in names if self.is_new(name, kind, place, path)]
+            if new:
+                count = self.counts[name, kind, place] = self.counts.get((name, kind, place), 0) + 1
+                remedy = {"missing": REMEDIES[place], "removed": ""}.get(kind, WRITE)
+                end = ". Further paths are not reported" if count >= MAX_WARNINGS else ""
+                messages.append(TEXTS[kind] % (name, written_files.listing(new)) + remedy + end)
+        for variable in notes.get("variables", ()):
+            if os.environ.get(variable) and not is_of_machine(variable) and self.is_new(name, "$", variable):
+                messages.append(
+                    "%s ran a command that uses the environment variable %s, which only this program has: pass its"
+                    " value as an argument, and give it to the command with env=" % (name, variable)
+                )
+        variables = missed_variables.missed(notes.get("environment", ()))
+        missed = [item for item in variables if self.is_new(name, "$", item)]
+        if missed:
+            messages.append(missed_variables.message(missed, name))
+        return messages
+
+    def is_new(self, *key: str) -> bool:
+        known = key in self.told
+        self.told.add(key)
+        return not known
+
+
+def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
+    """Yields the paths for which a local call would have had another outcome."""
+    try:
+        if kind == "listed":
+            yield from unseen(path, note)
+        elif kind == "refused":
+            if os.access(path if os.path.exists(path) else os.path.dirname(path) or ".", os.W_OK):
+                yield path
+        elif kind == "empty":
+            if not os.listdir(path):
+                yield path
+        elif kind == "missing" and os.path.isdir(path):
+            if os.listdir(path):
+                yield path
+        elif os.access(path, os.R_OK):
+            yield path
+    except (OSError, ValueError):
+        pass  # it is not here either
+
+
+def unseen(folder: str, note: Dict[str, Any]) -> List[str]:
+    """Returns the entries of a folder that the call has asked for and not seen."""
+    try:
+        wanted = re.compile(note["pattern"])
+    except re.error:  # it is from a newer Python
+        wanted = re.compile("")
+    names = set(os.listdir(folder)) - {"__pycache__", *note["names"]}
+    paths = [os.path.join(folder, name) for name in sorted(names) if not name.startswith(".") and wanted.match(name)]
+    return list(filter(os.path.isdir, paths)) if note["only_folders"] else paths
+
+
+def roots_of(script: str) -> List[str]:
+    """Returns the folders of this machine whose modules a worker has in one folder. script is the path in there."""
+    from .._source.own_modules import is_own
+
+    first: List[str] = []
+    others: List[str] = []
+    for name, module in list(sys.modules.items()):
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if isinstance(file, str) and is_own(file):
+            file, inside = os.path.abspath(file), os.sep + name.replace(".", os.sep)
+            for ending in os.sep + script, inside + ".py", inside + os.sep + "__init__.py":
+                if file.endswith(ending):
+                    (first if ending == os.sep + script else others).append(file[:-len(ending)])
+                    break
+    return list(dict.fromkeys((first or [os.getcwd()]) + others))
+
+
+def shown(path: str) -> str:
+    full, here = os.path.abspath(path), os.path.join(os.getcwd(), "")
+    return full[len(here):] if full.startswith(here) else full
+
+
+of_tasks = Differences()
+
+
+def change_in_task(notes: Dict[str, Any]) -> str:
+    """Returns the warning about an argument that a @task has changed, or "" if there is none or it is not the first."""
+    name = str(notes.get("task"))
+    if "changed" not in notes or not of_tasks.is_new(name, "changed"):
+        return ""
+    return (
+        "%s changed its argument %s in place. It has only a copy, so this program's object is unchanged: return the"
+        " argument and use the result, or copy it in the function." % (name, notes["changed"])
+    )
+
+
+def messages_for_task(notes: Dict[str, Any]) -> List[str]:
+    """Returns the new warnings about notes in the result of a @task. Any task can write these."""
+    try:
+        return of_tasks.messages(notes, str(notes["task"]))
+    except (AttributeError, LookupError, OSError, StopIteration, TypeError, ValueError):
+        return []

@@ -1,0 +1,267 @@
+"""The code and the variables for the calls of an Executor.
+
+A function sees what it would see in a forked process. So all variables that it uses travel, with these exceptions,
+which the worker's import makes by itself: what cannot be pickled, what describes the machine, and large tables that
+nothing changes."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+import threading
+import types
+from typing import Any, Iterable
+
+from .._base import runtime
+from .._base.module_names import NOTEBOOK, NoSource
+from .._base.notices import tell
+from .._checks.hashes import check_calls
+from .._checks.library_settings import Setters
+from .._checks.seeds import is_generator
+from .._program import script
+from .._program.contents import parts_of
+from .._program.extraction import Definitions
+from .._program.markers import markers_in, nans_in
+from .._program.origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
+from .._program.reach import Reach, Variable
+from .._program.resources import check_files, is_stale
+from .._program.values import (
+    fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, looks_secret, reference_to, secret_in,
+)
+from .._source import own_modules
+from .._source.cells import UNSET, Scope, header_in, main_block
+from .._source.main_block import cell_of, file_of, is_own, main_frames, own_scopes
+from .._source.statements import CURRENT, Chain
+
+LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
+MAX_PROGRAMS = 64  # how many are kept for the next call
+
+__all__ = ["NoSource", "Program", "program_of"]
+
+
+def program_of(objects: Iterable[object]) -> Program:
+    """Returns the Program for the functions and classes that a pickle names."""
+    objects = tuple(objects)
+    key = tuple(map(id, objects))  # the Program keeps the objects, so that their ids stay taken
+    with _lock:
+        program = _programs.get(key)
+        if program is None or program.is_outdated():
+            program = _programs[key] = Program(objects)
+            if len(_programs) > MAX_PROGRAMS:
+                del _programs[next(iter(_programs))]
+        return program
+
+
+_programs: dict[tuple[int, ...], Program] = {}
+_lock = threading.RLock()
+
+
+class Program:
+    """What a worker needs to run some functions."""
+
+    def __init__(self, objects: tuple[object, ...]) -> None:
+        self.objects, self.main = objects, vars(sys.modules["__main__"])
+        self.in_task = hasattr(runtime.runtime, "pack")
+        self.reach = Reach(is_own)
+        self.reach.add(objects)
+        self.cell_count = len(self.main.get("In", ())) if not file_of(self.main) else 0
+        self.block: list[ast.stmt] | None = None  # what has run below the main guard, if the worker imports the script
+        self.definitions: Definitions | None = None  # those of the main module
+        self.files: script.Imported | None = None
+        self.script: Any = None  # a Script; inside a task, calls use the release of that task
+        if self.reach.scopes and is_own(self.main) and file_of(self.main):
+            self.block = main_block(cell_of(file_of(self.main)), current_line(self.main))
+        self.origins = Origins(is_own, lambda scope: scope is not self.main or self.block is not None)
+        self.origins.watch(self.reach.scopes.values())
+        if not self.in_task:
+            self.script = self.make_script()
+            check_calls(self.reach)
+        self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
+        self.tables: list[Variable] = []  # large ones that the worker's import can make
+        self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
+        copied = {id(variable.value) for variable in self.sent if not is_immutable(variable.value)}
+        self.sent += [table for table in self.tables if not copied.isdisjoint(map(id, parts_of(table.value)))]
+        sent = set(self.sent)
+        own = [variable for variable in self.reach.variables.values() if variable not in sent]
+        self.markers, self.nans = markers_in(own), nans_in(self.reach)
+        for variable in own:
+            check_files(variable)
+        self.setters = Setters(self.origins, self.reach, getattr(self.definitions, "copied", set()), False)
+        self.environment = self.read_environment()
+        self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
+        if self.reach.reads_command_line() and not self.sends_argv:
+            tell("sys.argv is not sent, because an option looks like a secret: pass the others as arguments")
+
+    def is_outdated(self) -> bool:
+        """Reports whether the program has other code now, or variables that may lead to other code."""
+        for variable, known in self.known:
+            if identity(variable.read()) is not known:
+                return True
+        if self.reach.has_more():
+            return True
+        if self.cell_count and self.cell_count != len(self.main.get("In", ())):
+            return True
+        return self.files is not None and (self.files.is_outdated() or self.files.files.has_new_data())
+
+    @property
+    def state(self) -> dict[str, dict[str, Any]]:
+        """The variables as they are now, by module and name. The module "" has the environment variables."""
+        state: dict[str, dict[str, Any]] = {}
+        for variable in self.sent:
+            value = variable.read()
+            state.setdefault(variable.module, {})[variable.name] = value
+        if self.sends_argv:
+            state["sys"] = {"argv": sys.argv}
+        for name in self.environment:
+            state.setdefault("", {})[name] = os.environ.get(name)
+        return state
+
+    def make_script(self) -> Any:
+        file = file_of(self.main) if is_own(self.main) else ""
+        source, plan = self.main_source(file)
+        name = file or NOTEBOOK + ".py"
+        if not is_own(self.main):  # as with pytest
+            others = [scope for scope in self.reach.scopes.values() if file_of(scope)]
+            name = "calls.py" if not others else script.pack_name(file_of(others[0])) + "_calls.py"
+        modules = [name for name in self.reach.scopes if name != "__main__"]
+        modules += [module for module in map(module_name, self.objects) if module not in ("", "__main__")]
+        files = script.read_files(name, source, modules=sorted(set(modules)))
+        plans = self.origins.plans(files.path_of)
+        for scope in own_scopes():
+            if "pytest" in scope and files.path_of(file_of(scope)):  # the nodes need not have it
+                plans[files.path_of(file_of(scope))] = {"optional": True}
+        plans[files.script] = plan
+        self.files = script.Imported(files)
+        runtime.module_names.update(dict.fromkeys(files.names_of_script(), "__main__"))
+        imports = script.imports_for(files, self.reach.plugins())
+        pack = script.pack_name(name)
+        if not is_own(self.main) and pack.endswith("_calls"):
+            pack = pack[:-len("_calls")]
+        return script.make_script(files, name=pack, extra={"calls": True, "plans": plans, **imports})
+
+    def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
+        """Returns the worker's main module, and its plan for loader.Loader."""
+        if not is_own(self.main):
+            return b"", {}
+        source = self.origins.source(self.main)
+        before = header_in(cell.text for cell in source.cells)
+        given = [name for name in list(self.main) if self.is_given(name)]
+        line = current_line(self.main) if file else None
+        found = self.definitions = Definitions(self.main, source.cells, all_values=False, given=given, end=line)
+        if self.block is not None:
+            before = source.cells[0].text.rstrip("\n") + "\n"
+            found.add_options(self.block, source.cells[0])
+            functions = [node for node in source.imported if isinstance(node, ast.FunctionDef)]
+            found.add_created_classes([*functions, *source.local], source.cells[0])
+        else:
+            for cell in source.cells:
+                found.add_options([node for node in cell.body if line is None or node.lineno < line], cell)
+                found.add_options(main_block(cell, line) or (), cell)
+                found.add_created_classes(cell.body, cell)
+        for variable in self.reach.variables.values():
+            if variable.scope is self.main:
+                chains: list[Chain] = [(variable.path[0], name) for name in sorted(variable.attributes or ())]
+                found.add(chains or [variable.path[:1]])
+        for cell in source.cells:
+            done = [node for node in cell.body if line is None or node.lineno < line]
+            found.add_registrations(done if self.block is None else self.block, cell, self.reach)
+        self.reach.add_closures(self.main, found.computed)
+        text, places = found.text(before)
+        absent = found.absent.keys() & found.needed  # not the others: a new script would mean new workers
+        plan = {"optional": True, "places": places, "absent": sorted(absent)}
+        return without_coding(text).encode(), plan
+
+    def is_given(self, name: str) -> bool:
+        """Reports whether importing the main module sets a variable, and to the same code if it holds code."""
+        makers = self.origins.source(self.main).makers_of(name)
+        if not makers or not is_code(self.main[name]):
+            return bool(makers)
+        choices: list[ast.stmt] = [node for node in makers if isinstance(node, ast.If)]  # as in "if flags.gpu: import"
+        is_chosen = self.origins.of_statements(self.main, choices).is_input
+        return not is_chosen and not self.origins.is_defined_again(self.main, name)
+
+    def travels(self, variable: Variable) -> bool:
+        value, is_member = variable.value, len(variable.path) > 1
+        if variable.scope is self.main and self.definitions and not is_member:
+            if variable.name in self.definitions.sources:
+                return False
+        if CURRENT in variable.path and not secret_in(variable.path[0], value):
+            return True
+        is_made = is_member or bool(self.origins.source(variable.scope).makers_of(variable.name))
+        if is_made and is_proxy(value) or isinstance(value, types.ModuleType) or is_made and is_per_process(value):
+            return False
+        if is_made and reference_to(value) == (variable.module, variable.name):
+            return False
+        origin = self.origins.of_variable(variable)
+        if is_made and not origin.is_input:
+            is_own_kind = origin.machine or is_code(value) or self.origins.is_imported_again(variable)
+            if is_own_kind or is_member and has_metaclass(variable):
+                return self.origins.is_changed(variable, by_name=True)
+        secret = secret_in(variable.name, value)
+        if variable.is_guess and (secret or not is_made and not callable(value) and fingerprint(value) is None):
+            return False
+        if secret and self.origins.source(variable.scope).constant(variable.name) is not UNSET:
+            return self.origins.is_changed(variable)
+        if secret and (origin.variables or is_from_environment(value)):
+            tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
+                 " as an argument if that is fine, or use @task(secrets=[...])" % secret)
+            return False
+        if is_generator(value):
+            tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a"
+                 " seed to each call" % variable.name)
+        if not is_made:
+            return True
+        content = fingerprint(value)
+        if content is None:
+            # What the functions themselves do, such as filling a cache, they also do on a worker.
+            is_changed = self.origins.is_changed(variable, self.reach.lines(), by_name=type(value) not in (dict, list))
+            is_changed = is_changed or is_stale(variable, self.origins, self.reach.lines())
+            return origin.is_input or is_changed  # cloudpickle may manage it; otherwise the Executor says so
+        is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
+        if content.size < LARGE or not is_fixed:
+            return True
+        if self.origins.is_changed(variable) or self.origins.is_changed_through_other(variable):
+            return True
+        self.tables.append(variable)
+        return False
+
+    def read_environment(self) -> list[str]:
+        """Returns the environment variables that the functions read by name, and that may travel."""
+        names = self.origins.environment_of(self.reach.functions)
+        names = {name for name in names if not MACHINE_VARIABLE.fullmatch(name)}
+        for name in sorted(names):
+            if name in os.environ and looks_secret(name, os.environ[name]):
+                names.remove(name)
+                tell("the environment variable %s is not sent, because it looks like a secret: pass its value as an"
+                     ' argument, or use @task(secrets=["%s"])' % (name, name))
+        return sorted(names)
+
+
+def identity(value: object) -> object:
+    """Returns what must stay the same for the analysis to hold. Another number needs no new one."""
+    return type(value) if type(value) in (bool, int, float, complex, type(None)) else value
+
+
+def is_from_environment(value: object) -> bool:
+    return isinstance(value, str) and value in os.environ.values() or isinstance(value, dict) and "PATH" in value
+
+
+def module_name(item: object) -> str:
+    """Returns the module of a function or class, if it is from the project. That may be a compiled one."""
+    name = getattr(item, "__module__", None)
+    file = getattr(sys.modules.get(name), "__file__", None) if isinstance(name, str) else None
+    return str(name) if file and own_modules.is_own(file) else ""
+
+
+def current_line(main: Scope) -> int | None:
+    """Returns the line that the top level of the main module is at, or None if it has ended."""
+    frames = (frame for frame in main_frames() if frame.f_globals is main and frame.f_code.co_name == "<module>")
+    return next((frame.f_lineno for frame in frames), None)
+
+
+def without_coding(text: str) -> str:
+    """Returns a text that can be saved as UTF-8, although its file has named another encoding."""
+    lines = text.split("\n")
+    lines[:2] = ["#" if line.lstrip().startswith("#") and "coding" in line else line for line in lines[:2]]
+    return "\n".join(lines)

@@ -1,0 +1,288 @@
+"""Packs the code of tasks for the cluster.
+
+A script is the file of a task, with the modules that it imports from its own folder. Its name on the cluster
+comes from the file: a task in sim.py is sim.main.NAME. Each version of the script is a release, whose name
+is a hash of the files. A task names its release, so the code is sent only if the cluster does not have it.
+
+The command line calls main in this file, so that it sends the same files.
+"""
+
+import json
+import os
+import re
+import sys
+
+from .._base import interpreter_flags, runtime
+from .._base.runtime import original, sources, started
+from .._source import exact_default
+
+MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives up to 64 MiB
+CELLS = "notebook"  # the name of scripts from notebooks
+AUTORELOAD = "IPython.extensions.autoreload"
+INPUTS = rb"argv|parse_\w*args|docopt|environ|getenv|input\(|stdin|getpass|BaseSettings"
+
+
+class Script:
+    """One version of a script."""
+
+    def __init__(self, name, path, files, version=None, included=(), extra=None):
+        """path is that of the script in files, which maps paths to contents. With a version, the cluster installs
+        the script like any other pack. included are the paths that match its include list. extra has more fields
+        for the manifest."""
+        import hashlib  # not at the top: tasks that call other tasks load this file, but need no hashes
+
+        manifest = {"name": name, "script": path, **({"version": version} if version else {}), **(extra or {})}
+        data = sorted(path for path in included if not path.endswith(".whl"))
+        if data:
+            manifest["include"] = data  # for the working directory of its tasks: see _program/workdir.py
+        if "package.json" in files:
+            raise ValueError("%s: a script cannot include a file package.json beside it: rename it" % path)
+        self.name, self.path, self.source = name, path, files[path]
+        self.exact = exact_default.is_exact(files.get, path)
+        self.checked = set()  # tasks whose wrappers were checked
+        self.origins = self.notebook = None  # what settings_for needs to know about the code
+        self.names = ()  # those that a worker may have for its module
+        self.plugins, self.module_count = [], 0  # the result of plugins_of, and how many modules were loaded then
+        self.settings = {}  # the pytasks._calls.settings.Settings of each task
+        self.archive = zip_of({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
+        self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
+        _scripts[self.release] = self
+
+    def type_of(self, task):
+        """Returns the cluster's name for a pytasks._api.task.Task of this script."""
+        if task.name and "." in task.name:
+            return task.name
+        if "<locals>" in task.fn.__qualname__:
+            raise ValueError(
+                "task %s is defined inside another function, where the cluster cannot find it:"
+                " define it at the top level of its file" % task.fn.__qualname__
+            )
+        return "%s.main.%s" % (self.name, task.name or task.fn.__name__)
+
+
+_scripts = {}  # by release
+
+
+def analyse(files, notebook=None):
+    """Returns the Origins of a script's variables, and what its manifest needs so that a worker can import it without
+    the options and environment variables of this program. notebook is the scope of its cells."""
+    from .._source.main_block import file_of
+    from .origins import Origins
+
+    paths = {files.full_path(path) for path in files.contents if notebook is None or path != files.script}
+    origins = Origins(lambda scope: scope is notebook or scope.get("__file__") and file_of(scope) in paths,
+                      lambda scope: scope is not notebook and file_of(scope) in paths)
+    has_inputs = any(re.search(INPUTS, content) for content in files.code().values())
+    try:
+        plans = origins.plans(files.path_of) if has_inputs else {}
+    except RecursionError:  # the code is nested too deeply
+        plans = {}
+    return origins, {"plans": plans} if plans else {}
+
+
+def script_of(file, in_package=False):
+    """Returns the Script of a file from which this process has imported tasks. If the file changes, the script
+    stays the same, because the functions in this process do, too. It changes when a module is reloaded, and with
+    its included files. in_package is True if the file was imported as a member of a package."""
+    script, imported = _known.get(file, (None, None))
+    has_new_code = script is None or imported.is_outdated()
+    plugins = script.plugins if script else []
+    if has_new_code or script.module_count != len(sys.modules):
+        tasks = [task.fn for task in list(runtime.tasks.values()) if is_in(task, file)]
+        plugins = [name for name in plugins_of(tasks) if getattr(sys.modules[name], "__file__", None) != file]
+    if has_new_code or plugins != script.plugins or imported.files.has_new_data():
+        on_path = os.path.dirname(file) in map(os.path.abspath, sys.path)
+        code = None if has_new_code else {**sources, **imported.files.code()}
+        files = read_files(file, None, in_package and not on_path, code)
+        extra_modules = [name for name in plugins if not files.path_of(sys.modules[name].__file__)]
+        if extra_modules:  # otherwise, the script is the one that the command line sends
+            files = read_files(file, None, in_package and not on_path, code, extra_modules)
+        origins, extra = analyse(files)
+        script = make_script(files, extra={**extra, **imports_for(files, extra_modules)})
+        script.origins, script.names, script.plugins = origins, files.names_of_script(), plugins
+        imported = Imported(files) if has_new_code else imported
+        imported.files = files
+        _known[file] = script, imported
+    script.module_count = len(sys.modules)
+    return script
+
+
+def is_in(task, file):
+    return os.path.abspath(original(task.fn).__globals__.get("__file__") or "") == file
+
+
+def plugins_of(functions):
+    """Returns the modules of the project that have registered code with what some functions use."""
+    from .._source.main_block import is_own
+    from .reach import Reach
+
+    reach = Reach(is_own)
+    reach.add(functions)
+    return reach.plugins()
+
+
+def imports_for(files, modules):
+    """Returns what a manifest needs so that workers import some modules after the script."""
+    names = [name for name in modules if files.path_of(getattr(sys.modules[name], "__file__", None))]
+    return {"imports": names} if names else {}
+
+
+class Imported:
+    """The files of a script, as this process has imported them."""
+
+    def __init__(self, files):
+        self.files = files
+        self.paths = [files.full_path(path) for path in files.contents]
+        self.times = self.read_times()
+        paths, modules = set(self.paths), list(sys.modules.items())
+        self.specs = {name: module.__spec__ for name, module in modules if getattr(module, "__file__", None) in paths}
+        self.specs.pop("__main__", None)
+        for spec in self.specs.values() if AUTORELOAD not in sys.modules else ():
+            if is_edited(spec):
+                print(
+                    "pytasks: %s has changed since this program imported it, and the cluster gets the new version: start the"
+                    " program again, or reload the module" % os.path.basename(spec.origin), file=sys.stderr,
+                )
+
+    def is_outdated(self):
+        """Reports whether this process has reloaded a module."""
+        if AUTORELOAD in sys.modules:  # it changes modules in place as soon as their files change
+            return self.read_times() != self.times
+        return any(getattr(sys.modules.get(name), "__spec__", None) is not spec for name, spec in self.specs.items())
+
+    def read_times(self):
+        return [os.stat(path).st_mtime_ns if os.path.exists(path) else None for path in self.paths]
+
+
+def is_edited(spec):
+    """Reports whether the file of a module without tasks is newer than what this process has imported. Python writes
+    the time and the size of the file into its cache."""
+    try:
+        info = os.stat(spec.origin)
+        if info.st_mtime < started or spec.origin in sources:
+            return False
+        if has_other_functions(spec):
+            return True
+        with open(spec.cached, "rb") as file:
+            header = file.read(16)  # a magic number, flags, the time and the size
+        now = b"".join((int(number) & 0xFFFFFFFF).to_bytes(4, "little") for number in (info.st_mtime, info.st_size))
+        return header[4:8] == bytes(4) and header[8:] != now
+    except (AttributeError, OSError, TypeError):
+        return False  # there is no cache
+
+
+def has_other_functions(spec):
+    """Reports whether a module has a function or method that its file lacks now. There may be no cache to ask."""
+    from importlib.machinery import SourceFileLoader
+    from types import CodeType, FunctionType
+
+    if type(spec.loader) is not SourceFileLoader:
+        return False  # pytest and others change the code
+    try:
+        codes = [spec.loader.source_to_code(spec.loader.get_data(spec.origin), spec.origin)]
+    except (SyntaxError, ValueError):
+        return True
+    for code in codes:
+        codes += [item for item in code.co_consts if isinstance(item, CodeType)]
+    values = list(getattr(sys.modules.get(spec.name), "__dict__", {}).values())
+    values += [item for value in values if type(value) is type for item in vars(value).values()]
+    loaded = [value.__code__ for value in values if type(value) is FunctionType]
+    now = {(code.co_name, code.co_firstlineno): code for code in reversed(codes)}
+    return any(
+        code.co_filename == spec.origin and code not in codes and not code.co_name.startswith("<")
+        and (code.co_name, code.co_firstlineno) in now for code in loaded  # reloading leaves deleted ones behind
+    )
+
+
+_known = {}  # by file
+
+
+def script_of_cells(fn, options):
+    """Returns the Script with a function that was defined in a cell. options are the name and spec of its task."""
+    known = _known_cells.get(fn.__name__)
+    if known is None or known.fn is not fn or known.options != options or known.is_outdated():
+        known = _known_cells[fn.__name__] = CellScript(fn, options)
+    return known.script
+
+
+_known_cells = {}  # the latest CellScript of each function, by the function's name
+
+
+class CellScript:
+    """The script of a function, and what it was made of."""
+
+    def __init__(self, fn, options):
+        from .notebook import Notebook
+
+        self.fn, self.options, self.cells = fn, options, Notebook(fn, options)
+        plugins = plugins_of([fn])
+        files = read_files(CELLS + ".py", self.cells.source.encode(), modules=plugins)
+        origins, extra = analyse(files, fn.__globals__)
+        absent = sorted(self.cells.definitions.absent)
+        if absent:
+            extra = {"plans": {**extra.get("plans", {}), files.script: {"absent": absent}}}
+        self.script = make_script(files, name=CELLS, extra={**extra, **imports_for(files, plugins)})
+        self.script.origins, self.script.notebook = origins, self.cells
+        self.imported = Imported(files)
+
+    def is_outdated(self):
+        return self.imported.is_outdated() or self.imported.files.has_new_data() or self.cells.is_outdated()
+
+
+def read_files(file, source=None, in_package=False, code=None, modules=(), roots=()):
+    """Returns the Files of a script. source is the code of a script that is not in a file. code has contents to use
+    instead of those on the disk, by path. modules are the names of more modules to send, and roots more folders to
+    search."""
+    from .._source.imports import Files
+
+    folder, name = os.path.split(os.path.abspath(file))
+    files = Files(folder, MAX_SIZE, code or ({} if AUTORELOAD in sys.modules else sources), in_package)
+    files.roots = list(roots)
+    files.add_script(name, source, modules)
+    return files
+
+
+def make_script(files, version=None, name=None, extra=None):
+    contents = {**files.contents, **exact_default.files_for(files.folder)}
+    extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {}), **interpreter_flags.for_manifest()}
+    return Script(name or pack_name(files.file), files.script, contents, version, files.included, extra)
+
+
+def pack_name(file):
+    """Returns the name of the pack for a file: sim for sim.py, and stats for stats/main.py."""
+    folder, name = os.path.split(os.path.splitext(os.path.abspath(file))[0])
+    if name in ("main", "__main__", "__init__"):
+        name = os.path.basename(folder) or name
+    name = re.sub(r"[^A-Za-z0-9_]", "_", name)[:60]
+    return "_" + name if name[:1].isdigit() else name
+
+
+def zip_of(files):
+    """Returns a zip file. The same files always give the same bytes, whatever the machine and the version
+    of Python, because nothing is compressed and there are no times."""
+    import binascii
+    import struct
+
+    data, directory = bytearray(), bytearray()
+    for path, content in sorted(files.items()):
+        name = path.encode()
+        # The version that can read it, UTF-8 names, no compression, and 1980-01-01.
+        common = struct.pack(
+            "<HHHHHIIIHH", 20, 0x800, 0, 0, 0x21, binascii.crc32(content), len(content), len(content), len(name), 0
+        )
+        directory += b"PK\1\2" + struct.pack("<H", 20) + common + struct.pack("<HHHII", 0, 0, 0, 0, len(data)) + name
+        data += b"PK\3\4" + common + name + content
+    end = struct.pack("<HHHHIIH", 0, 0, len(files), len(files), len(directory), len(data), 0)
+    return bytes(data + directory + b"PK\5\6" + end)
+
+
+def main(file, version=None):
+    """Prints the name and the release of a script as a line of JSON, then its archive."""
+    from .._source.own_modules import likely_roots
+
+    try:
+        script = make_script(read_files(file, roots=likely_roots(os.path.abspath(file))), version)
+    except (OSError, ValueError, SyntaxError) as err:
+        sys.exit(str(err))
+    header = json.dumps({"name": script.name, "release": script.release})
+    sys.stdout.buffer.write(header.encode() + b"\n" + script.archive)

@@ -1,0 +1,390 @@
+"""Sends requests to the nodes of a cluster: chooses the node and the token, and tries again."""
+
+import http.client
+import ipaddress
+import json
+import os
+import socket
+import ssl
+import stat
+import threading
+import time
+from typing import Any
+from urllib.parse import urlsplit
+
+from .._base.text import read_text
+from .._base.unread_calls import log
+from .._values.failures import ClusterError
+from .._values.plain import Tagged, decode_answer
+from .backoff import Backoff, Stopwatch
+from .connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, explain_tls, is_temporary, not_a_node
+from .credentials import proxy_hint, read_proxy, read_token
+from .deferred_tags import MustAsk, guess
+from .large_bodies import exchange
+from .login import Renewal
+from .tracing import current_traceparent
+
+SLOWEST_UPLOAD = 50_000  # bytes per second
+PATIENCE = 20  # how long to try again while no node can answer, in seconds
+LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
+IDLE = 30  # how long to keep an idle connection, in seconds
+CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
+VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
+SETTINGS = b'"$settings":'
+ASK_AFTER = 1  # how long the answer counts that a cluster takes no tags, in seconds
+WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
+
+
+class Nodes:
+    """The nodes of a cluster. Each request goes to the node that answered last, and then to the others in
+    turn. All requests here can be repeated without harm."""
+
+    eager: Any = None  # while pytasks.testing runs tasks in this process: what takes the place of every cluster
+
+    def __init__(self, addresses, wait=None):
+        """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
+        seconds."""
+        self.idle = {}  # connections by address, each with the time when it was last used
+        self.addresses = addresses
+        self.proxy = read_proxy()
+        self.patience = PATIENCE if wait is None else wait
+        self.waits_for_room = wait is None  # whether to try again without a limit while the queue is full
+        self.token = None  # if it is not set, the client looks for the one of a node on this machine
+        self.login = None  # a pytasks._transport.login.Login, which sets token
+        self.renewal = Renewal()  # of token, if there is no login
+        self.learned = []  # addresses of other nodes, as the cluster reports them
+        self.learned_at = 0.0
+        self.preferred = None  # the address that answered last
+        self.reached = False  # whether any connection has worked; if not, the address is probably wrong
+        self.has_tags = False  # whether a node has said that the cluster takes tags
+        self.asked_at = None  # when takes_tags last asked for that
+        self.is_checked_for_plots = False  # see Options.check_cluster
+        self.remedy = ""  # after takes_tags has said no: a sentence with what to do about it, without a full stop
+        self.reset()
+
+    def reset(self):
+        """Forgets all connections: a child process must not use those of its parent."""
+        self.close()
+        # The lock is reentrant, because the garbage collector may make a dropped map send a request.
+        self.process, self.lock = os.getpid(), threading.RLock()
+        self.learning = False
+
+    def close(self):
+        """Closes the idle connections."""
+        idle, self.idle = self.idle, {}
+        for connections in idle.values():
+            for connection, _ in connections:
+                connection.close()
+
+    __del__ = close
+
+    def in_turn(self):
+        """Returns the addresses in the order in which to try them."""
+        # Only the node that runs a task accepts its token.
+        learned = () if (self.token or "").startswith("task-") else self.learned
+        known = self.addresses + [address for address in learned if address not in self.addresses]
+        first = self.preferred
+        return [first] + [address for address in known if address != first] if first in known else known
+
+    def page_of(self, id):
+        """Returns the address of a task's page on the dashboard."""
+        return "%s/#task/%s" % (self.in_turn()[0], id)
+
+    def avoid(self, address):
+        """Sends the next requests to another node if there is one."""
+        if self.preferred == address:
+            others = [other for other in self.in_turn() if other != address]
+            self.preferred = others[0] if others else address
+
+    def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
+        """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
+        in seconds."""
+        if path == "/workflows" and method == "POST" and current_traceparent():
+            headers = {**(headers or {}), "traceparent": current_traceparent()}
+        try:
+            return self.request_once(method, path, body, headers, wait, divisible)
+        except ClusterError as err:
+            if err.status not in (401, 403) or path not in ("/tasks/batch", "/workflows") or SETTINGS not in (body or b""):
+                raise
+            refused = err.with_traceback(None)
+        from .settings_fallback import post_again
+
+        return post_again(self, path, body, headers or {}, divisible, refused)
+
+    def request_once(self, method, path, body, headers, wait, divisible):
+        text = self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible)
+        try:
+            return self.decode(text)
+        except json.JSONDecodeError:
+            raise not_a_node(self.in_turn()[0]) from None
+
+    def read(self, method, path, *args, **options):
+        """Is like open, but returns the whole body."""
+        return self.open(method, path, *args, read=Response.finish, **options)
+
+    def decode(self, text):
+        """Decodes the JSON of an answer. Files in it become objects of the class File."""
+        answer = decode_answer(text, self)
+        return Tagged(answer) if self.has_tags and b'"$pytasks"' in text and type(answer) is dict else answer
+
+    def takes_tags(self, max_age=ASK_AFTER):
+        """Reports whether the cluster takes exact values. An upgrade changes that, so a no counts for max_age seconds."""
+        current = guess.get()
+        if current is not None:
+            current.is_used = True
+            return current.answer
+        if not self.has_tags and (self.asked_at is None or time.monotonic() - self.asked_at >= max_age):
+            from .features import ask
+
+            try:
+                ask(self)
+            except ClusterError as err:
+                err._is_for_future = True
+                raise
+            self.asked_at = time.monotonic()
+        return self.has_tags
+
+    def upload(self, file):
+        """Makes sure that the cluster has a local File, and returns it as a JSON object."""
+        from .transfer import upload
+
+        is_value = file._parts is not None  # the program has passed no File
+        if is_value and guess.get() is not None:
+            raise MustAsk
+        try:
+            upload(self, file)
+        except ClusterError as err:
+            err._is_for_future = is_value and is_temporary(err)
+            raise
+        return file._as_json()
+
+    def download(self, file, task, to):
+        """Writes a File of the cluster to a path. task is the id of the task that refers to it, or None."""
+        from .transfer import download
+
+        download(self, file, task, to)
+
+    def open(self, method, path, body=None, headers=None, wait=0, patience=None, read=None, divisible=False):
+        """Sends a request and returns the Response as soon as its headers have arrived. If read is set, it
+        returns read(response) instead, and sends the request again if the connection breaks in read.
+
+        It tries all nodes. If none can answer at the moment, it tries again for patience seconds. If the
+        queue is full, it tries again until there is room, unless the user has limited that time. For other
+        errors, it raises a ClusterError. If a proxy cuts off a request that takes long, patience begins after wait.
+
+        divisible says that the caller can send the request in parts. Then a full queue is an error, because the whole
+        may never fit."""
+        if Nodes.eager is not None:
+            Nodes.eager.refuse(method, path)
+        patience = self.patience if patience is None else patience
+        backoff, logged_in_again, announced = Backoff(), False, False
+        may_be_done = False  # whether an attempt has ended without a clear refusal
+        total, was_cut_off = Stopwatch(), False
+        while True:
+            if self.login is not None and path != "/token":
+                self.token = self.login.valid_token(self)
+            token, problem = self.token, None
+            for address in self.in_turn():
+                attempt, response = Stopwatch(), None
+                try:
+                    response = self.send(address, method, path, body, headers, wait)
+                    if response.status < 300 and response.is_page and "/files/" not in path:
+                        raise error_of(response, address)
+                    answer = read(response) if read and response.status < 300 else response
+                except (OSError, http.client.HTTPException) as err:
+                    was_connected = response is not None or isinstance(err, (ConnectionResetError, ssl.SSLEOFError))
+                    if was_connected and patience and attempt.elapsed > WORKED_AFTER and total.elapsed < wait:
+                        backoff.reset()
+                    problem = problem or unreachable(address, err, self.proxy_for(address))
+                    may_be_done = may_be_done or not isinstance(err, ConnectionRefusedError)
+                    continue
+                if response.status < 300:
+                    self.preferred = address
+                    if path != "/token":  # otherwise there is no token yet
+                        self.learn()
+                    return answer
+                refused = error_of(response, address)
+                if response.status == 401 and self.login is not None and path != "/token" and not logged_in_again:
+                    self.login.forget(token)  # it has ended early, for example because the keys were rotated
+                    problem, logged_in_again = None, True
+                    break
+                if response.status not in TEMPORARY:
+                    try:
+                        raise refused
+                    finally:
+                        del refused  # a cycle through its traceback would keep the callers' large values in memory
+                if response.status in CUT_OFF and patience and attempt.elapsed > WORKED_AFTER:
+                    if total.elapsed < wait or not was_cut_off:  # the proxy's timeout may be longer than patience
+                        backoff.reset()
+                    was_cut_off = True
+                may_be_done = may_be_done or response.status != 429
+                if refused.code == "queue_full":  # all nodes have the same queue
+                    problem, self.preferred = refused, address
+                    break
+                if problem is None or not problem.status:
+                    problem = refused
+            if problem is None:
+                continue
+            # Parts get new idempotency keys, so an attempt that may still be on its way must arrive first.
+            if problem.code == "queue_full" and divisible and (not may_be_done or backoff.elapsed > PATIENCE):
+                raise problem
+            waits_for_room = self.waits_for_room and ends_by_itself(problem, path)
+            if not self.reached or backoff.elapsed >= patience and not waits_for_room:
+                raise problem
+            if waits_for_room and backoff.elapsed > patience and not announced:
+                log.warning("waiting for the cluster: %s To limit the time, pass wait= to pytasks.connect.", problem)
+                announced = True
+            backoff.pause()
+
+    def keep_token_valid(self):
+        """Renews the token if it is about to expire. Code that waits for a task calls this from time to time, because
+        the node ends its answer when the token ends."""
+        if self.login is None and self.token:
+            self.renewal.keep_valid(self.token, self)
+
+    def send(self, address, method, path, body, headers, wait):
+        """Sends a request to one node."""
+        all_headers = {"Content-Type": "application/json", VALUES: "exact"}
+        token = self.renewal.newest(self.token) or local_token(address)
+        if token:
+            all_headers["Authorization"] = "Bearer " + token
+        all_headers.update(headers or {})
+        size = len(body) if isinstance(body, bytes) else int(all_headers.get("Content-Length", 0))
+        proxy, url = self.proxy_for(address), urlsplit(address)
+        target = url.path + path
+        if proxy and url.scheme == "http":
+            target = address + path
+            all_headers.update(proxy.headers)
+        connection = self.take(address)
+        while True:
+            used = connection is not None
+            connection = connection or connect(address, proxy)
+            try:
+                if connection.sock is None:
+                    connection.connect()
+                    self.reached = True
+                sock = connection.sock
+                upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
+                sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
+                answer = exchange(connection, method, target, body, all_headers, size)
+                self.has_tags = self.has_tags or answer.getheader(VALUES) == "exact"
+                return Response(self, address, connection, sock, answer)
+            except BaseException as err:
+                connection.close()
+                # The node may have closed the connection because it was idle for long.
+                if not used or not isinstance(err, (ConnectionError, http.client.BadStatusLine)):
+                    raise
+                connection = None
+
+    def proxy_for(self, address):
+        """Returns None for a node on this machine, whose token must not leave it."""
+        return self.proxy if self.proxy and loopback_ip(address) is None else None
+
+    def take(self, address):
+        """Returns an idle connection, or None."""
+        if self.process != os.getpid():
+            self.reset()
+        with self.lock:
+            connections = self.idle.get(address, ())
+            while connections:
+                connection, used_at = connections.pop()
+                if time.monotonic() - used_at < IDLE:
+                    return connection
+                connection.close()
+        return None
+
+    def give_back(self, address, connection):
+        with self.lock:
+            self.idle.setdefault(address, []).append((connection, time.monotonic()))
+
+    def learn(self):
+        """Asks the cluster for the addresses of its other nodes, in the background."""
+        with self.lock:
+            if self.learning or self.learned_at and time.monotonic() - self.learned_at < LEARN_AFTER:
+                return
+            self.learning, self.learned_at = True, time.monotonic()
+        try:
+            threading.Thread(target=self.ask_for_nodes, name="pytasks nodes", daemon=True).start()
+        except RuntimeError:  # the program ends, or has too many threads; the given addresses still work
+            self.learning = False
+
+    def ask_for_nodes(self):
+        address = self.preferred
+        try:
+            response = self.send(address, "GET", "/nodes", None, None, 0)
+            nodes = json.loads(response.finish())["nodes"] if response.status == 200 else []
+            # Do not send the token to an HTTP address if this one uses HTTPS. And if a node on another machine
+            # reports 127.0.0.1, because it is behind a proxy, that address is a different program here.
+            scheme, here = urlsplit(address).scheme, loopback_ip(address)
+            found = [node["http"].rstrip("/") for node in nodes if node["status"] == "alive" and node["http"]]
+            self.learned = [
+                other for other in found if urlsplit(other).scheme == scheme and (here or not loopback_ip(other))
+            ]
+        except (OSError, ValueError, KeyError, http.client.HTTPException):
+            pass  # the token may not allow it; the given addresses still work
+        finally:
+            self.learning = False
+
+
+# ---- Errors ----
+
+
+def ends_by_itself(problem, path):
+    """Reports whether it is enough to wait: for room in the queue, or for the rate limit. Other limits, such as those
+    of logins and uploads, may last for hours."""
+    return problem.code == "queue_full" or problem.code == "too_many_requests" and path != "/token"
+
+
+def unreachable(address, err, proxy):
+    why = "it did not answer in time" if isinstance(err, socket.timeout) else getattr(err, "strerror", None) or err
+    hint = (
+        "Set PYTASKS_ADDR to the address of a node, or start one with `pytasks dev`. For a temporary node, run your"
+        " program with `pytasks dev FILE`, or use `with pytasks.local():`"
+    )
+    if explain_tls(address, err):
+        why = getattr(err, "verify_message", None) or "the TLS handshake has failed"
+        return ClusterError("Cannot reach the node at %s: %s. %s" % (address, why.rstrip("."), explain_tls(address, err)))
+    if proxy:
+        hint = "Set PYTASKS_PROXY=http://user:password@host:port" if ": 407" in str(why) else ""
+        return ClusterError("Cannot reach the node at %s through the proxy %r: %s. %s" % (
+            address, proxy, why, hint or "Check PYTASKS_PROXY, and that the proxy allows this address.",
+        ))
+    if isinstance(err, (ConnectionResetError, BrokenPipeError)) and address.startswith("http:"):
+        hint = "If it uses HTTPS, write https:// in its address. " + hint
+    other = "" if loopback_ip(address) else proxy_hint()
+    return ClusterError("Cannot reach the node at %s: %s. %s.%s" % (address, why, hint, other))
+
+
+# ---- The token of a node on this machine ----
+
+
+def loopback_ip(address):
+    """Returns the IP address of a node if it is on this machine, otherwise None."""
+    host = urlsplit(address).hostname
+    try:
+        ip = ipaddress.ip_address("127.0.0.1" if host == "localhost" else host)
+    except ValueError:  # a host name
+        return None
+    return ip if ip.is_loopback else None
+
+
+def local_token(address):
+    """Returns the token that a node on this machine has written for the user who runs it, or None. The
+    program pytasks finds it the same way."""
+    ip = loopback_ip(address)
+    if ip is None or not hasattr(os, "geteuid"):  # nodes do not run on Windows
+        return None
+    url = urlsplit(address)
+    port = url.port or {"http": 80, "https": 443}[url.scheme]
+    name = "local" if str(ip) in ("127.0.0.1", "::1") else str(ip).replace(":", "_")
+    folder = os.path.join(os.environ.get("TMPDIR") or "/tmp", "pytasks-%d" % os.geteuid())
+    if os.environ.get("XDG_RUNTIME_DIR"):
+        folder = os.path.join(os.environ["XDG_RUNTIME_DIR"], "pytasks")
+    try:
+        info = os.lstat(folder)
+        if not stat.S_ISDIR(info.st_mode) or info.st_mode & 0o077 or info.st_uid != os.geteuid():
+            return None  # another user may have created the folder
+        path = os.path.join(folder, "%s_%d" % (name, port))
+        return read_token(read_text(path), path)
+    except OSError:
+        return None

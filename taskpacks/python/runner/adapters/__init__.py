@@ -1,0 +1,1 @@
+"""Runs the calls of an Executor, and the tasks of Celery and Django."""

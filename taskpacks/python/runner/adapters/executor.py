@@ -1,0 +1,361 @@
+"""Runs the calls of a pytasks.Executor. This is the only code of a worker that unpickles, and the node sends it only
+tasks whose callers may send code anyway. A process that has run one such task runs only those of the same Executor."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+import time
+from binascii import crc32
+from typing import Any, Dict, List, Optional, Sequence, Tuple
+
+from pytasks import Permanent, TaskStopped
+from pytasks._base import runtime
+from pytasks._base.module_names import module_for
+from pytasks._executor import by_value, display, shared_memory
+from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Part, Request, Setup, seal, unseal
+from pytasks._executor.inherited import Applied
+from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
+from pytasks._values.files import File
+from pytasks._values.plain import encode
+
+from ..base.errors import describe_error
+from ..base.on_import import after_import
+from ..checks.sockets import Sockets
+from ..values.files import ResultFiles
+from .log_records import Loggers
+from .observer import Generators, Observer
+
+NAME = "PytasksWorker-%d"
+# After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.
+ENOUGH_BYTES = 8 << 20
+MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
+MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
+
+
+class CallsFailed(Exception):
+    """Calls of a task have failed. The worker sends the frame as the task's error."""
+
+    def __init__(self, frame: Dict[str, Any]) -> None:
+        self._pytasks_frame = frame
+
+
+def call(workers: str, call: str, data: dict):  # type: ignore[no-untyped-def,type-arg]  # the node reads this signature
+    """Runs calls of pytasks.Executor, Pool or joblib. Only the program that made them can read their results."""
+
+
+class CallTask:
+    """The task type PACK.call.*. It has the same interface as pack.Task."""
+
+    fn, doc = staticmethod(call), call.__doc__
+    strict = bound = ignore_result = is_celery = exact = False
+    converters: List[Any] = []
+    path = name = ""
+
+    def __init__(self, worker: Any = None) -> None:
+        self.worker = worker
+
+    def find_wrapper(self, warn: bool) -> str:
+        return ""
+
+    def options(self) -> Dict[str, Any]:
+        return {"runs_code": True}
+
+    def is_permanent(self, err: BaseException) -> bool:
+        return True
+
+    def run(self, kwargs: Dict[str, Any]) -> Dict[str, Any]:
+        if not hasattr(self.worker, "calls"):
+            self.worker.calls = Process(self.worker)
+        self.worker.calls.take_number(kwargs["data"].get("worker"))
+        return Batch(self.worker.calls, unseal(kwargs["data"])).run()
+
+
+def add_spec(pack: Any) -> None:
+    pack.tasks[pack.name + ".call.*"] = CallTask()
+
+
+class Process:
+    """What lasts from one task of an Executor to the next."""
+
+    def __init__(self, worker: Any) -> None:
+        self.worker, self.observer, self.sockets = worker, Observer(), Sockets()
+        self.tasks = 0
+        self.is_initialized = False
+        self.inherited = Applied()
+        self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
+        self.texts: Dict[str, Any] = {}  # the large strings and bytes of the latest call
+        self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
+        self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
+        worker.process.keeps_changes = True
+        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
+        self.child: Any = None  # what multiprocessing.current_process returns
+        after_import("multiprocessing.process", self.become_child)
+        script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
+        self.loggers = Loggers(script, self.observer.add_record, "")
+
+    def become_child(self, module: Any) -> None:
+        """Programs ask multiprocessing whether they are the main process, to do some things only once."""
+        self.child = module.current_process()
+        self.child.name, self.child._identity = NAME % self.number, (self.number,)
+        module._parent_process = module._ParentProcess("MainProcess", os.getppid(), os.pipe()[0])
+
+    def take_number(self, number: Optional[int]) -> None:
+        """The caller numbers its workers, because only it knows those on other nodes."""
+        old, self.number = self.number, number or self.number
+        self.loggers.process_name = NAME % self.number
+        if self.child is not None:
+            self.child._identity = (self.number,)
+            if self.child.name == NAME % old:  # the program may have chosen another
+                self.child.name = NAME % self.number
+
+    def prepare(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
+        self.tasks += 1
+        if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
+            self.worker.process.retire("it has run max_tasks_per_child tasks")
+        if not self.is_initialized:
+            notes["started"] = [str(os.getpid())]
+            sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
+        notes["threads"] = self.inherited.apply(setup.settings)
+        changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
+        if changed and setup.variables is not None:
+            self.apply(unpack(setup.variables, notes)[-1], changed)
+            self.digests.update(setup.digests)
+        if not self.is_initialized:
+            initializer = unpack(setup.initializer, notes) if setup.initializer is not None else None
+            self.before = {id(scope): dict(scope) for scope in self.scopes()}
+            if initializer is not None:
+                initialize(*initializer)
+                self.own = self.assigned()
+            self.is_initialized = True
+
+    def scopes(self) -> List[Any]:
+        """Returns the environment, and the variables of each module of the program."""
+        scopes = [getattr(module, "__dict__", {}) for module in list(sys.modules.values())]
+        return [os.environ, *(scope for scope in scopes if self.worker.pack.modules.contains(scope.get("__file__")))]
+
+    def assigned(self) -> set[Tuple[int, str]]:
+        """Returns the variables that the initializer or calls have assigned: the id of the scope, and the name."""
+        return {
+            (id(scope), name) for scope in self.scopes() for old in [self.before.get(id(scope), scope)]
+            for name, value in list(scope.items())
+            if (old.get(name) != value if scope is os.environ else old.get(name, old) is not value)
+        }
+
+    def apply(self, state: Dict[str, Dict[str, Any]], changed: set[Tuple[str, str]]) -> None:
+        """Sets the variables that the caller has changed, except those of the initializer. A variable that comes only
+        now, with another function, does not replace what calls have assigned. The module "" is the environment."""
+        assigned = self.assigned() if self.before else set()
+        for module, values in state.items():
+            scope = id(getattr(module_for(module), "__dict__", None) if module else os.environ)
+            for name in list(values):
+                kept = self.own if (module, name) in self.digests else assigned
+                if (module, name) not in changed or (scope, name) in kept:
+                    del values[name]
+        for name, value in state.pop("", {}).items():
+            os.environ.pop(name, None)
+            os.environ.update({} if value is None else {name: value})
+        getattr(runtime.runtime, "pack").variables().apply(state)
+
+
+def initialize(function: Any, *args: Any) -> None:
+    """Runs an initializer. The temporary folder of a call is emptied after it, but these files must last."""
+    import tempfile
+
+    usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(dir=os.environ.get("HOME"))
+    try:
+        function(*args)
+    finally:
+        tempfile.tempdir = usual
+
+
+def unpack(parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str, Any]] = None) -> List[Any]:
+    values = load(parcel, is_worker=True, texts=texts)
+    for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
+        if difference not in notes.setdefault("versions", []):
+            notes["versions"].append(difference)
+    return values
+
+
+class Batch:
+    """The calls of one task."""
+
+    def __init__(self, process: Process, request: Request) -> None:
+        self.process, self.worker, self.request = process, process.worker, request
+        self.values: List[Any] = []
+        self.notes: Dict[str, Any] = {}
+        self.function: Any = None  # the copy that the latest call has used
+        self.parcel: Any = None  # of the latest Part
+        self.chunk: List[Any] = []  # the values in that parcel
+        self.size = 0  # of the values, in bytes
+        self.preview = ""  # of the first result
+        self.error: Optional[Dict[str, Any]] = None  # describes the first exception
+
+    def run(self) -> Dict[str, Any]:
+        observer = self.process.observer
+        observer.start()
+        try:
+            seconds = self.run_calls()
+        finally:
+            output = observer.stop()
+        self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
+        answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
+        if self.error is not None:
+            raise CallsFailed(with_answer(self.worker, self.error, answer))
+        more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
+        return {"value": self.preview + more, "data": seal(answer, File, place)}
+
+    def run_calls(self) -> float:
+        """Returns how long the calls have taken, without what only the first call of a process needs."""
+        request, values = self.request, self.values
+        try:
+            self.process.loggers.apply(request.loggers)
+            self.process.prepare(request.setup, self.notes)
+            if request.function is not None:
+                self.function = self.unpack(request.function)[0]
+        except BaseException as err:
+            if not self.process.is_initialized:
+                self.worker.process.retire("its initializer has failed")
+            values += [self.failure(err, is_fatal=not isinstance(err, Incompatible))] * len(request.calls)
+            return 0.0
+        generators = Generators() if self.process.tasks == 1 else None
+        began = time.monotonic()
+        end = began + (request.seconds or float("inf"))
+        step, checks = request.chunksize or 1, request.checks
+        for arguments in request.calls:
+            is_between = bool(values) and len(values) % step == 0
+            if is_between and time.monotonic() > end or self.is_full(len(values)):
+                break
+            is_new_chunk = is_between and request.chunksize is not None
+            if is_new_chunk and checks:
+                checks = False
+                self.note_change(", or set chunksize")
+            values.append(self.run_call(arguments, renews=is_new_chunk or is_between and request.fresh))
+        seconds = time.monotonic() - began
+        if generators is not None:
+            self.notes["streams"] = generators.used(self.worker.pack)
+        # The rest of a chunk gets new copies.
+        is_cut = len(values) < len(request.calls) and (request.seconds is None or len(values) % step > 0)
+        if checks or is_cut:
+            self.note_change("" if is_cut else ", or set chunksize")
+        return seconds
+
+    def is_full(self, count: int) -> bool:
+        """Reports whether the task ends after so many results, because of their size."""
+        may_end = self.request.seconds is not None and count % (self.request.chunksize or 1) == 0
+        return self.size > (ENOUGH_BYTES if may_end else MAX_BYTES)
+
+    def unpack(self, parcel: Parcel) -> List[Any]:
+        return unpack(parcel, self.notes, self.process.texts)
+
+    def note_change(self, advice: str) -> None:
+        if self.has_changed():
+            self.notes["changed"] = advice
+
+    def has_changed(self) -> bool:
+        """Reports whether the calls have changed the function, or objects that they share."""
+        request = self.request
+        try:
+            new = load(self.parcel, is_worker=True)[:-1] if self.chunk else []
+            used = self.chunk[:-1]
+            if request.function is not None and not request.fresh:
+                new, used = [*new, *load(request.function, is_worker=True)], [*used, self.function]
+            first, second = by_value.dump(new), by_value.dump(used)
+        except Exception:
+            return True  # they could be pickled before
+        return first.segments != second.segments or list(map(crc32, first.buffers)) != list(map(crc32, second.buffers))
+
+    def run_call(self, arguments: Any, renews: bool) -> Any:
+        """renews gives this call and the next ones a new copy of the function."""
+        request = self.request
+        try:
+            if type(arguments) is Part:
+                if arguments.position == 0 or not self.chunk:
+                    self.parcel, self.chunk = arguments.chunk, self.unpack(arguments.chunk)
+                arguments = self.chunk[-1][arguments.position]
+            elif type(arguments) is not tuple:
+                arguments = self.unpack(arguments)
+            if request.function is None:
+                self.function, *arguments = arguments
+            elif renews:
+                self.function = self.unpack(request.function)[0]
+        except BaseException as err:
+            return self.failure(err, is_fatal=not isinstance(err, Incompatible))
+        try:
+            if request.keywords:
+                count = len(arguments) - len(request.keywords)
+                result = self.function(*arguments[:count], **dict(zip(request.keywords, arguments[count:])))
+            else:
+                result = self.function(*arguments)
+        except BaseException as err:
+            return self.failure(err)
+        try:
+            if not self.values:
+                self.preview = display.shorten(display.preview(result), display.MAX_PREVIEW)
+            return result if is_atom(result) else self.pack(result)
+        except BaseException as err:
+            return self.failure(err)._replace(result=display.preview(result))
+
+    def pack(self, value: Any) -> Parcel:
+        pickled = by_value.dump([value], like_joblib=type(value).__module__ == "pytasks._executor.joblib_worker")
+        self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
+        # The next call may change the memory of this result, so it gets copied. All copies become one file.
+        is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
+        parcel = pickled.parcel(place if is_last else b"".join, apart=0)
+        for file in parcel.files:
+            if file._path is not None:
+                self.worker.process.written.returned(file._path)
+                self.size += MAX_BYTES  # ends the task, because the next call may write to the same file
+        return parcel
+
+    def failure(self, err: BaseException, is_fatal: bool = False) -> Failure:
+        if isinstance(err, TaskStopped) or self.worker.forked:
+            raise err
+        shared_memory.explain(err)
+        described = describe_error(self.worker.pack, err, "the call")
+        if self.error is None:
+            self.error = dict(described, permanent=is_fatal or isinstance(err, (Permanent, Incompatible)))
+        parcels = []
+        for version in lambda: err, lambda: without_unpicklable(err):
+            try:
+                parcels.append(self.pack(version()))
+                break
+            except Exception:
+                pass  # without a parcel, the caller gets a stand-in
+        return Failure(parcels, described, is_fatal, "")
+
+
+def without_unpicklable(err: BaseException) -> BaseException:
+    """Returns a copy of an exception that has a text in place of each argument or attribute that pickle refuses."""
+
+    def usable(value: Any) -> Any:
+        try:
+            by_value.dump([value])
+        except (pickle.PicklingError, TypeError, AttributeError, RuntimeError, ValueError):
+            return "<%s, which cannot be pickled>" % type(value).__name__
+        return value
+
+    copy: BaseException = new_exception(type(err), tuple(map(usable, err.args)))
+    vars(copy).update({name: usable(value) for name, value in vars(err).items()})
+    return copy
+
+
+def place(parts: Sequence[Any]) -> Any:
+    return b"".join(parts) if sum(map(len, parts)) <= MAX_INLINE else File._of_buffers(parts, "result")
+
+
+def with_answer(worker: Any, error: Dict[str, Any], answer: Answer) -> Dict[str, Any]:
+    """Returns the error of a task with its answer inside, because a failed task has no result."""
+    described = error.get("exception") or {}
+    room = (MAX_EXCEPTION - len(json.dumps(described))) * 3 // 4
+
+    def place_in_error(parts: List[Any]) -> Any:
+        return parts[0] if len(parts[0]) <= room else File._of_buffers(parts, "result")
+
+    files = ResultFiles(worker.folder, False)
+    envelope = json.loads(encode(seal(answer, File, place_in_error), "result", files.send))
+    if files.paths:
+        worker.send(json.dumps({"files": files.paths}))
+    return dict(error, exception=dict(described, answer=envelope))

@@ -1,0 +1,1 @@
+"""What all parts of a worker use: the pipes to the node, errors, logs, and the import of a pack's files."""

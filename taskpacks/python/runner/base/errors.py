@@ -1,0 +1,225 @@
+"""Describes exceptions for the node, with tracebacks that show only the pack's code."""
+
+import errno
+import os
+import sys
+
+from pytasks import Retry
+from pytasks._base import runtime
+from pytasks._base.errors import failure_name
+from pytasks._values.plain import message_of
+from . import modules
+
+FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep  # has this package and pytasks
+MAX_TEXT = 8 << 10  # for messages and tracebacks, in characters: every node stores them with the task
+
+
+class PackError(Exception):
+    """The whole pack is unusable."""
+
+
+class ArgumentError(Exception):
+    """An argument cannot be converted to the type that the function expects."""
+
+
+class ResultError(Exception):
+    """The return value cannot be written as JSON."""
+
+
+PackError.__module__ = ArgumentError.__module__ = ResultError.__module__ = "__main__"  # tracebacks show only the name
+
+
+def describe_error(pack, err, whose):
+    """Describes an exception for the node. whose is the code that raised it, such as "the task". It is
+    only needed for the message about sys.exit."""
+    if isinstance(err, SystemExit):
+        message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
+    else:
+        message = message_of(err)
+        if is_missing_memory(err):
+            message += MEMORY_HINT
+        elif is_in_shared_folder(err):
+            message += SHARED_HINT
+        elif isinstance(err, OSError) and pack.modules.contains(err.filename):
+            if is_refused(err):
+                message += READ_ONLY_HINT
+            elif pack.script and isinstance(err, FileNotFoundError):
+                message += INCLUDE_HINT
+        elif isinstance(err, OSError) and is_refused(err) and is_linked(pack, err.filename):
+            message += READ_ONLY_HINT
+        elif isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
+            message += SANDBOX_HINT
+        elif isinstance(err, OSError) and pack.script:
+            watcher = getattr(getattr(runtime.runtime, "process", None), "watcher", None)
+            message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
+        variable = missing_variable(err)
+        if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
+            is_application = hasattr(pack, "options")  # its tasks get all of its variables
+            message += VARIABLE_HINT % (variable, pack.name) if is_application else SECRETS_HINT % variable
+        if isinstance(err, (NameError, TypeError)) and not pack.is_loaded:
+            from pytasks._base.signature import version_note
+
+            message += version_note(err)
+    try:
+        text = traceback_of(pack, err)
+    except Exception:
+        text = ""
+    if text and isinstance(err, FileNotFoundError):
+        from pytasks._program.workdir import missing_file_note
+
+        text += missing_file_note(err, pack.modules.roots, pack.script)
+    described = {
+        "type": type(err).__name__, "message": shorten(message), "traceback": shorten(text), "classes": classes_of(err),
+    }
+    try:
+        from pytasks._values.exceptions import describe
+
+        if not isinstance(err, (PackError, ArgumentError, ResultError)):  # the caller's __main__ is another one
+            described["exception"] = describe(err, described["message"])
+    except Exception:
+        pass  # for example, the task has used up its memory; the caller still gets the rest
+    if isinstance(err, Retry):
+        described["retry"] = True
+        if err.after is not None:
+            described["retry_after"] = max(1, round(err.after * 1000))  # in ms; 0 would mean that it is not set
+    return described
+
+
+def classes_of(err):
+    """Returns the names of an exception's classes, for the option retry_on."""
+    names = [failure_name(cls) for cls in type(err).__mro__[:-1]]
+    if type(err).__name__ == "timeout":  # socket.timeout is a class of its own before Python 3.10
+        names.append("TimeoutError")
+    return names[:20]
+
+
+SANDBOX_HINT = (
+    ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile"
+    " inside the task."
+    " For others, start the nodes with --task-read or --task-write"
+)
+READ_ONLY_HINT = (
+    ". On a node, the folder with the code is read-only. Return the content or a pytasks.File, or use a shared disk"
+    " and start the nodes with --task-write"
+)
+SHARED_HINT = (
+    ". The calls of a task with concurrency share their working directory, so it is read-only."
+    " Use the module tempfile, which gives each file a name of its own"
+)
+INCLUDE_HINT = ". If this file is beside the script on your machine, add it to the list include in the script's header"
+MEMORY_HINT = (
+    ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
+    " Pass values as arguments, and return the results"
+)
+
+
+def is_missing_memory(err):
+    """Reports whether the code has failed to open a block of shared memory by its name."""
+    frame = last_frame(err) if isinstance(err, (PermissionError, FileNotFoundError)) else None
+    is_there = frame is not None and frame.f_globals.get("__name__") == "multiprocessing.shared_memory"
+    return is_there and frame.f_locals.get("create") is False
+
+
+def is_in_shared_folder(err):
+    """Reports whether the code has tried to write to the working directory of a shared process."""
+    if not isinstance(err, PermissionError) or not getattr(runtime.runtime, "is_shared", False):
+        return False
+    try:
+        return os.path.realpath(os.fsdecode(err.filename)).startswith(os.getcwd() + os.sep)
+    except (OSError, TypeError, ValueError):
+        return False
+
+
+def is_linked(pack, path):
+    """Reports whether a path leads to the pack's files through a link, as relative ones do in an application."""
+    try:
+        return os.path.realpath(os.fsdecode(path)).startswith(os.path.realpath(pack.folder) + os.sep)
+    except (OSError, TypeError, ValueError):
+        return False
+
+
+def last_frame(err):
+    """Returns the frame that has raised an exception, or None."""
+    last = err.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    return last and last.tb_frame
+
+
+def is_refused(err):
+    return isinstance(err, PermissionError) or err.errno == errno.EROFS
+
+
+def is_outside(path):
+    """Reports whether a file, or the folder where it should be, is missing from the sandbox."""
+    try:
+        if not os.path.isabs(path):
+            return False
+        while not os.path.exists(path):
+            path = os.path.dirname(path)
+        os.listdir(path if os.path.isdir(path) else os.path.dirname(path))
+        return False
+    except PermissionError:
+        with open("/proc/self/status") as status:  # is there a sandbox?
+            return "NoNewPrivs:\t1" in status.read()
+    except Exception:
+        return False  # for example, the path is a descriptor or bytes, or this system has no /proc
+
+
+SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task, and read it in the function'
+VARIABLE_HINT = ". To set this environment variable, run: pytasks env set %s --pack %s"
+
+
+def missing_variable(err):
+    """Returns the name of the environment variable that the code looked up in os.environ, if err says
+    that it is not set."""
+    frame = last_frame(err) if isinstance(err, KeyError) else None
+    if frame is not None and frame.f_code is os._Environ.__getitem__.__code__:
+        return os.fsdecode(frame.f_locals["key"])  # os.environb has bytes
+    return None
+
+
+def traceback_of(pack, err):
+    """Returns the traceback of the pack's code, without the frames of this program, importlib and
+    asyncio around it."""
+    import traceback
+
+    if isinstance(err, ArgumentError) and err.__cause__ is not None:
+        err = err.__cause__  # the pack's own code may have raised it, for example the constructor of a dataclass
+    elif err.__cause__ is not None:
+        from pytasks._base.tracebacks import drop_repeated_cause
+
+        drop_repeated_cause(err)
+    asyncio = sys.modules.get("asyncio")
+    machinery = (FOLDER, "<frozen importlib") + ((os.path.dirname(asyncio.__file__),) if asyncio else ())
+    frames, last, frame = None, None, err.__traceback__
+    while frame is not None:
+        name = frame.tb_frame.f_code.co_filename
+        if frames is None and not name.startswith(machinery):
+            frames = frame
+        if frames is not None and not name.startswith(FOLDER):
+            if last is not None and last.tb_next.tb_frame.f_code.co_filename == modules.__file__:
+                last.tb_next = frame  # leaves out a redirected import
+            last = frame
+        frame = frame.tb_next
+    if last is not None:
+        last.tb_next = None  # leaves out the frames of progress() and retry() when they raise an exception
+    chained = err.__cause__ or not err.__suppress_context__ and err.__context__
+    if frames is None and not chained and not isinstance(err, SyntaxError):
+        return ""
+    try:
+        text = "".join(traceback.format_exception(type(err), err, frames))
+    except Exception:  # Python 3.15 searches the pack's package for a missing module, and fails to list it
+        text = "Traceback (most recent call last):\n%s%s: %s\n" % (
+            "".join(traceback.format_tb(frames)), type(err).__name__, message_of(err)
+        )
+    return pack.shorten_paths(text)
+
+
+def shorten(text):
+    """Shortens a long text. It keeps the start and, because it matters more in a traceback, a
+    longer part of the end."""
+    if len(text) <= MAX_TEXT:
+        return text
+    head = MAX_TEXT // 4
+    return text[:head] + "\n...\n" + text[head + 5 - MAX_TEXT:]

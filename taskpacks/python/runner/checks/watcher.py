@@ -1,0 +1,196 @@
+"""Watches the functions with which a script looks at files and environment variables, and starts commands.
+
+os.path.exists, glob, or code that catches an OSError would otherwise give another answer than on the caller's machine,
+and nobody would know. Every worker of a script imports this file, so the rest is in lookups.py and
+environment.py."""
+
+from __future__ import annotations
+
+import builtins
+import io
+import os
+import sys
+
+from ..base.on_import import after_import
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import FrameType
+    from typing import Any, Dict, Iterator, Optional
+
+    from .missed_files import Lookups
+    from .missed_variables import Missed
+
+# What each function of os does with its first argument.
+ACTIONS = {
+    "stat": "read", "lstat": "read", "access": "test", "listdir": "list", "scandir": "list", "open": "open",
+    "mkdir": "write", "unlink": "remove", "remove": "remove", "system": "run",
+}
+# Modules that look up only the environment variables that they are told to. Other libraries probe for their own.
+READERS = frozenset((
+    "os", "collections", "_collections_abc", "posixpath", "string", "decouple", "environ", "environs", "envparse",
+    "omegaconf",
+))
+SETTINGS = ("pydantic.env_settings", "pydantic.v1.env_settings", "pydantic_settings.main")  # these have BaseSettings
+
+
+class Watcher:
+    def __init__(self, pack: Any) -> None:
+        self.pack = pack
+        self.request: Optional[Dict[str, Any]] = None  # of the running call
+        self.lookups: Optional[Lookups] = None  # None until the call has done something worth a note
+        self.missed: Optional[Missed] = None  # the same for environment variables
+        for name, action in ACTIONS.items():
+            Watched(self, os, name, action)
+        for module in builtins, io:
+            Watched(self, module, "open", "open")
+        after_import("pathlib", adapt_pathlib)
+        after_import("subprocess", self.adapt_subprocess)
+        variables = Variables(getattr(os.environ, "_data"))
+        variables.watcher = self
+        for environ in os.environ, os.environb:
+            setattr(environ, "_data", variables)
+        for name in SETTINGS:
+            after_import(name, self.adapt_settings)
+
+    def start(self, request: Dict[str, Any]) -> None:
+        self.request, self.lookups, self.missed = request, None, None
+
+    def take(self, continues: bool = False) -> Dict[str, Any]:
+        """Returns the new notes for pytasks._checks.missed_files. Unless the call continues, it stops watching."""
+        request, lookups, self.request, self.lookups = self.request, self.lookups, None, None
+        notes = lookups.notes() if lookups else {}
+        missed, self.missed = self.missed, None
+        if missed and missed.found:
+            notes["environment"] = missed.found
+        self.request = request if continues else None
+        return notes
+
+    def note(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError] = None) -> None:
+        request = self.request
+        if request is None:
+            return
+        try:
+            from .missed_files import Lookups
+
+            lookups = self.lookups = self.lookups or Lookups(self.pack, request)
+            lookups.add(action, args, kwargs, error, sys._getframe(2))
+        except Exception:
+            pass  # the code must get the outcome of its own call, even if it has replaced parts of os
+
+    def note_variable(self, frame: Optional[FrameType], name: Any = None, settings: Any = None) -> None:
+        """Takes the name of a missing variable, or the class and the arguments of a BaseSettings. Without either, the
+        code reads all variables."""
+        request, is_removed = self.request, False
+        if request is None:
+            return
+        try:
+            while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in READERS:
+                if self.pack.modules.contains(frame.f_globals.get("__file__")):
+                    break
+                is_removed, frame = frame.f_code.co_name == "pop", frame.f_back
+            if frame is None or not self.is_program(frame):
+                return
+            if self.missed is None:
+                from .missed_variables import Missed
+
+                self.missed = Missed(self.pack, request)
+            if name is not None:
+                self.missed.add_name(os.fsdecode(name), frame, is_removed)
+            elif settings is not None:
+                self.missed.add_settings(settings[0], settings[1], frame)
+            else:
+                self.missed.add_search(frame)
+        except Exception:
+            pass  # as in note
+
+    def is_program(self, frame: FrameType) -> bool:
+        scope = frame.f_globals
+        if scope.get("__name__", "").partition(".")[0] == __name__.partition(".")[0]:
+            return frame.f_code.co_name == "run_call"  # as with submit(os.getenv, name)
+        is_pickled = "__spec__" not in scope  # a function that has travelled by value is in no module
+        return is_pickled or bool(self.pack.modules.contains(scope.get("__file__")))
+
+    def adapt_settings(self, module: Any) -> None:
+        import functools
+
+        if not hasattr(module, "BaseSettings"):
+            return  # in pydantic 2, one of the modules only says where the class has gone
+        original = module.BaseSettings.__init__
+
+        @functools.wraps(original)
+        def __init__(settings: Any, /, *args: Any, **kwargs: Any) -> None:
+            self.note_variable(sys._getframe().f_back, settings=(type(settings), kwargs))
+            original(settings, *args, **kwargs)
+
+        module.BaseSettings.__init__ = __init__
+
+    def adapt_subprocess(self, subprocess: Any) -> None:
+        original = subprocess.Popen._execute_child
+
+        def _execute_child(popen: Any, *args: Any, **kwargs: Any) -> Any:
+            if len(args) > 6:
+                self.note("run", args[:1], {"cwd": args[5], "env": args[6]})
+            return original(popen, *args, **kwargs)
+
+        subprocess.Popen._execute_child = _execute_child
+
+
+def adapt_pathlib(pathlib: Any) -> None:
+    """Before Python 3.11, pathlib keeps the functions that os had when it was imported."""
+    accessor = getattr(pathlib, "_NormalAccessor", None)
+    for name, function in list(vars(accessor).items()) if accessor else ():
+        for watched in getattr(os, name, None), getattr(io, name, None):
+            if isinstance(watched, Watched) and watched.__wrapped__ is function:
+                setattr(accessor, name, watched)
+
+
+class Variables(dict):  # type: ignore[type-arg]
+    """Replaces the dict inside os.environ, so that finding a variable runs none of our code."""
+
+    watcher: Watcher
+
+    def __missing__(self, name: bytes) -> bytes:
+        self.watcher.note_variable(sys._getframe().f_back, name)
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[bytes]:
+        self.watcher.note_variable(sys._getframe().f_back)
+        return super().__iter__()
+
+    def __reduce__(self) -> Any:
+        return dict, (dict(self.items()),)
+
+
+class Watched:
+    """Replaces a function. This is no function, because that would become a method where a class has it as an
+    attribute."""
+
+    def __init__(self, watcher: Watcher, module: Any, name: str, action: str) -> None:
+        original = self.__wrapped__ = getattr(module, name)
+        self.watcher, self.action = watcher, action
+        self.__name__ = self.__qualname__ = name
+        self.__module__, self.__doc__ = module.__name__, original.__doc__
+        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids:
+            if original in functions:
+                functions.add(self)
+        setattr(module, name, self)
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
+    def __repr__(self) -> str:
+        return repr(self.__wrapped__)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        action, watcher = self.action, self.watcher
+        if action == "run":
+            watcher.note(action, args, kwargs)
+        try:
+            result = self.__wrapped__(*args, **kwargs)
+        except OSError as err:
+            watcher.note(action, args, kwargs, err)
+            raise
+        if action == "list" or action == "test" and not result or action == "remove" and watcher.pack.workdir:
+            watcher.note(action, args, kwargs)
+        return result

@@ -1,0 +1,1 @@
+"""Imports a pack, a script or an application, and describes its tasks to the node."""

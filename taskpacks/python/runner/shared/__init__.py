@@ -1,0 +1,1 @@
+"""The worker whose calls share a process. Start reading in worker.py."""
