@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"pytasks/taskpacks/python/runner"
 )
 
 // oldest is a Python program. It reads sources by name, and prints what does not work in Python
@@ -81,7 +83,7 @@ func TestOldestPython(t *testing.T) {
 // with multiprocessing find these modules and the runner, and see the same program as the task.
 func TestRunnerKeepsOutOfTheWay(t *testing.T) {
 	names := []string{"runner"}
-	entries, err := runnerSource.ReadDir("runner")
+	entries, err := runner.Source.ReadDir(".")
 	must(t, err)
 	for _, e := range entries {
 		if name := strings.TrimSuffix(e.Name(), ".py"); name[0] != '_' {
