@@ -10,48 +10,6 @@ import (
 // This file decides whether the cluster has room for new tasks. One user may fill a limit. Then the others
 // still get their fsm.Share of it, on top.
 
-// Portions is a State that knows what each user has, as fsm.State does. With any other State, the scheduler
-// treats all users as one.
-type Portions interface {
-	Queued(owner string) fsm.Portion
-	Queues(owner string) (ready, all fsm.Portion)
-	Pinned(owner string) (p fsm.Portion, newest fsm.Key)
-	Kept() fsm.Usage
-	UncountedEvents() (index uint64)
-}
-
-func portionsOf(s State) Portions {
-	if p, ok := s.(Portions); ok {
-		return p
-	}
-	return oneUser{s}
-}
-
-// oneUser implements Portions for a State that has only totals.
-type oneUser struct{ State }
-
-func allOf(u fsm.Usage) fsm.Portion { return fsm.Portion{Own: u, Total: u, Users: 1} }
-
-func (s oneUser) Queued(string) fsm.Portion {
-	c := s.Counts()
-	return allOf(fsm.Usage{Count: int64(c.Live), Bytes: c.LiveBytes})
-}
-
-func (s oneUser) Queues(string) (ready, all fsm.Portion) {
-	_, special := s.HasQueue(fsm.QueueKey{})
-	return allOf(fsm.Usage{Count: int64(len(s.PendingCounts()))}), allOf(fsm.Usage{Count: int64(special)})
-}
-
-func (s oneUser) Pinned(string) (fsm.Portion, fsm.Key) { return fsm.Portion{}, fsm.Key{} }
-
-func (s oneUser) Kept() fsm.Usage {
-	c := s.Counts()
-	files, _ := s.FileUsage()
-	return fsm.Usage{Count: int64(c.Finished), Bytes: c.FinishedBytes, FileBytes: files}
-}
-
-func (s oneUser) UncountedEvents() uint64 { return 0 }
-
 // admission is a command that queues tasks.
 type admission struct {
 	*fsm.Submit
@@ -192,7 +150,7 @@ func (t *term) checkNeeds(a admission) *fsm.Outcome {
 			continue
 		}
 		if pending == nil {
-			pending = t.cfg.State.PendingCounts()
+			pending = t.state.PendingCounts()
 			ready = len(pending)
 		}
 		queue := t.queueOf(n)
@@ -201,7 +159,7 @@ func (t *term) checkNeeds(a admission) *fsm.Outcome {
 		}
 		newReady++
 		var exists bool
-		if exists, special = t.cfg.State.HasQueue(queue); !exists {
+		if exists, special = t.state.HasQueue(queue); !exists {
 			newSpecial++
 		}
 	}

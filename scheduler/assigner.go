@@ -168,8 +168,8 @@ func (t *term) newAssigner() *assigner {
 	// between would not be counted at all.
 	load := t.flight.load()
 	a.slots = t.flight.takenSlots()
-	a.pending = t.flight.subtractFrom(t.cfg.State.PendingCounts())
-	a.limits = t.cfg.State.TypeLimits()
+	a.pending = t.flight.subtractFrom(t.state.PendingCounts())
+	a.limits = t.state.TypeLimits()
 	assigned, hasPriorities := t.loadByPriority()
 	for node, tasks := range assigned {
 		for work, n := range load[node] {
@@ -198,7 +198,7 @@ func (t *term) newAssigner() *assigner {
 		a.workers = append(a.workers, &w)
 		a.hasTimeLimits = a.hasTimeLimits || w.hasTimeLimit
 	}
-	a.findRivals(t.cfg.State)
+	a.findRivals(t.state)
 	return a
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/schedules"
 )
 
 const (
@@ -33,7 +34,8 @@ type entry struct {
 	slots       []limitID         // the limits of the tasks in pending, once for each task
 	submitted   int               // number of tasks that it queues
 	submissions []submission      // the same by user
-	ticks       []endedTick       // ticks of schedules that it ends
+	ticks       []schedules.Tick  // ticks of schedules that it ends
+	firstTick   int               // index of their first command
 	hasTick     bool
 	isPaused    bool // it starts no tasks; see isFlooded
 	bytes       int
@@ -104,7 +106,7 @@ func (e *entry) add(c *fsm.Command, o origin) {
 // decides, and assigns pending tasks to nodes that have room.
 func (t *term) build(rs []*request) *entry {
 	e := &entry{now: t.clock.now(), requests: rs, isPaused: t.isFlooded()}
-	offset := t.cfg.State.ClockOffset()
+	offset := t.state.ClockOffset()
 	if newOffset, ok := t.clock.stepped(); ok && t.workers.heardFromMost() {
 		t.log.Warn("the nodes' clocks were set; delays, retries and retention are not affected",
 			"by", time.Duration(offset-newOffset)*time.Millisecond)
@@ -112,13 +114,13 @@ func (t *term) build(rs []*request) *entry {
 		e.add(&fsm.Command{Kind: &fsm.Command_ClockStep{ClockStep: &fsm.ClockStep{OffsetMs: newOffset}}}, origin{})
 	}
 	e.clock = e.now - offset
-	if ms, ok := t.cfg.State.NextDue(); ok && ms <= e.now && !t.flight.hasTick() {
+	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !t.flight.hasTick() {
 		e.hasTick = true
 		e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
 	}
 	t.endTicks(e)
 	defer t.flight.add(e)
-	if len(rs) == 0 && len(t.cfg.State.PendingCounts()) == 0 {
+	if len(rs) == 0 && len(t.state.PendingCounts()) == 0 {
 		t.turns.forget(nil)
 		return e
 	}
@@ -179,7 +181,7 @@ func (e *entry) putSubmitsLast() {
 
 // addRequested adds a requested command to the entry.
 func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin) {
-	if t.cfg.State.CheckLevel(c) != nil { // a newer node sent it
+	if t.state.CheckLevel(c) != nil { // a newer node sent it
 		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_UPGRADE_NEEDED}
 		return
 	}
@@ -217,7 +219,7 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 	case *fsm.Command_FilePut:
 		t.locality.noteUpload(nodes.workers, k.FilePut)
 	case *fsm.Command_SchedulePut:
-		if !t.prepareSchedulePut(k.SchedulePut, e.clock) {
+		if !t.agenda.SetFirstTick(k.SchedulePut, e.clock) {
 			o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_INVALID}
 			return
 		}
@@ -256,7 +258,7 @@ func (t *term) isRepeated(c *fsm.Command, e *entry) bool {
 	if e.hasSubmit(c) || t.flight.hasSubmit(c) {
 		return true
 	}
-	out, err := t.cfg.State.RepeatedSubmit(&fsm.Command{Actor: c.Actor, Kind: &fsm.Command_Submit{Submit: submitOf(c)}})
+	out, err := t.state.RepeatedSubmit(&fsm.Command{Actor: c.Actor, Kind: &fsm.Command_Submit{Submit: submitOf(c)}})
 	if err != nil {
 		t.log.Warn("could not look up a repeated submission", "err", err)
 	}
@@ -329,7 +331,7 @@ func (e *entry) assignFirst(
 // assignPending fills the entry with assignments of pending tasks: those of the highest priority
 // first, and now and then the oldest task of all. See pendingTasks.next.
 func (t *term) assignPending(e *entry, nodes *assigner) {
-	q := newPendingTasks(t.cfg.State, nodes, t.flight, t.turns, t.tooLong)
+	q := newPendingTasks(t.state, nodes, t.flight, t.turns, t.tooLong)
 	defer func() {
 		t.turns.remember()
 		if q.passedOver >= maxPassedOver {
@@ -341,7 +343,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 		if !ok {
 			return
 		}
-		task, err := t.cfg.State.TaskByKey(r.Key)
+		task, err := t.state.TaskByKey(r.Key)
 		if err != nil || task == nil || task.Status != fsm.Status_PENDING || task.IsOver(e.now) {
 			continue // it changed in the meantime, or a Tick ends it
 		}
@@ -359,7 +361,7 @@ func (t *term) assignPending(e *entry, nodes *assigner) {
 		e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: assign}}, origin{})
 		e.pending = append(e.pending, r)
 		if r.Limited {
-			for _, u := range t.cfg.State.LimitsOf(r.Key) {
+			for _, u := range t.state.LimitsOf(r.Key) {
 				e.slots = append(e.slots, limitOf(u))
 			}
 		}

@@ -10,7 +10,7 @@ import (
 // is only for tasks that would fail with their node: they must not if they have only been assigned to it.
 // nodes must count the attempt already.
 func (t *term) mustConfirm(nodes *assigner, queue fsm.QueueKey, node *fsm.NodeBoot, r *fsm.Retry) bool {
-	if r.Allows(fsm.ReasonWorkerLost, "WorkerLost") || t.cfg.State.Level() < fsm.Level3 {
+	if r.Allows(fsm.ReasonWorkerLost, "WorkerLost") || t.state.Level() < fsm.Level3 {
 		return false
 	}
 	// If the code starts as soon as this node has applied the assignment, that is as good as a confirmation.

@@ -25,7 +25,7 @@ func (t *term) breakDeadlock(ctx context.Context) {
 	blocked, isDeadlock := t.newAssigner().findDeadlock()
 	picks := t.workers.picked()
 	switch {
-	case !isDeadlock || t.cfg.State.HasDelayed(): // a delayed task may unblock them
+	case !isDeadlock || t.state.HasDelayed(): // a delayed task may unblock them
 		t.deadlock.since = time.Time{}
 		return
 	case t.deadlock.since.IsZero() || t.deadlock.picks != picks:
@@ -68,8 +68,8 @@ func (t *term) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
 	if group.Size == 0 {
 		return []*fsm.Task{task}
 	}
-	for _, a := range t.cfg.State.Assigned(task.NodeBoot.GetNode()) {
-		if other, err := t.cfg.State.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
+	for _, a := range t.state.Assigned(task.NodeBoot.GetNode()) {
+		if other, err := t.state.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
 			tasks = append(tasks, other)
 		}
 	}
@@ -99,8 +99,8 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 // there is none.
 func (t *term) newestKeeper(nodes []*Worker) (newest *fsm.Task) {
 	for _, w := range nodes {
-		for _, a := range t.cfg.State.Assigned(w.Number) {
-			task, err := t.cfg.State.TaskByKey(a.Key)
+		for _, a := range t.state.Assigned(w.Number) {
+			task, err := t.state.TaskByKey(a.Key)
 			if err != nil || task == nil {
 				continue
 			}

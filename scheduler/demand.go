@@ -4,8 +4,6 @@ import (
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"pytasks/fsm"
 )
 
 var demandDesc = prometheus.NewDesc("pytasks_resource_demand",
@@ -15,13 +13,13 @@ var demandDesc = prometheus.NewDesc("pytasks_resource_demand",
 
 // collectDemand reports what more machines would have to offer, for autoscalers.
 func (c *queueCollector) collectDemand(ch chan<- prometheus.Metric, nodes *assigner) {
-	state, ok := c.cfg.State.(*fsm.State) // State is released, so it cannot get more methods
-	if !ok {
+	startable := c.state.StartableCounts()
+	if startable == nil {
 		return
 	}
 	type demand struct{ milliCPUs, memory, gpus float64 } // the sums can exceed 64 bits
 	var room, node demand
-	for queue, n := range state.StartableCounts() {
+	for queue, n := range startable {
 		if size := queue.Group.Size; size > 0 {
 			n = (n + size - 1) / size
 		}

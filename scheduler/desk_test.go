@@ -274,3 +274,9 @@ func nodeUp(number int, slots uint32) *fsm.Command {
 func isNodeDown(c *fsm.Command) bool { return c.GetNodeDown() != nil }
 func isTick(c *fsm.Command) bool     { return c.GetTick() != nil }
 func isPurge(c *fsm.Command) bool    { return c.GetPurge() != nil }
+
+// leadWith returns a new leader that reads another State.
+func (d *desk) leadWith(s State) *term {
+	d.Scheduler.state = fullStateOf(s)
+	return d.term()
+}

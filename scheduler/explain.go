@@ -64,16 +64,16 @@ type candidate struct {
 
 func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
 	queue := newQueueKey(fsm.PackKey(task.Type, task.Release), task)
-	assigner, load := t.newAssigner(), t.cfg.State.Load()
+	assigner, load := t.newAssigner(), t.state.Load()
 	var nodes []candidate
-	for _, n := range t.cfg.State.Nodes() {
+	for _, n := range t.state.Nodes() {
 		i := slices.IndexFunc(assigner.workers, func(w *Worker) bool { return w.Number == n.Number })
 		if i >= 0 {
 			nodes = append(nodes, candidate{n, assigner.workers[i], load[n.Number], task.TimeoutMs})
 		}
 	}
 	e := explain(nodes, queue, assigner.paceOf(task.Type))
-	if limited := t.explainLimits(t.cfg.State.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
+	if limited := t.explainLimits(t.state.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
 		e = limited
 	} else if before := t.waitingBefore(task, queue); before != "" && e.Advice == "" {
 		e.Reason += "; " + before + " before it"
@@ -91,12 +91,12 @@ const maxCountedBefore = 1000
 // Users take turns, so each other user has at most one more task before it than its owner.
 func (t *term) waitingBefore(task *fsm.Task, queue fsm.QueueKey) string {
 	higher, others, own := 0, map[string]int{}, 0
-	for _, line := range t.cfg.State.PendingLines(queue) {
+	for _, line := range t.state.PendingLines(queue) {
 		if uint32(line.Priority) < task.Priority {
 			continue
 		}
 		count := 0
-		t.cfg.State.VisitPending(line, 0, func(p fsm.PendingTask) bool {
+		t.state.VisitPending(line, 0, func(p fsm.PendingTask) bool {
 			if line.Owner == task.Owner && uint32(line.Priority) == task.Priority && p.Order >= task.Order {
 				return false
 			}

@@ -9,10 +9,8 @@ import (
 
 // explainDelayed explains a task that waits for other tasks or for a time.
 func (t *term) explainDelayed(task *fsm.Task) *fsm.Explanation {
-	if state, ok := t.cfg.State.(*fsm.State); ok {
-		if e := state.ExplainAfter(task); e != nil {
-			return e
-		}
+	if e := t.state.ExplainAfter(task); e != nil {
+		return e
 	}
 	left := formatDuration(time.Duration(max(0, task.DueMs+task.ClockOffsetMs-t.clock.now())) * time.Millisecond)
 	past := task.PastAttempts
@@ -27,10 +25,7 @@ func (t *term) explainDelayed(task *fsm.Task) *fsm.Explanation {
 
 // explainEqual explains a task that waits for the result of an equal one.
 func (t *term) explainEqual(task *fsm.Task) *fsm.Explanation {
-	var equal *fsm.Task
-	if state, ok := t.cfg.State.(*fsm.State); ok { // State is released, so it cannot get more methods
-		equal, _ = state.EqualTask(task) // without it, the explanation is only less exact
-	}
+	equal, _ := t.state.EqualTask(task) // without it, the explanation is only less exact
 	if equal == nil || equal.Status == fsm.Status_STARTED {
 		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
 	}

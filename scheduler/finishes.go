@@ -23,7 +23,7 @@ func (t *term) readFinishes(rs []*request) (ended []endedWork) {
 			if len(f.GetKey()) != len(fsm.Key{}) || f.RunUs <= 0 {
 				continue
 			}
-			task, _ := t.cfg.State.TaskByKey(fsm.Key(f.Key)) // Apply reports a damaged record
+			task, _ := t.state.TaskByKey(fsm.Key(f.Key)) // Apply reports a damaged record
 			if task.GetStatus() != fsm.Status_STARTED || task.Attempt != f.Attempt {
 				continue
 			}
@@ -75,7 +75,7 @@ func (t *term) prepareFinish(f *fsm.Finish) {
 		}
 		return r
 	}
-	task, err := t.cfg.State.TaskByKey(key)
+	task, err := t.state.TaskByKey(key)
 	switch {
 	case err != nil:
 		t.log.Warn("could not read the retry policy of a task", "task", key, "err", err)

@@ -80,9 +80,9 @@ func TestPatience(t *testing.T) {
 
 // TestStateOfRelease checks the order of tasks with a State that has only the methods of the interface.
 func TestStateOfRelease(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
+	d, _ := lead(t, Config{}, 1)
 	want := d.queue(d.task("p.f"), d.task("p.g"), d.task("p.g"), d.task("p.f"))
-	d.cfg.State = struct{ State }{d.state}
+	term := d.leadWith(struct{ State }{d.state})
 	var got []fsm.Key
 	for range want {
 		got = append(got, term.commit().pending[0].Key)

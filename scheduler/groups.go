@@ -1,8 +1,6 @@
 package scheduler
 
-import (
-	"pytasks/fsm"
-)
+import "pytasks/fsm"
 
 // The calls of a group share their resources on a node, see fsm.Group. This file calls such a set of
 // resources a process, because that is what it is for, and because reserve.go has reservations of nodes. A

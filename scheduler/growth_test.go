@@ -34,14 +34,14 @@ func (s *countingState) Schedules() []*fsm.Schedule {
 // TestManyUsers checks that an assignment reads the tasks of few users, and that all get their turns.
 func TestManyUsers(t *testing.T) {
 	const users, each = 500, 2
-	d, term := lead(t, Config{}, 1)
+	d, _ := lead(t, Config{}, 1)
 	d.apply(raise())
 	for i := range users * each {
 		key := fsm.NewKey(time.Now())
 		d.queueFor(fmt.Sprint("user", i%users), &fsm.NewTask{Key: key[:], Type: "p.f"})
 	}
 	state := &countingState{State: d.state}
-	d.cfg.State = state
+	term := d.leadWith(state)
 	for i := range users * each {
 		task := term.commit().pending[0]
 		if want := fmt.Sprint("user", i%users); task.Owner != want {
@@ -68,9 +68,10 @@ func TestManySchedules(t *testing.T) {
 			cmds = append(cmds, put(fmt.Sprint("rare", i), "@every 1h"))
 		}
 		term.commit(newRequest(cmds))
-		term.commit()
 		state := &countingState{State: d.state}
-		d.cfg.State = state
+		term = d.leadWith(state)
+		term.commit()
+		state.reads = 0
 		const ticks = 10
 		for i := range ticks {
 			time.Sleep(time.Second)

@@ -19,15 +19,13 @@ type inFlight struct {
 	slots            map[limitID]int      // number of tasks that the entries start under each limit
 	submitted        int                  // number of tasks that the entries queue
 	ticks            int                  // entries with a Tick
-	endingTicks      map[string]bool      // names of schedules whose next tick the entries end
 }
 
 func newInFlight() *inFlight {
 	return &inFlight{
 		entries: map[*entry]bool{}, assigning: map[fsm.Key]bool{},
 		assigningByQueue: map[fsm.QueueKey]int{}, assignedByNode: map[uint32]fsm.Load{},
-		endingTicks: map[string]bool{},
-		slots:       map[limitID]int{},
+		slots: map[limitID]int{},
 	}
 }
 
@@ -46,13 +44,6 @@ func (f *inFlight) adjust(e *entry, by int) {
 	f.submitted += by * e.submitted
 	if e.hasTick {
 		f.ticks += by
-	}
-	for _, tick := range e.ticks {
-		if by > 0 {
-			f.endingTicks[tick.schedule] = true
-		} else {
-			delete(f.endingTicks, tick.schedule)
-		}
 	}
 	for _, r := range e.pending {
 		if f.assigningByQueue[r.Queue] += by; by > 0 {
@@ -130,13 +121,6 @@ func (f *inFlight) hasTick() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.ticks > 0
-}
-
-// schedules returns the names of the schedules whose next tick the entries end.
-func (f *inFlight) schedules() map[string]bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return maps.Clone(f.endingTicks)
 }
 
 func (f *inFlight) isAssigning(k fsm.Key) bool {

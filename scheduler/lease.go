@@ -108,8 +108,8 @@ func (t *term) checkLeases(ctx context.Context) {
 // expiredAttempts returns a Requeue for each attempt of a silent node whose lease has ended, and the number
 // of the others.
 func (t *term) expiredAttempts(node uint32, silence time.Duration) (requeues []*fsm.Command, kept int) {
-	for _, a := range t.cfg.State.Assigned(node) {
-		task, err := t.cfg.State.TaskByKey(a.Key)
+	for _, a := range t.state.Assigned(node) {
+		task, err := t.state.TaskByKey(a.Key)
 		if err != nil || task == nil || silence <= t.leaseOf(task) {
 			kept++
 			continue
@@ -135,7 +135,7 @@ func (t *term) explainSilence(task *fsm.Task) *fsm.Explanation {
 	if silence < maxHeartbeatAge {
 		return nil
 	}
-	name := t.cfg.State.Node(task.NodeBoot.GetNode()).GetName()
+	name := t.state.Node(task.NodeBoot.GetNode()).GetName()
 	e := &fsm.Explanation{Reason: fmt.Sprintf(
 		"node %s has not answered for %s, but may still run it; the attempt counts as lost in %s",
 		name, formatDuration(silence), formatDuration(t.leaseOf(task)-silence))}

@@ -97,7 +97,7 @@ func (t *term) noteResultFiles(nodes *assigner, f *fsm.Finish) {
 	if len(f.Key) != len(fsm.Key{}) || !slices.ContainsFunc(f.Files, isLarge) {
 		return
 	}
-	task, err := t.cfg.State.TaskByKey(fsm.Key(f.Key))
+	task, err := t.state.TaskByKey(fsm.Key(f.Key))
 	if err != nil || task.GetStatus() != fsm.Status_STARTED || task.Attempt != f.Attempt {
 		return
 	}
@@ -137,7 +137,7 @@ func (t *term) filesOf(task *fsm.Task) []*fsm.File {
 	if results == nil {
 		return task.Files
 	}
-	w, err := t.cfg.State.Workflow(fsm.Key(task.Step.Workflow).String())
+	w, err := t.state.Workflow(fsm.Key(task.Step.Workflow).String())
 	if err != nil || int(task.Step.Step) >= len(w.Steps) || w.Steps[task.Step.Step].Each != nil {
 		return task.Files
 	}

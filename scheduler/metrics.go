@@ -276,19 +276,19 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 	}
-	counts := c.cfg.State.Counts()
+	counts := c.state.Counts()
 	for s := fsm.Status_SCHEDULED; s <= fsm.Status_REVOKED; s++ {
 		gauge(tasksDesc, float64(counts.Tasks[s]), s.String())
 	}
 	gauge(bytesDesc, float64(counts.LiveBytes))
-	keys, size := c.cfg.State.IdempotencyKeys()
+	keys, size := c.state.IdempotencyKeys()
 	gauge(keysDesc, float64(keys))
 	gauge(keyBytesDesc, float64(size))
-	files, _ := c.cfg.State.FileUsage()
+	files, _ := c.state.FileUsage()
 	gauge(fileBytesDesc, float64(files))
-	gauge(workflowsDesc, float64(len(c.cfg.State.UnfinishedWorkflows())))
+	gauge(workflowsDesc, float64(len(c.state.UnfinishedWorkflows())))
 	schedules := map[string]int{"active": 0, "paused": 0, "failing": 0}
-	for _, s := range c.cfg.State.Schedules() {
+	for _, s := range c.state.Schedules() {
 		switch {
 		case s.Paused:
 			schedules["paused"]++
@@ -327,10 +327,10 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	if !t.clockReady() {
 		return // the clock would start with this node's own time, which may be wrong
 	}
-	if since, err := c.cfg.State.WaitingSince(); err != nil {
+	if since, err := c.state.WaitingSince(); err != nil {
 		t.log.Warn("could not read the oldest waiting task", "err", err)
 	} else {
-		gauge(waitingDesc, waited(since, t.clock.now()-c.cfg.State.ClockOffset()).Seconds())
+		gauge(waitingDesc, waited(since, t.clock.now()-c.state.ClockOffset()).Seconds())
 	}
 }
 

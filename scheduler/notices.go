@@ -14,7 +14,7 @@ func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 		if a.nodeID == t.cfg.Self {
 			continue // its executor observes its own state
 		}
-		task, err := t.cfg.State.TaskByKey(a.Key)
+		task, err := t.state.TaskByKey(a.Key)
 		if err != nil || task.GetStatus() != fsm.Status_STARTED ||
 			!task.NodeBoot.Is(a.NodeBoot) || task.Attempt != a.Attempt {
 			continue

@@ -36,8 +36,8 @@ func (w *Worker) findBacklog() {
 
 // loadByPriority returns the tasks of each node. ok is false if the State does not tell their priorities.
 func (t *term) loadByPriority() (load map[uint32]fsm.Load, ok bool) {
-	if s, ok := t.cfg.State.(interface{ LoadByPriority() map[uint32]fsm.Load }); ok {
-		return s.LoadByPriority(), true
+	if load := t.state.LoadByPriority(); load != nil {
+		return load, true
 	}
-	return t.cfg.State.Load(), false
+	return t.state.Load(), false
 }

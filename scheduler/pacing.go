@@ -57,14 +57,14 @@ func (t *term) patience(cmds []*fsm.Command) time.Duration {
 		took += time.Duration(f.RunUs) * time.Microsecond
 	}
 	each := took / time.Duration(len(cmds))
-	a, _, _ := t.cfg.State.CurrentAttempt(fsm.Key(cmds[0].GetFinish().Key))
-	node := t.cfg.State.Node(a.NodeBoot.GetNode())
-	running := t.cfg.State.Running(node.GetNumber())
+	a, _, _ := t.state.CurrentAttempt(fsm.Key(cmds[0].GetFinish().Key))
+	node := t.state.Node(a.NodeBoot.GetNode())
+	running := t.state.Running(node.GetNumber())
 	if node == nil || running == 0 || each > maxShortTask || each*time.Duration(running-len(cmds)) < 2*minPatience {
 		return 0
 	}
 	// The needs of its tasks, as a multiple of its CPUs, say how many rounds of them it has.
-	rounds := t.cfg.State.Load()[node.Number].Used().CPU / max(1, node.Capacity().CPU)
+	rounds := t.state.Load()[node.Number].Used().CPU / max(1, node.Capacity().CPU)
 	waiting := int(rounds)*(running-len(cmds))/running - 1
 	if wait := each * time.Duration(waiting) / 2; wait >= minPatience {
 		return min(wait, maxPatience)

@@ -40,7 +40,7 @@ type pendingLine struct {
 	passed []fsm.PendingTask
 }
 
-func newPendingTasks(s State, nodes *assigner, f *inFlight, t *turns, tooLong map[*fsm.Line]passedOver) *pendingTasks {
+func newPendingTasks(s fullState, nodes *assigner, f *inFlight, t *turns, tooLong map[*fsm.Line]passedOver) *pendingTasks {
 	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2, tooLong: tooLong}
 	t.begin()
 	for queue, n := range nodes.pending {

@@ -100,9 +100,9 @@ func (t *term) reserveNodes() {
 	nodes := t.newAssigner()
 	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {
-		if first, ok := t.cfg.State.FirstPending(queue); ok {
+		if first, ok := t.state.FirstPending(queue); ok {
 			waiting = append(waiting, first)
-			nodes.narrowTo(t.cfg.State, first)
+			nodes.narrowTo(t.state, first)
 		}
 	}
 	slices.SortFunc(waiting, func(a, b fsm.PendingTask) int {
@@ -130,11 +130,11 @@ func (t *term) reserveNodes() {
 
 // hasWaited reports whether a pending task has been ready to start for at least d.
 func (t *term) hasWaited(p fsm.PendingTask, d time.Duration) bool {
-	now := t.clock.now() - t.cfg.State.ClockOffset()
+	now := t.clock.now() - t.state.ClockOffset()
 	if now-p.Key.CreatedMs() < d.Milliseconds() {
 		return false // most tasks: this saves a read
 	}
-	task, err := t.cfg.State.TaskByKey(p.Key)
+	task, err := t.state.TaskByKey(p.Key)
 	return err == nil && task != nil && waited(max(task.CreatedMs, task.DueMs), now) >= d
 }
 

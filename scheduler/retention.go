@@ -91,9 +91,9 @@ func (t *term) purge(ctx context.Context, p *fsm.Purge, next func() *fsm.Purge) 
 func (t *term) nextPurge() *fsm.Purge {
 	p := t.configuredPurge()
 	now := t.clock.now()
-	finished, key := t.cfg.State.Oldest()
-	_, upload := t.cfg.State.FileUsage()
-	audit, _ := t.cfg.State.AuditUsage()
+	finished, key := t.state.Oldest()
+	_, upload := t.state.FileUsage()
+	audit, _ := t.state.AuditUsage()
 	before := func(ms, limit int64) bool { return ms != 0 && ms < limit }
 	if before(finished, p.FinishedBeforeMs) || before(key, now+1) || before(upload, now+1) ||
 		before(audit, p.AuditBeforeMs) || t.exceeds(p) {
@@ -110,13 +110,13 @@ func (t *term) configuredPurge() *fsm.Purge {
 		MaxCount: uint64(t.cfg.MaxFinished), MaxBytes: uint64(t.cfg.MaxFinishedBytes),
 		MaxAuditBytes: uint64(t.cfg.MaxAuditBytes), KeepFromIndex: t.portions.UncountedEvents(),
 	}
-	if t.cfg.State.Level() >= fsm.Level2 {
+	if t.state.Level() >= fsm.Level2 {
 		p.MaxKeys, p.MaxKeyBytes = uint64(t.cfg.MaxKeys), uint64(t.cfg.MaxKeyBytes)
 		p.MaxFileBytes, p.MaxEventBytes = uint64(t.cfg.MaxFileBytes), uint64(t.cfg.MaxEventBytes)
 	}
 	if t.cfg.KeepAudit > 0 {
 		// Clocks that are ahead for a moment must not delete anything.
-		p.AuditBeforeMs = min(now, now-t.cfg.State.ClockOffset()) - t.cfg.KeepAudit.Milliseconds()
+		p.AuditBeforeMs = min(now, now-t.state.ClockOffset()) - t.cfg.KeepAudit.Milliseconds()
 	}
 	return p
 }
@@ -125,11 +125,11 @@ func (t *term) configuredPurge() *fsm.Purge {
 func (t *term) exceeds(p *fsm.Purge) bool {
 	over := func(has int64, limit uint64) bool { return limit > 0 && uint64(has) > limit }
 	kept := t.portions.Kept()
-	keys, keyBytes := t.cfg.State.IdempotencyKeys()
-	_, auditBytes := t.cfg.State.AuditUsage()
+	keys, keyBytes := t.state.IdempotencyKeys()
+	_, auditBytes := t.state.AuditUsage()
 	return over(kept.Count, p.MaxCount) || over(kept.Bytes, p.MaxBytes) || over(kept.FileBytes, p.MaxFileBytes) ||
 		over(int64(keys), p.MaxKeys) || over(keyBytes, p.MaxKeyBytes) || over(auditBytes, p.MaxAuditBytes) ||
-		over(t.cfg.State.EventUsage(), p.MaxEventBytes)
+		over(t.state.EventUsage(), p.MaxEventBytes)
 }
 
 // storeUsage is a State that can be fitted to a disk, as fsm.State can.
@@ -143,7 +143,7 @@ type storeUsage interface {
 // deleted. Only the holder of term.purging, or run while nobody holds it, may call it.
 func (t *term) nextDiskPurge() *fsm.Purge {
 	state, ok := t.cfg.State.(storeUsage)
-	if !ok || t.cfg.State.Level() < fsm.Level3 {
+	if !ok || t.state.Level() < fsm.Level3 {
 		return nil
 	}
 	budget, node := t.workers.smallestBudget()

@@ -14,47 +14,6 @@ import (
 	"pytasks/scheduler/workflows"
 )
 
-// State is the part of fsm.State that the scheduler reads.
-type State interface {
-	Applied() uint64
-	Nodes() []*fsm.Node
-	Node(number uint32) *fsm.Node
-	Load() map[uint32]fsm.Load
-	Running(number uint32) int
-	Assigned(number uint32) []fsm.Assignment
-	PendingCounts() map[fsm.QueueKey]int
-	HasQueue(key fsm.QueueKey) (ok bool, special int)
-	PendingLines(queue fsm.QueueKey) []*fsm.Line
-	FirstPending(queue fsm.QueueKey) (fsm.PendingTask, bool)
-	VisitPending(line *fsm.Line, after uint64, visit func(fsm.PendingTask) bool)
-	NextOfKey(p fsm.PendingTask) (fsm.PendingTask, bool)
-	LimitsOf(k fsm.Key) []fsm.LimitUse
-	TypeLimits() []fsm.LimitUse
-	TaskByKey(k fsm.Key) (*fsm.Task, error)
-	RepeatedSubmit(c *fsm.Command) (*fsm.Outcome, error)
-	CurrentAttempt(k fsm.Key) (fsm.Assignment, fsm.Status, bool)
-	NextDue() (ms int64, ok bool)
-	HasDelayed() bool
-	WaitingSince() (ms int64, err error)
-	Oldest() (finishedMs, keyMs int64)
-	AuditUsage() (oldestMs, bytes int64)
-	IdempotencyKeys() (count int, bytes int64)
-	FileUsage() (bytes, uploadMs int64)
-	EventUsage() (bytes int64)
-	Counts() fsm.Counts
-	Workflow(id string) (*fsm.Workflow, error)
-	UnfinishedWorkflows() []fsm.Key
-	Part(step *fsm.Task, part uint32) (*fsm.Task, error)
-	PartCounts(step *fsm.Task) (unfinished, failed int)
-	Packs() []*fsm.Pack
-	Schedules() []*fsm.Schedule
-	User(name string) *fsm.User
-	Now() int64
-	ClockOffset() int64
-	Level() uint32
-	CheckLevel(c *fsm.Command) error
-}
-
 // Cluster connects the scheduler to the log and the other nodes.
 type Cluster interface {
 	// Propose writes an entry to the log. It returns the outcomes, []*fsm.Outcome, and the entry's
@@ -153,6 +112,7 @@ func (c Config) withDefaults() Config {
 // they do nothing or return fsm.ErrNoLeader.
 type Scheduler struct {
 	cfg          Config
+	state        fullState
 	portions     Portions
 	metrics      *metrics
 	term         atomic.Pointer[term]        // nil on a follower
@@ -163,7 +123,10 @@ type Scheduler struct {
 // New returns a scheduler. It does nothing until Lead is called.
 func New(cfg Config) *Scheduler {
 	cfg = cfg.withDefaults()
-	s := &Scheduler{cfg: cfg, portions: portionsOf(cfg.State), metrics: newMetrics(cfg.Registry), suspendedFor: suspended()}
+	s := &Scheduler{
+		cfg: cfg, state: fullStateOf(cfg.State), portions: portionsOf(cfg.State),
+		metrics: newMetrics(cfg.Registry), suspendedFor: suspended(),
+	}
 	if cfg.Registry != nil {
 		cfg.Registry.MustRegister(&queueCollector{s})
 	}
@@ -217,7 +180,7 @@ func (s *Scheduler) Heartbeat(h *fsm.Heartbeat) error {
 		t.progress.update(h.NodeBoot.GetNode(), h.Progress)
 	}
 	// Fifty borrowed machines must not outvote the clocks of the cluster's own.
-	if err == nil && h.ClockMs != 0 && !s.cfg.State.Node(h.NodeBoot.GetNode()).GetTemporary() {
+	if err == nil && h.ClockMs != 0 && !s.state.Node(h.NodeBoot.GetNode()).GetTemporary() {
 		t.clock.addSample(h.NodeBoot.GetNode(), h.ClockMs)
 	}
 	if more {
@@ -238,11 +201,11 @@ func (s *Scheduler) Suspect(id string) {
 func (s *Scheduler) Observe(c fsm.Changes) {
 	// Ignore the time of an entry that is far behind our own count. Either this node is catching
 	// up, or the leader has just started and does not know the time yet.
-	if now := s.cfg.State.Now(); s.Time()-now <= maxDrift.Milliseconds() {
+	if now := s.state.Now(); s.Time()-now <= maxDrift.Milliseconds() {
 		s.newestEntry.Store(&appliedTime{now, time.Now()})
 	}
 	if c.Packs || c.Reset {
-		s.metrics.forget(s.cfg.State.Packs())
+		s.metrics.forget(s.state.Packs())
 	}
 	t := s.term.Load()
 	if t == nil {
@@ -251,13 +214,10 @@ func (s *Scheduler) Observe(c fsm.Changes) {
 	if c.Packs || c.Nodes || c.Reset {
 		t.packsChanged.Store(true)
 	}
-	if c.Schedules {
-		t.ticks.agenda.observe(c)
-		t.ticks.changed.Store(true)
-	}
+	t.agenda.Observe(c)
 	t.workers.refresh(c.Nodes)
 	if c.Nodes {
-		t.progress.removeDownNodes(t.cfg.State.Nodes())
+		t.progress.removeDownNodes(t.state.Nodes())
 	}
 	t.workers.observe(c.Tasks)
 	t.workflows.Observe(c)
@@ -277,7 +237,7 @@ func (s *Scheduler) Progress(key fsm.Key, attempt uint32) *fsm.Progress {
 	if t == nil {
 		return nil
 	}
-	a, status, ok := s.cfg.State.CurrentAttempt(key)
+	a, status, ok := s.state.CurrentAttempt(key)
 	if !ok || status != fsm.Status_STARTED || a.Attempt != attempt {
 		return nil
 	}

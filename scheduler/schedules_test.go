@@ -186,8 +186,8 @@ func TestMissedTicksAreLimited(t *testing.T) {
 		r.lead()
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if got := r.state.Counts().Live; got != maxMissed {
-			t.Errorf("%d tasks are queued, want %d", got, maxMissed)
+		if got := r.state.Counts().Live; got != 100 {
+			t.Errorf("%d tasks are queued, want 100", got)
 		}
 	})
 }

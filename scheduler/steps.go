@@ -63,13 +63,13 @@ func (t *term) wantsParts(task *fsm.Task) bool {
 	if !task.WaitsForSteps() {
 		return !task.Status.Final() && task.Parts.GetCreated() < task.Parts.GetTotal()
 	}
-	w, err := t.cfg.State.Workflow(fsm.Key(task.Step.Workflow).String())
+	w, err := t.state.Workflow(fsm.Key(task.Step.Workflow).String())
 	if err != nil || int(task.Step.Step) >= len(w.Steps) {
 		return false
 	}
 	step := w.Steps[task.Step.Step]
 	return step.Each != nil && !slices.ContainsFunc(step.After, func(i uint32) bool {
-		_, _, isUnfinished := t.cfg.State.CurrentAttempt(fsm.Key(w.Steps[i].Task))
+		_, _, isUnfinished := t.state.CurrentAttempt(fsm.Key(w.Steps[i].Task))
 		return isUnfinished
 	})
 }
@@ -102,10 +102,10 @@ func (t *term) addNextSteps(e *entry, nodes *assigner, f *fsm.Finish) {
 	if f.Error != nil || len(f.Key) != len(fsm.Key{}) {
 		return
 	}
-	if a, _, ok := t.cfg.State.CurrentAttempt(fsm.Key(f.Key)); !ok || !a.IsStep {
+	if a, _, ok := t.state.CurrentAttempt(fsm.Key(f.Key)); !ok || !a.IsStep {
 		return
 	}
-	for _, c := range workflows.After(t.cfg.State, fsm.Key(f.Key)) {
+	for _, c := range workflows.After(t.state, fsm.Key(f.Key)) {
 		t.assignStep(e, nodes, c)
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: c}}, origin{})
 	}
@@ -120,7 +120,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 	if len(c.Key) != len(fsm.Key{}) {
 		return
 	}
-	step, err := t.cfg.State.TaskByKey(fsm.Key(c.Key))
+	step, err := t.state.TaskByKey(fsm.Key(c.Key))
 	if len(c.NewParts) > 0 {
 		e.countSubmitted(step.GetOwner(), len(c.NewParts))
 	}
@@ -149,7 +149,7 @@ func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
 // wait until its own state contains them, which can take 200 ms. If addResults cannot do it, the
 // node does.
 func (t *term) addResults(ctx context.Context, task *fsm.Task) {
-	r := &results.Reader{State: t.cfg.State, Blobs: noBlobs{}, MaxParts: maxNoticeParts}
+	r := &results.Reader{State: t.state, Blobs: noBlobs{}, MaxParts: maxNoticeParts}
 	if filled, err := r.Args(ctx, task, task.Args, maxNoticeArgs); err == nil && task.ArgsBlob == nil {
 		task.Args = filled.JSON
 		task.Files = append(task.Files[:len(task.Files):len(task.Files)], filled.Files...)

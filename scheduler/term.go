@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/schedules"
 	"pytasks/scheduler/workflows"
 )
 
@@ -51,7 +52,7 @@ type term struct {
 	workflows    *workflows.Driver
 	flight       *inFlight
 	reservations *reservations
-	ticks        ticks
+	agenda       *schedules.Agenda
 	turns        *turns // used by run only
 	deadlock     deadlock
 	assigned     int                      // number of assignments, for oldestEvery; used by run only
@@ -81,22 +82,23 @@ func newTerm(s *Scheduler, number uint64) *term {
 	t := &term{
 		warnOfDisk: rate.Sometimes{Interval: 10 * time.Minute},
 		Scheduler:  s, log: s.cfg.Logger.With("term", number),
-		clock:     newClock(s.cfg.Now, s.cfg.State, s.Time()),
+		clock:     newClock(s.cfg.Now, s.state, s.Time()),
 		durations: newTaskDurations(),
 		packKeys:  packKeys{},
+		agenda:    schedules.New(s.state, s.cfg.Schedules, s.cfg.KeepFinished),
 		progress:  newProgress(),
 		reports:   make(chan *request, 64), newWork: make(chan *request, 64),
 		wake: make(chan struct{}, 1), ended: make(chan struct{}),
 		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{}, tooLong: map[*fsm.Line]passedOver{},
 	}
-	for _, n := range s.cfg.State.Nodes() {
+	for _, n := range s.state.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
 	}
 	t.workers = newWorkers(&s.cfg)
 	t.clock.heardFromMost = t.workers.heardFromMost
 	t.flight, t.reservations = newInFlight(), newReservations()
 	t.workflows = workflows.New(workflows.Config{
-		State: s.cfg.State, Blobs: s.cfg.Blobs, Do: t.do, MaxAheadOf: t.maxPartsAhead, Logger: t.log,
+		State: s.state, Blobs: s.cfg.Blobs, Do: t.do, MaxAheadOf: t.maxPartsAhead, Logger: t.log,
 	})
 	t.packsChanged.Store(true)
 	t.turns = newTurns()
@@ -176,7 +178,7 @@ func (t *term) notify() {
 // run builds and proposes entries until ctx ends.
 func (t *term) run(ctx context.Context) error {
 	defer t.close()
-	for _, n := range t.cfg.State.Nodes() {
+	for _, n := range t.state.Nodes() {
 		t.suspect(n.Id) // the node may have died while there was no leader
 	}
 	t.wg.Go(func() { _ = t.workflows.Run(ctx) })
@@ -238,9 +240,9 @@ func (t *term) proposeNext(ctx context.Context) {
 // armDue sets the timer for the next scheduled task or tick of a schedule. If it is due already, an
 // entry that deals with it is on its way.
 func (t *term) armDue(due *time.Timer) {
-	ms, ok := t.cfg.State.NextDue()
-	if !ok || t.ticks.dueMs < ms {
-		ms = t.ticks.dueMs
+	ms, ok := t.state.NextDue()
+	if !ok || t.agenda.DueMs() < ms {
+		ms = t.agenda.DueMs()
 	}
 	due.Reset(max(time.Duration(ms-t.clock.now())*time.Millisecond, 5*time.Millisecond))
 }
@@ -287,7 +289,7 @@ func (t *term) propose(ctx context.Context, e *entry) bool {
 	var outs []*fsm.Outcome // nil if the entry failed
 	defer func() {
 		t.flight.remove(e)
-		t.ticksEnded(e, outs)
+		t.settleTicks(e, outs)
 	}()
 	data, err := fsm.EncodeEntry(&fsm.Entry{NowMs: e.now, Commands: e.cmds})
 	if err != nil {
@@ -311,7 +313,6 @@ func (t *term) propose(ctx context.Context, e *entry) bool {
 	}
 	t.notifyNodes(ctx, index, e)
 	t.observeOutcomes(e, outs)
-	t.observeTicks(e, outs)
 	_ = t.cfg.Fault.At("scheduler.answer.before")
 	e.answer(outs, nil)
 	return true
@@ -330,7 +331,7 @@ func (t *term) observeOutcomes(e *entry, outs []*fsm.Outcome) {
 			if out.Code != fsm.Code_NAME_TAKEN {
 				continue
 			}
-			for _, n := range t.cfg.State.Nodes() {
+			for _, n := range t.state.Nodes() {
 				if n.Name == k.NodeUp.Name && n.Id != k.NodeUp.Id {
 					t.suspect(n.Id)
 				}
@@ -362,7 +363,7 @@ func (t *term) suspect(id string) {
 			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 			defer cancel()
 			reason := fsm.ReasonWorkerLost
-			if t.cfg.State.Node(n.Number).GetDraining() { // it was shutting down, and some tasks did not stop in time
+			if t.state.Node(n.Number).GetDraining() { // it was shutting down, and some tasks did not stop in time
 				reason = fsm.ReasonDrain
 			}
 			t.declareDown(ctx, n, "its process is gone", reason)
@@ -395,7 +396,7 @@ func (t *term) confirmGone(id string, boot uint64) bool {
 
 // declareDown records that a boot of a node has ended, so that its tasks run elsewhere.
 func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string) {
-	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.cfg.State.Running(n.Number))
+	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.state.Running(n.Number))
 	_ = t.cfg.Fault.At("scheduler.giveup.before")
 	_, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{
 		NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason,

@@ -74,14 +74,14 @@ func (t *turns) begin() {
 }
 
 // add adds the lines of a queue to their users.
-func (t *turns) add(s State, queue fsm.QueueKey) {
+func (t *turns) add(s fullState, queue fsm.QueueKey) {
 	q := t.queues[queue]
 	if q == nil {
 		q = &queueTurns{users: map[string]*lastTurn{}}
 		t.queues[queue] = q
 	}
 	q.hasRoom = true
-	t.heads = appendLineHeads(s, t.heads[:0], queue)
+	t.heads = s.AppendLineHeads(t.heads[:0], queue)
 	for i, head := range t.heads {
 		if i == len(q.byLine) {
 			q.byLine = append(q.byLine, lineTurn{})

@@ -15,9 +15,7 @@ func (t *term) upkeep(ctx context.Context) {
 	if t.packsFailed.Swap(false) {
 		t.packsChanged.Store(true)
 	}
-	if t.ticks.refused.Swap(false) {
-		t.ticks.changed.Store(true)
-	}
+	t.agenda.Retry()
 	t.reserveNodes()
 	t.breakDeadlock(ctx)
 	t.workflows.LookForRoom()
@@ -37,7 +35,7 @@ func (t *term) upkeep(ctx context.Context) {
 // unfinishedRemoval returns the next command for a pack whose removal is not complete, nil if there
 // is none. The caller that began the removal may be gone.
 func (t *term) unfinishedRemoval() *fsm.PackRemove {
-	for _, p := range t.cfg.State.Packs() {
+	for _, p := range t.state.Packs() {
 		for _, r := range p.Releases {
 			if r.Removing {
 				return &fsm.PackRemove{
