@@ -153,15 +153,15 @@ scale-sim: ## the second part of make scale: SIM_NODES="3 50 200" simulated node
 
 generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there
 	@if command -v protoc >/dev/null; then $(MAKE) generate-proto; \
-	else echo "Without protoc, fsm/*.pb.go stay as they are. On Debian: apt-get install protobuf-compiler libprotobuf-dev"; fi
+	else echo "Without protoc, fsm/internal/record/*.pb.go stay as they are. On Debian: apt-get install protobuf-compiler libprotobuf-dev"; fi
 	go generate ./...
 	go test ./node/test/manual ./node/test/deploy -run 'TestGenerated|TestMetrics/page' -short -update
 
 generate-proto:
 	GOBIN=$(CURDIR)/$(BUILD)/bin go install $(PROTOC_GEN_GO)
 	GOBIN=$(CURDIR)/$(BUILD)/bin go install $(PROTOC_GEN_VT)
-	PATH=$(CURDIR)/$(BUILD)/bin:$$PATH protoc --go_out=. --go_opt=paths=source_relative \
-		--go-vtproto_out=. --go-vtproto_opt=paths=source_relative,features=marshal+unmarshal+unmarshal_unsafe+size \
+	PATH=$(CURDIR)/$(BUILD)/bin:$$PATH protoc --go_out=. --go_opt=module=pytasks \
+		--go-vtproto_out=. --go-vtproto_opt=module=pytasks,features=marshal+unmarshal+unmarshal_unsafe+size \
 		fsm/fsm.proto
 
 clean: ## delete everything that was built

@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 )
 
 // TestOwner checks that a task belongs to the user who submitted it, and stays theirs. Another user
@@ -79,13 +82,13 @@ func TestIdempotencyKeysOfOwners(t *testing.T) {
 		m.gives(Code_KEY_REUSED, by(sub, keyed("once", "else", 1000, task(i+21))))
 	}
 	m.gives(Code_KEY_REUSED, keyed("once", "else", 1000, task(31)))
-	if r, err := m.mem.keys.get(m.State, "once"); err != nil || r == nil || r.Ids[0] != k(1).String() {
+	if r, err := lookUp(m.State, m.mem.Keys, "once"); err != nil || r == nil || r.Ids[0] != k(1).String() {
 		t.Errorf("nobody's key is %v, %v", r, err)
 	}
 	m.clock += 2000
 	m.ok(purge(forgetNothing()))
-	if got := storeRecords(t, m.State); len(got[string(bucketKeys)])+len(got[string(bucketKeyExpiry)]) != 0 {
-		t.Errorf("after their time there are %q", got[string(bucketKeys)])
+	if got := storeRecords(t, m.State); len(got[string(tables.BucketKeys)])+len(got[string(tables.BucketKeyExpiry)]) != 0 {
+		t.Errorf("after their time there are %q", got[string(tables.BucketKeys)])
 	}
 }
 
@@ -102,7 +105,7 @@ func TestNamesOfOwners(t *testing.T) {
 func TestInvalidActor(t *testing.T) {
 	m := newMachine(t)
 	m.gives(Code_INVALID, by(strings.Repeat("a", 65), keyed("once", "h", 1e6, task(1))))
-	m.ok(by(strings.Repeat("a", 64), keyed(strings.Repeat("k", maxNameLen), "h", 1e6, task(2))))
+	m.ok(by(strings.Repeat("a", 64), keyed(strings.Repeat("k", record.MaxNameLen), "h", 1e6, task(2))))
 	m.mustFlush() // the longest possible key
 	if got := m.Counts().Live; got != 1 {
 		t.Errorf("%d tasks, want 1", got)

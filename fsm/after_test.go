@@ -94,7 +94,7 @@ func TestAfterKeepsWorkflow(t *testing.T) {
 	m := linkMachine(t)
 	step := stepTask(0)
 	m.ok(workflow(newStep("a")), submit(task(1, awaiting(step.String()))), cancelWorkflow())
-	remove := &Command{Kind: &Command_WorkflowDelete{&WorkflowDelete{Key: wf[:], Tasks: [][]byte{step[:]}}}}
+	remove := &Command{Kind: &Command_WorkflowDelete{WorkflowDelete: &WorkflowDelete{Key: wf[:], Tasks: [][]byte{step[:]}}}}
 	m.gives(Code_CONFLICT, remove)
 	m.ok(cancel(k(1).String()), remove)
 }

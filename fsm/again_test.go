@@ -10,11 +10,11 @@ func runAgain(key Key, attempt uint32, c *Again) *Command {
 }
 
 func begin(key Key, attempt uint32) *Command {
-	return &Command{Kind: &Command_Begin{&Begin{Key: key[:], Attempt: attempt}}}
+	return &Command{Kind: &Command_Begin{Begin: &Begin{Key: key[:], Attempt: attempt}}}
 }
 
 func letFinish(id string) *Command {
-	return &Command{Kind: &Command_Cancel{&Cancel{Id: id, LetFinish: true}}}
+	return &Command{Kind: &Command_Cancel{Cancel: &Cancel{Id: id, LetFinish: true}}}
 }
 
 // TestAgainChangesTheTask checks each field of Again, and that the first request can still be repeated.

@@ -13,15 +13,15 @@ func keyHash(secret string) []byte {
 
 func apiKeyAdd(user, name, secret string) *Command {
 	key := &ApiKey{Name: name, Hash: keyHash(secret), Scopes: []string{"tasks:read"}, ExpiresMs: 9, UsedMs: 5}
-	return &Command{Kind: &Command_ApiKeyAdd{&ApiKeyAdd{User: user, Key: key}}}
+	return &Command{Kind: &Command_ApiKeyAdd{ApiKeyAdd: &ApiKeyAdd{User: user, Key: key}}}
 }
 
 func apiKeyRevoke(user, secret string) *Command {
-	return &Command{Kind: &Command_ApiKeyRevoke{&ApiKeyRevoke{User: user, Hash: keyHash(secret), Name: "web"}}}
+	return &Command{Kind: &Command_ApiKeyRevoke{ApiKeyRevoke: &ApiKeyRevoke{User: user, Hash: keyHash(secret), Name: "web"}}}
 }
 
 func apiKeyUse(user, secret string, at int64) *Command {
-	return &Command{Kind: &Command_ApiKeyUse{&ApiKeyUse{User: user, Hash: keyHash(secret), UsedMs: at}}}
+	return &Command{Kind: &Command_ApiKeyUse{ApiKeyUse: &ApiKeyUse{User: user, Hash: keyHash(secret), UsedMs: at}}}
 }
 
 // TestAPIKeys follows keys through repeated commands, a new password and the removal of their user.

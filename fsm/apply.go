@@ -1,50 +1,93 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
+	"io"
 	"slices"
+
+	"github.com/hashicorp/raft"
+	"github.com/klauspost/compress/s2"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 )
 
-const (
-	// maxNodesLost is how often a task can lose its node until it fails: it may be what crashes the nodes.
-	// A checkpoint starts the count again.
-	maxNodesLost = 3
-	// maxLog is how many bytes of an attempt's output a task's record keeps: the end, not the beginning.
-	maxLog = 64 << 10
-	// MaxPastLog is the same limit for earlier attempts. It is smaller, because a record can have
-	// maxPastAttempts of them.
-	MaxPastLog = 8 << 10
-)
+// FSM connects the state to raft. It skips log entries that the state has applied already, which
+// raft repeats after a restart.
+type FSM struct{ state *State }
 
-// Reasons why a task, or one of its attempts, ended.
-const (
-	ReasonError       = "error"       // the function returned an error
-	ReasonPanic       = "panic"       // the function panicked
-	ReasonTimeout     = "timeout"     // the attempt took too long
-	ReasonWorkerLost  = "worker_lost" // the node died, or did not answer until its lease ended
-	ReasonCutOff      = "cut_off"     // the node lost contact with the leader and stopped the attempt
-	ReasonDrain       = "drain"       // the node is shutting down
-	ReasonNotStarted  = "not_started" // the node had no free slot after all
-	ReasonCancelled   = "cancelled"
-	ReasonExpired     = "expired"      // its first attempt did not start in time
-	ReasonDeadline    = "deadline"     // it did not finish before its deadline
-	ReasonCrash       = "crash"        // the process that ran it died
-	ReasonMemory      = "memory"       // it exceeded its memory limit
-	ReasonPackRemoved = "pack_removed" // its pack was removed by force
-	ReasonRestored    = "restored"     // the cluster was restored from a snapshot while it ran
-	ReasonReplaced    = "replaced"     // the next tick of its schedule replaced it
-	ReasonSkipped     = "skipped"      // the step of a workflow did not need to run
-	ReasonInput       = "input"        // the arguments of a step could not be built, or they or an Again are invalid
-	ReasonParts       = "parts"        // some parts of a step failed
-	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
-)
+var _ raft.BatchingFSM = (*FSM)(nil)
 
-// Reasons why a tick of a schedule queued no task, apart from ReasonError.
-const (
-	ReasonMissed  = "missed"  // the cluster was down at that time
-	ReasonOverlap = "overlap" // an earlier task was unfinished
-)
+// FSM returns the state as a raft state machine.
+func (s *State) FSM() *FSM { return &FSM{s} }
+
+// Apply applies one log entry and returns its outcomes, []*Outcome. An entry that cannot be applied
+// stops the node, because otherwise its state would differ from that of the others.
+func (f *FSM) Apply(l *raft.Log) any {
+	if f.state.broken.Load() != nil {
+		return []*Outcome(nil) // the node is about to stop
+	}
+	if l.Type != raft.LogCommand || len(l.Data) == 0 {
+		f.state.skip(l.Index)
+		return []*Outcome(nil)
+	}
+	if l.Index <= f.state.LogApplied() {
+		return []*Outcome(nil)
+	}
+	var outs []*Outcome
+	e, err := DecodeEntry(l.Data)
+	if err == nil {
+		outs, err = f.state.apply(l.Index, e)
+	}
+	if errors.Is(err, errNewer) {
+		f.state.stopAt(l.Index, err)
+	}
+	if err != nil && f.state.broken.Load() != nil {
+		return []*Outcome(nil) // the node stops, and applies the entry after its next start
+	}
+	if err != nil {
+		panic(fmt.Sprintf("log entry %d: %v", l.Index, err))
+	}
+	return outs
+}
+
+// stopAt stops the node before a log entry that this build cannot apply.
+func (s *State) stopAt(index uint64, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_ = s.stopStore(fmt.Sprintf("apply log entry %d", index), err) // this also calls Fatal
+}
+
+// ApplyBatch applies log entries in order.
+func (f *FSM) ApplyBatch(ls []*raft.Log) []any {
+	out := make([]any, len(ls))
+	for i, l := range ls {
+		out[i] = f.Apply(l)
+	}
+	return out
+}
+
+// Snapshot returns a view of the state as it is now.
+func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return f.state.snapshot() }
+
+// Restore replaces the state with a snapshot.
+func (f *FSM) Restore(r io.ReadCloser) error {
+	defer r.Close()
+	return f.state.Restore(r)
+}
+
+// skip advances over a log entry that has no commands.
+func (s *State) skip(index uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if index > s.applied && s.broken.Load() == nil {
+		s.advance(index)
+	}
+}
 
 // apply applies one log entry. The result depends on the entry and the state alone.
 func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
@@ -86,7 +129,7 @@ func (s *State) flushIfNeeded(e *Entry) error {
 		return broken
 	}
 	isPurge := func(c *Command) bool { _, ok := c.Kind.(*Command_Purge); return ok }
-	if !s.mem.full(maxBehind) && !slices.ContainsFunc(e.Commands, isPurge) {
+	if !s.mem.Full(maxBehind) && !slices.ContainsFunc(e.Commands, isPurge) {
 		return nil
 	}
 	return s.flushLocked()
@@ -99,7 +142,7 @@ func (s *State) advance(index uint64) {
 		s.hasWaiters = false
 		close(s.appliedChanged)
 	}
-	if s.mem.size() > 0 {
+	if s.mem.Size() > 0 {
 		s.scheduleFlush()
 	}
 }
@@ -136,22 +179,115 @@ type applier struct {
 
 func (a *applier) applyCommand(c *Command) (*Outcome, error) {
 	a.command, a.auditDetail = c, ""
-	if a.actor = c.Actor; len(c.Actor.GetUser()) > maxUserName {
+	if a.actor = c.Actor; len(c.Actor.GetUser()) > record.MaxUserName {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
-	row := &commands[c.number()]
-	if row.apply == nil {
-		return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
-	}
-	if a.isRevoked() {
+	if c.Kind != nil && a.isRevoked() {
 		return a.refuseRevoked(c)
 	}
-	out, err := row.apply(a, c)
+	out, err := a.dispatch(c)
 	if err == nil {
 		err = a.continueWorkflows()
 		a.queueHandlers()
 	}
 	return out, cmp.Or(err, a.err)
+}
+
+// dispatch calls the function that applies a command.
+func (a *applier) dispatch(c *Command) (*Outcome, error) {
+	switch k := c.Kind.(type) {
+	case *Command_Submit: // queues tasks, all or none
+		return a.submit(k.Submit)
+	case *Command_Assign: // gives a pending task to a node, as its next attempt
+		return a.assign(k.Assign)
+	case *Command_Finish: // records the outcome of an attempt, once
+		return a.finish(k.Finish)
+	case *Command_Requeue: // returns a task to the queue without an outcome
+		return a.requeue(k.Requeue)
+	case *Command_Cancel: // revokes an unfinished task
+		return a.cancel(k.Cancel)
+	case *Command_Tick: // makes due tasks ready, and ends those that have waited for too long
+		return a.tick(k.Tick)
+	case *Command_Purge: // deletes old records, such as finished tasks, Idempotency-Keys and audit records
+		return a.purge(k.Purge)
+	case *Command_NodeUp: // registers a boot of a node
+		return a.nodeUp(k.NodeUp)
+	case *Command_NodeDown: // requeues the tasks of a node that is gone; also removes a node for good
+		return a.nodeDown(k.NodeDown)
+	case *Command_NodeDrain: // stops or resumes giving tasks to a node; sent by users too
+		return a.nodeDrain(k.NodeDrain)
+	case *Command_PackPut: // installs a release of a pack and makes it the current one
+		return a.packPut(k.PackPut)
+	case *Command_PackUse: // makes another release of a pack the current one
+		return a.packUse(k.PackUse)
+	case *Command_PackRemove: // removes a release of a pack, or the whole pack
+		return a.packRemove(k.PackRemove)
+	case *Command_NodePacks: // updates the list of packs that a node can run
+		return a.nodePacks(k.NodePacks)
+	case *Command_UserPut: // creates or changes a user
+		return a.userPut(k.UserPut)
+	case *Command_UserRemove: // removes a user
+		return a.userRemove(k.UserRemove)
+	case *Command_SigningKeysPut: // replaces the keys that sign tokens
+		return a.signingKeysPut(k.SigningKeysPut)
+	case *Command_SecretRotate: // starts, continues or ends a rotation of the cluster secret
+		return a.secretRotate(k.SecretRotate)
+	case *Command_NodeLabel: // adds labels to a node, or removes some
+		return a.nodeLabel(k.NodeLabel)
+	case *Command_LevelRaise: // raises the cluster level, once every member can apply the new one
+		return a.levelRaise(k.LevelRaise)
+	case *Command_ClockStep: // records that the members' clocks were set forward or back
+		return a.clockStep(k.ClockStep)
+	case *Command_EnvPut: // sets an environment variable for the tasks of a pack
+		return a.envPut(k.EnvPut)
+	case *Command_EnvRemove: // removes an environment variable for tasks
+		return a.envRemove(k.EnvRemove)
+	case *Command_FilePut: // lets a user refer to a file that they have uploaded
+		return a.filePut(k.FilePut)
+	case *Command_WorkflowStart: // starts a workflow
+		return a.workflowStart(k.WorkflowStart)
+	case *Command_StepRun: // makes the task of a step ready, or creates some of its parts
+		return a.stepRun(k.StepRun)
+	case *Command_StepEnd: // ends a step that need not run, or cannot
+		return a.stepEnd(k.StepEnd)
+	case *Command_WorkflowCancel: // cancels a workflow
+		return a.workflowCancel(k.WorkflowCancel)
+	case *Command_WorkflowRerun: // runs steps of a finished workflow again
+		return a.workflowRerun(k.WorkflowRerun)
+	case *Command_SchedulePut: // creates or replaces a schedule
+		return a.schedulePut(k.SchedulePut)
+	case *Command_ScheduleRemove: // removes a schedule
+		return a.scheduleRemove(k.ScheduleRemove)
+	case *Command_ScheduleFire: // starts what a schedule runs, when it is due; sent by users too, to run it at another time
+		return a.scheduleFire(k.ScheduleFire)
+	case *Command_LimitPut: // sets or changes the limit of a task type
+		return a.limitPut(k.LimitPut)
+	case *Command_LimitRemove: // removes the limit of a task type
+		return a.limitRemove(k.LimitRemove)
+	case *Command_TaskDelete: // deletes a finished task
+		return a.taskDelete(k.TaskDelete)
+	case *Command_WebhookPut: // creates or replaces a webhook
+		return a.webhookPut(k.WebhookPut)
+	case *Command_WebhookRemove: // removes a webhook
+		return a.webhookRemove(k.WebhookRemove)
+	case *Command_WebhookAck: // records which events a webhook has received
+		return a.webhookAck(k.WebhookAck)
+	case *Command_WorkflowDelete: // deletes a finished workflow, or some of its tasks
+		return a.workflowDelete(k.WorkflowDelete)
+	case *Command_ApiKeyAdd: // gives a user an API key
+		return a.apiKeyAdd(k.ApiKeyAdd)
+	case *Command_ApiKeyRevoke: // removes an API key
+		return a.apiKeyRevoke(k.ApiKeyRevoke)
+	case *Command_ApiKeyUse: // stores the last use of an API key
+		return a.apiKeyUse(k.ApiKeyUse)
+	case *Command_Begin: // confirms that the code of an attempt is about to run
+		return a.begin(k.Begin)
+	case *Command_Checkpoint: // stores the state of a running attempt
+		return a.checkpoint(k.Checkpoint)
+	case *Command_FilesDelete: // removes the files of tasks that have succeeded
+		return a.filesDelete(k.FilesDelete)
+	}
+	return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
 }
 
 // keepError makes the current command fail, which stops the node. It is for functions that do not
@@ -177,16 +313,16 @@ func (a *applier) putTask(old, t *Task) {
 		a.keepError(a.cacheOutcome(t))
 	}
 	inStore := a.index.set(t)
-	a.mem.tasks.put(Key(t.Key), taskChange{t, inStore})
-	a.mem.bytes += len(t.Args) + len(t.Result) + len(t.Log) + afterBytes(t.After) + t.Saved.SizeVT()
+	a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: inStore})
+	a.mem.Bytes += len(t.Args) + len(t.Result) + len(t.Log) + record.AfterBytes(t.After) + t.Saved.SizeVT()
 	for _, past := range t.PastAttempts {
-		a.mem.bytes += len(past.Log)
+		a.mem.Bytes += len(past.Log)
 	}
-	if old.GetArgsBlob() != nil && !old.ArgsBlob.equal(t.ArgsBlob) || old.GetSaved() != nil && old.Saved != t.Saved {
+	if old.GetArgsBlob() != nil && !sameBlob(old.ArgsBlob, t.ArgsBlob) || old.GetSaved() != nil && old.Saved != t.Saved {
 		a.removeBlobs(old)
 	}
 	if t.ArgsBlob != nil || t.ResultBlob != nil || t.Files != nil || t.ResultFiles != nil || t.Saved != nil {
-		a.mem.addBlobs(t)
+		a.addBlobs(t)
 	}
 	a.uploads.countTask(t, 1)
 	a.uploads.countTask(old, -1)
@@ -213,104 +349,6 @@ func (a *applier) putTask(old, t *Task) {
 		a.addEvent(t.Key, t.Status, t.Attempt, 0)
 	}
 	a.changes.Tasks = append(a.changes.Tasks, Change{old, t})
-}
-
-// assign gives a pending task to a node. The leader may send Assign for a due task before a Tick has
-// made it pending.
-func (a *applier) assign(c *Assign) (*Outcome, error) {
-	old, out, err := a.findTask(c.Key)
-	if old == nil {
-		return out, err
-	}
-	// A scheduled task with a Cache must wait for the Tick, which looks for a cached result.
-	canSkipTick := old.Status == Status_RETRY || old.Status == Status_SCHEDULED && old.Cache == nil
-	l := a.index.tasks[Key(old.Key)]
-	isReady := old.Status == Status_PENDING || canSkipTick && l.dueMs <= a.now
-	if !isReady || old.IsOver(a.now) || a.index.isAbandoned(old) || c.Attempt != old.Attempt+1 ||
-		a.isBehind(old) || c.Pack != "" && c.Pack != l.Line.Queue.Pack ||
-		!a.canAssign(c.NodeBoot) || !a.index.ready.MayStart(&l.Task) {
-		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
-	}
-	t := old.clone()
-	t.assign(a.clock(), c.NodeBoot)
-	t.Unconfirmed = c.Unconfirmed
-	a.putTask(old, t)
-	a.index.ready.CountStart(&l.Task)
-	return &Outcome{Status: t.Status}, nil
-}
-
-// findTask returns the record of a task. If there is none, it returns the outcome of the command.
-func (a *applier) findTask(key []byte) (*Task, *Outcome, error) {
-	if len(key) != len(Key{}) {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, nil
-	}
-	t, err := a.task(Key(key))
-	if t == nil {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, err
-	}
-	return t, nil, err
-}
-
-// runningTask returns the record of a task if the given attempt is the current one and is running.
-// Otherwise it returns the outcome of the command. This is the only check that keeps a late result
-// of an old attempt from overwriting a new one.
-func (a *applier) runningTask(key []byte, attempt uint32) (*Task, *Outcome, error) {
-	t, out, err := a.findTask(key)
-	if t == nil {
-		return nil, out, err
-	}
-	if t.Status != Status_STARTED || t.Attempt != attempt || t.NodeBoot == nil { // a step with parts has no node
-		return nil, &Outcome{Code: Code_STALE, Status: t.Status}, nil
-	}
-	return t, nil, nil
-}
-
-func (a *applier) finish(c *Finish) (*Outcome, error) {
-	if !c.ResultBlob.valid() || !validFiles(c.Files) {
-		return &Outcome{Code: Code_INVALID}, nil
-	}
-	old, out, err := a.runningTask(c.Key, c.Attempt)
-	if old == nil {
-		return out, err
-	}
-	t := old.clone()
-	t.StartedMs = max(min(old.AssignedMs, a.clock()), a.clock()-c.RunUs/1000)
-	t.Log = c.Log[max(0, len(c.Log)-maxLog):]
-	if c.Error == nil {
-		t.Result, t.ResultBlob, t.ResultFiles = c.Result, c.ResultBlob, c.Files
-		t.finish(a.clock(), Status_SUCCESS, "")
-		a.putTask(old, t)
-		return &Outcome{Status: t.Status}, nil
-	}
-	if c.Again == nil {
-		t.Failures++
-	}
-	switch {
-	case c.Again != nil:
-		a.runAgain(t, c)
-	case c.Permanent || t.Failures >= a.maxAttempts(t, c):
-		t.Error = c.Error
-		if c.WantsRetry && !c.Permanent {
-			t.Error = c.Error.withReason(fmt.Sprintf("no attempts are left (max_attempts is %d)", t.Failures))
-		}
-		t.finish(a.clock(), Status_FAILURE, c.Reason)
-	default:
-		a.retryLater(t, c.Error, c.Reason, max(0, c.RetryInMs))
-	}
-	if t.Status == Status_FAILURE && a.Level() >= Level3 {
-		t.ResultFiles = c.Files // those that the error refers to
-	}
-	a.putTask(old, t)
-	return &Outcome{Status: t.Status}, nil
-}
-
-// withReason returns a copy of f whose message also says why there is no other attempt. These texts
-// are part of the replicated state, so changing one needs a higher cluster level.
-func (f *Failure) withReason(reason string) *Failure {
-	if f.Message != "" {
-		reason = f.Message + ": " + reason
-	}
-	return &Failure{Type: f.Type, Message: reason, Traceback: f.Traceback, Exception: f.Exception}
 }
 
 // tick ends waiting tasks that have expired or missed their deadline, parts of steps that have ended,
@@ -347,7 +385,7 @@ func (a *applier) tick(c *Tick) (*Outcome, error) {
 		if err != nil {
 			return nil, err
 		}
-		t := old.clone()
+		t := record.CopyTask(old)
 		t.Status = Status_PENDING
 		if len(t.After) > 0 { // it has been ready only since now
 			t.DueMs, t.ClockOffsetMs = a.clock(), a.clockOffset
@@ -362,3 +400,83 @@ func (a *applier) clockStep(c *ClockStep) (*Outcome, error) {
 	a.clockOffset = c.OffsetMs
 	return &Outcome{}, nil
 }
+
+// An encoded log entry begins with two bytes: the version of the format, and the compression. A
+// protobuf message, Entry, follows.
+const (
+	entryVersion = 1
+
+	packedPlain = 0
+	packedS2    = 1
+
+	// packAbove is the size in bytes from which entries are compressed. Compressing smaller ones
+	// takes more time than it saves.
+	packAbove = 16 << 10
+	// maxEntry limits the size of an entry in bytes, before and after compression, so that a damaged
+	// length cannot allocate all memory. Real entries are smaller: the commands of one call stay
+	// together, and a call to the leader has at most 32 MiB.
+	maxEntry = 64 << 20
+)
+
+// EncodeEntry encodes an entry for the log.
+func EncodeEntry(e *Entry) ([]byte, error) {
+	size := e.SizeVT()
+	if size > maxEntry {
+		return nil, fmt.Errorf("encode log entry: it has %d bytes, the limit is %d", size, maxEntry)
+	}
+	buf := make([]byte, 2+size)
+	buf[0], buf[1] = entryVersion, packedPlain
+	if _, err := e.MarshalToSizedBufferVT(buf[2:]); err != nil {
+		return nil, fmt.Errorf("encode log entry: %w", err)
+	}
+	if size < packAbove {
+		return buf, nil
+	}
+	packed := make([]byte, 2+s2.MaxEncodedLen(size))
+	packed[0], packed[1] = entryVersion, packedS2
+	n := len(s2.Encode(packed[2:], buf[2:]))
+	if n > size*9/10 {
+		return buf, nil
+	}
+	return bytes.Clone(packed[:2+n]), nil // a copy, because a slice would keep the whole buffer in memory
+}
+
+// DecodeEntry decodes a log entry. The result shares memory with data.
+func DecodeEntry(data []byte) (*Entry, error) {
+	if len(data) < 2 {
+		return nil, errors.New("decode log entry: too short")
+	}
+	if data[0] != entryVersion {
+		return nil, fmt.Errorf("decode log entry: version %d, this build knows %d: %w", data[0], entryVersion, errNewer)
+	}
+	body := data[2:]
+	switch data[1] {
+	case packedPlain:
+	case packedS2:
+		n, err := s2.DecodedLen(body)
+		if err != nil || n > maxEntry {
+			return nil, fmt.Errorf("decode log entry: uncompressed length %d: %w", n, errors.Join(err, errTooLarge))
+		}
+		if body, err = s2.Decode(nil, body); err != nil {
+			return nil, fmt.Errorf("decode log entry: %w", err)
+		}
+	default:
+		return nil, fmt.Errorf("decode log entry: compression %d is unknown: %w", data[1], errNewer)
+	}
+	e := new(Entry)
+	if err := e.UnmarshalVTUnsafe(body); err != nil {
+		return nil, fmt.Errorf("decode log entry: %w", err)
+	}
+	for i, c := range e.Commands {
+		if c.Kind == nil {
+			number, _, _ := protowire.ConsumeTag(c.ProtoReflect().GetUnknown())
+			return nil, fmt.Errorf(
+				"decode log entry: command %d of %d has number %d, which this build does not know: %w",
+				i, len(e.Commands), max(number, 0), errNewer,
+			)
+		}
+	}
+	return e, nil
+}
+
+var errTooLarge = errors.New("invalid length")

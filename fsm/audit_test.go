@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/tables"
 )
 
 // audits returns the audit records of the log entries after an index.
@@ -91,7 +93,7 @@ func TestAudit(t *testing.T) {
 			t.Errorf("record %d of the entry is not %v: %v", i, want, got)
 		}
 	}
-	for key, val := range storeRecords(t, m.State)[string(bucketAudit)] {
+	for key, val := range storeRecords(t, m.State)[string(tables.BucketAudit)] {
 		for _, secret := range []string{"secret", `"x"`, "result"} {
 			if strings.Contains(val, secret) {
 				t.Errorf("the audit log has a secret, %q, in %x", secret, key)
@@ -130,7 +132,7 @@ func TestAuditOfRefusedEntry(t *testing.T) {
 	m := openMachine(t, dir)
 	still(m.State)
 	m.gives(Code_NOT_FOUND, by("ann", userRemove("bob")))
-	if m.mem.dirtySince.IsZero() {
+	if m.mem.DirtySince.IsZero() {
 		t.Error("nothing will write it")
 	}
 	if err := m.Close(); err != nil {
@@ -298,7 +300,7 @@ func TestAuditPurge(t *testing.T) {
 					t.Errorf("%s: the oldest is of %d, want that of entry %d", when, oldest, first)
 				}
 				sizes := [2]int64{}
-				for key, val := range storeRecords(t, m.State)[string(bucketAudit)] {
+				for key, val := range storeRecords(t, m.State)[string(tables.BucketAudit)] {
 					sizes[key[0]] += int64(len(val))
 				}
 				if sizes != m.auditBytes || size != max(sizes[0], sizes[1]) {

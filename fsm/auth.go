@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"strings"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -14,7 +16,7 @@ const (
 	maxKeyBytes = 16 << 10 // of a public key, or of an encrypted key or secret, in bytes
 )
 
-// Keys of the records in bucketAuth. Those of environment variables begin with envPrefix, and those of
+// Keys of the records in tables.BucketAuth. Those of environment variables begin with envPrefix, and those of
 // webhooks with webhookPrefix.
 const (
 	authKeys     = "keys"
@@ -31,13 +33,13 @@ type authState struct {
 	webhooks       map[string]*Webhook     // by name
 }
 
-func (k *SigningKey) valid() bool {
+func validKey(k *SigningKey) bool {
 	return k.Id != "" && len(k.Id) <= maxKeyText &&
 		len(k.Algorithm) <= maxKeyText && len(k.SealedBy) <= maxKeyText &&
 		len(k.PublicDer) <= maxKeyBytes && len(k.Sealed) <= maxKeyBytes
 }
 
-func (r *SecretRotation) valid() bool {
+func validRotation(r *SecretRotation) bool {
 	return r.To != "" && len(r.To) <= maxKeyText && len(r.From) <= maxKeyText &&
 		len(r.Sealed) <= maxKeyBytes && r.Phase > 0
 }
@@ -49,7 +51,7 @@ func (a *applier) signingKeysPut(c *SigningKeysPut) (*Outcome, error) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	for _, k := range c.Keys {
-		if !k.valid() {
+		if !validKey(k) {
 			return &Outcome{Code: Code_INVALID}, nil
 		}
 	}
@@ -75,13 +77,13 @@ func (a *applier) signingKeysPut(c *SigningKeysPut) (*Outcome, error) {
 // phase, because the command may be applied twice. StartedMs is when the first phase began.
 func (a *applier) secretRotate(c *SecretRotate) (*Outcome, error) {
 	old, next := a.auth.secretRotation, c.Rotation
-	if next != nil && !next.valid() {
+	if next != nil && !validRotation(next) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	if old == nil && next == nil {
 		return &Outcome{}, nil
 	}
-	if old != nil && next != nil && c.Version <= old.Version && next.Phase == old.Phase && next.sameSecrets(old) {
+	if old != nil && next != nil && c.Version <= old.Version && next.Phase == old.Phase && sameSecrets(next, old) {
 		return &Outcome{}, nil
 	}
 	if c.Version != old.GetVersion() {
@@ -91,11 +93,11 @@ func (a *applier) secretRotate(c *SecretRotate) (*Outcome, error) {
 	if next == nil {
 		a.auditDetail = old.To
 		a.auth.secretRotation = nil
-		a.mem.auth.put(authRotation, nil)
+		a.mem.Auth.Put(authRotation, nil)
 		return &Outcome{}, nil
 	}
 	started := a.clock()
-	if old != nil && next.sameSecrets(old) {
+	if old != nil && sameSecrets(next, old) {
 		started = old.StartedMs
 	}
 	next = &SecretRotation{
@@ -111,11 +113,11 @@ func (a *applier) secretRotate(c *SecretRotate) (*Outcome, error) {
 }
 
 // sameSecrets reports whether r and other are phases of the same rotation.
-func (r *SecretRotation) sameSecrets(other *SecretRotation) bool {
+func sameSecrets(r *SecretRotation, other *SecretRotation) bool {
 	return r.From == other.From && r.To == other.To && bytes.Equal(r.Sealed, other.Sealed)
 }
 
-func sameBytes(a, b vtMessage) (bool, error) {
+func sameBytes(a, b record.Message) (bool, error) {
 	x, err := a.MarshalVT()
 	if err != nil {
 		return false, err
@@ -124,22 +126,22 @@ func sameBytes(a, b vtMessage) (bool, error) {
 	return bytes.Equal(x, y), err
 }
 
-// putAuth stores a record in bucketAuth. It also fills in stored, a copy of the record that shares no
+// putAuth stores a record in tables.BucketAuth. It also fills in stored, a copy of the record that shares no
 // memory with the log entry.
-func (a *applier) putAuth(name string, record, stored vtMessage) error {
+func (a *applier) putAuth(name string, record, stored record.Message) error {
 	val, err := record.MarshalVT()
 	if err != nil {
 		return err
 	}
-	a.mem.auth.put(name, val)
-	a.mem.bytes += len(val)
+	a.mem.Auth.Put(name, val)
+	a.mem.Bytes += len(val)
 	return stored.UnmarshalVT(val)
 }
 
 func (c *contents) loadAuth(tx store.Tx) error {
 	a := &c.auth
 	a.env, a.envIndex, a.webhooks = map[string]*EnvVariable{}, c.applied, map[string]*Webhook{}
-	return tx.Bucket(bucketAuth).Each(func(k, v []byte) error {
+	return tx.Bucket(tables.BucketAuth).Each(func(k, v []byte) error {
 		switch string(k) {
 		case authKeys:
 			a.keys = new(SigningKeys)
@@ -158,7 +160,7 @@ func (c *contents) loadAuth(tx store.Tx) error {
 			a.webhooks[name] = webhook
 			return webhook.UnmarshalVT(v)
 		}
-		return store.Damaged("the bucket %s has a record %q", bucketAuth, k)
+		return store.Damaged("the bucket %s has a record %q", tables.BucketAuth, k)
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -109,7 +110,7 @@ func BenchmarkQueued(b *testing.B) {
 	}
 }
 
-// BenchmarkFlush writes memtables with flushSize finished tasks.
+// BenchmarkFlush writes memtables with tables.FlushSize finished tasks.
 func BenchmarkFlush(b *testing.B) {
 	for _, bench := range actors {
 		b.Run(bench.name, func(b *testing.B) { benchFlush(b, bench.actor) })
@@ -123,7 +124,7 @@ func benchFlush(b *testing.B, actor *Actor) {
 	b.ReportAllocs()
 	for b.Loop() {
 		b.StopTimer()
-		for _, l := range benchEntries(b, m.Applied()+1, flushSize/100, actor) {
+		for _, l := range benchEntries(b, m.Applied()+1, tables.FlushSize/100, actor) {
 			m.FSM().Apply(l)
 		}
 		b.StartTimer()
@@ -131,7 +132,7 @@ func benchFlush(b *testing.B, actor *Actor) {
 			b.Fatal(err)
 		}
 	}
-	b.ReportMetric(float64(flushSize/100*100*b.N)/b.Elapsed().Seconds(), "tasks/s")
+	b.ReportMetric(float64(tables.FlushSize/100*100*b.N)/b.Elapsed().Seconds(), "tasks/s")
 }
 
 // BenchmarkTaskFinished reads finished tasks from the store.
@@ -194,7 +195,7 @@ func BenchmarkLoad(b *testing.B) {
 	path := killed(b, m.State, b.TempDir()+"/copy") + "/state.db"
 	b.Run("verify", func(b *testing.B) {
 		for b.Loop() {
-			if err := store.Verify(path, storeBuckets); err != nil {
+			if err := store.Verify(path, tables.StoreBuckets); err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -205,7 +206,7 @@ func BenchmarkLoad(b *testing.B) {
 
 func benchLoad(b *testing.B, path string, tasks int) {
 	for b.Loop() {
-		db, err := store.Open(path, storeBuckets)
+		db, err := store.Open(path, tables.StoreBuckets)
 		if err != nil {
 			b.Fatal(err)
 		}

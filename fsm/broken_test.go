@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -25,7 +26,7 @@ func TestFailedWriteLosesNothing(t *testing.T) {
 	m.mustFlush()
 
 	full := &os.PathError{Op: "write", Path: "state.db", Err: syscall.ENOSPC}
-	m.write = func(*memtable, *store.DB) error { return full }
+	m.write = func(*tables.Memtable, *store.DB) error { return full }
 	m.ok(submit(task(2)))
 	if err := m.flush(); !errors.Is(err, full) || !strings.Contains(err.Error(), "free some and start the node again") {
 		t.Fatalf("flush on a full disk: got %v, want %v with what to do", err, full)
@@ -35,7 +36,7 @@ func TestFailedWriteLosesNothing(t *testing.T) {
 	}
 	m.is(Status_PENDING, 0, k(1), k(2)) // both are still readable
 
-	m.write = (*memtable).write // there is space again, and the node is about to stop
+	m.write = (*tables.Memtable).Write // there is space again, and the node is about to stop
 	if outs := m.FSM().Apply(encoded(t, 3, m.clock, submit(task(3)))).([]*Outcome); len(outs) != 0 {
 		t.Errorf("applied after a failed write: %v", outs)
 	}
@@ -64,7 +65,7 @@ func TestFailedWriteWhileBehind(t *testing.T) {
 	fatal := 0
 	m.cfg.Fatal = func(error) { fatal++ }
 	m.ok(submit(task(1)))
-	m.write = func(*memtable, *store.DB) error { return syscall.EIO }
+	m.write = func(*tables.Memtable, *store.DB) error { return syscall.EIO }
 	for i, c := range []*Command{purge(&Purge{}), submit(task(2)), purge(&Purge{})} {
 		index := uint64(i) + 2
 		if outs := m.FSM().Apply(encoded(t, index, m.clock, c)).([]*Outcome); len(outs) != 0 {
@@ -90,9 +91,9 @@ func TestHungWriteIsFatal(t *testing.T) {
 		fatal, release := make(chan error, 1), make(chan struct{})
 		m.mu.Lock()
 		m.cfg.Fatal = func(err error) { fatal <- err }
-		m.write = func(mem *memtable, db *store.DB) error {
+		m.write = func(mem *tables.Memtable, db *store.DB) error {
 			<-release
-			return mem.write(db)
+			return mem.Write(db)
 		}
 		m.mu.Unlock()
 		start := time.Now()

@@ -2,14 +2,11 @@ package fsm
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"encoding/json"
 	"fmt"
-	"slices"
 
 	"github.com/google/btree"
 
-	"pytasks/taskpacks/rawjson"
+	"pytasks/fsm/internal/record"
 )
 
 // A task with a Cache does not run if an equal task of the same user already has a result. Equal tasks
@@ -27,7 +24,7 @@ import (
 // their copy in later Ticks.
 const maxCopied = 4 << 20
 
-func (c *Cache) valid() bool { return c == nil || len(c.Key) == digestLen && c.MaxAgeMs >= 0 }
+func validCache(c *Cache) bool { return c == nil || len(c.Key) == record.DigestLen && c.MaxAgeMs >= 0 }
 
 // newTaskCache returns the Task.Cache of a new task. It shares no memory with the log entry.
 func (a *applier) newTaskCache(c *Cache) *TaskCache {
@@ -35,24 +32,24 @@ func (a *applier) newTaskCache(c *Cache) *TaskCache {
 		return nil
 	}
 	// The index must not depend on the level, because a node rebuilds it from the records when it starts.
-	options := c.clone()
+	options := cloneCache(c)
 	options.SameOptions = a.Level() >= Level3
 	return &TaskCache{Options: options}
 }
 
-func (c *Cache) clone() *Cache {
+func cloneCache(c *Cache) *Cache {
 	return &Cache{Key: bytes.Clone(c.Key), MaxAgeMs: c.MaxAgeMs, Renew: c.Renew}
 }
 
-// callKey returns the key of a task's outcome in bucketCache. It contains the owner, because permission
+// callKey returns the key of a task's outcome in tables.BucketCache. It contains the owner, because permission
 // to run a function is not permission to see the results of other users.
-func (t *Task) callKey() string { return string(t.Cache.Options.Key) + t.Owner }
+func callKey(t *Task) string { return string(t.Cache.Options.Key) + t.Owner }
 
 // waitKey identifies the tasks that can wait for each other. Unlike callKey, it also contains all that
 // decides when a task starts and when it gives up. Otherwise, a task could wait for an equal one that
 // no node can run or that a limit holds back, or fail with one that had fewer attempts.
-func (t *Task) waitKey() string {
-	key := fmt.Sprintf("%s\n%s\n%s\n%v", t.callKey(), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+func waitKey(t *Task) string {
+	key := fmt.Sprintf("%s\n%s\n%s\n%v", callKey(t), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
 	if !t.Cache.Options.SameOptions {
 		return key
 	}
@@ -65,7 +62,7 @@ func (t *Task) waitKey() string {
 func (s *State) EqualTask(t *Task) (*Task, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if c := s.index.calls[t.waitKey()]; c != nil && c.runner != nil {
+	if c := s.index.calls[waitKey(t)]; c != nil && c.runner != nil {
 		return s.task(c.runner.Key)
 	}
 	return nil, nil
@@ -86,7 +83,7 @@ func (x *index) joinCall(t *Task, l *unfinishedTask) {
 	if t.Cache.Options.Renew || t.Status == Status_SCHEDULED && !t.Cache.Waiting {
 		return
 	}
-	key := t.waitKey()
+	key := waitKey(t)
 	c := x.calls[key]
 	if c == nil {
 		c = &call{key: key, waiting: btree.NewG(8, orderBefore)}
@@ -130,12 +127,12 @@ func (a *applier) useCache(t *Task) error {
 	if t.Cache == nil || t.Cache.Options.Renew {
 		return nil
 	}
-	result, err := a.lastOutcome(t.callKey())
+	result, err := a.lastOutcome(callKey(t))
 	if err != nil {
 		return err
 	}
-	found := result.GetStatus() == Status_SUCCESS && a.isFresh(result, t) && t.mayCopy(result)
-	c := a.index.calls[t.waitKey()]
+	found := result.GetStatus() == Status_SUCCESS && a.isFresh(result, t) && mayCopy(t, result)
+	c := a.index.calls[waitKey(t)]
 	isRunning := c != nil && c.runner != nil
 	switch {
 	case found && a.copied < maxCopied:
@@ -154,7 +151,7 @@ func (a *applier) isFresh(result, t *Task) bool {
 
 // mayCopy reports whether t can have the outcome of an equal task. A task from before Level3 cannot have tags,
 // and its result has null where a later task's has NaN or infinity.
-func (t *Task) mayCopy(from *Task) bool { return t.Tagged == from.Tagged }
+func mayCopy(t *Task, from *Task) bool { return t.Tagged == from.Tagged }
 
 // copyOutcome ends t with the outcome of an equal task.
 func (a *applier) copyOutcome(t, from *Task) {
@@ -165,7 +162,7 @@ func (a *applier) copyOutcome(t, from *Task) {
 	a.copied += len(from.Result)
 	t.Result, t.ResultBlob, t.ResultFiles, t.Error = from.Result, from.ResultBlob, from.ResultFiles, from.Error
 	t.StartedMs = a.clock()
-	t.finish(a.clock(), from.Status, from.Reason)
+	endTask(t, a.clock(), from.Status, from.Reason)
 }
 
 // answerWaiting ends up to limit tasks that have waited for an equal one, with the outcome of that one. If
@@ -182,12 +179,12 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 		if err != nil {
 			return answered, err
 		}
-		outcome, err := a.lastOutcome(old.callKey())
+		outcome, err := a.lastOutcome(callKey(old))
 		if err != nil {
 			return answered, err
 		}
-		t := old.clone()
-		if outcome != nil && t.mayCopy(outcome) && (outcome.Status != Status_SUCCESS || a.isFresh(outcome, t)) {
+		t := record.CopyTask(old)
+		if outcome != nil && mayCopy(t, outcome) && (outcome.Status != Status_SUCCESS || a.isFresh(outcome, t)) {
 			a.copyOutcome(t, outcome)
 		} else {
 			t.Status, t.Cache = Status_PENDING, &TaskCache{Options: t.Cache.Options}
@@ -200,7 +197,7 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 // cacheOutcome stores the outcome of a finished task for equal ones. A failure is only for the tasks
 // that are waiting already. Later ones run again.
 func (a *applier) cacheOutcome(t *Task) error {
-	key := t.callKey()
+	key := callKey(t)
 	if t.Status == Status_SUCCESS {
 		if t.Cache.ComputedMs == 0 {
 			t.Cache = &TaskCache{Options: t.Cache.Options, ComputedMs: a.now}
@@ -208,7 +205,7 @@ func (a *applier) cacheOutcome(t *Task) error {
 		a.setOutcome(key, t)
 		return nil
 	}
-	c := a.index.calls[t.waitKey()]
+	c := a.index.calls[waitKey(t)]
 	if c == nil || c.runner == nil || c.runner.Key != Key(t.Key) || c.waiting.Len() == 0 {
 		return nil // no task waits for t
 	}
@@ -235,7 +232,7 @@ func (a *applier) leaveCache(t *Task) {
 		return
 	}
 	if l := a.index.tasks[Key(t.Key)]; l != nil && l.call != nil && l.call.runner == l {
-		a.keepError(a.forgetFailure(t.callKey()))
+		a.keepError(a.forgetFailure(callKey(t)))
 	}
 	if t.Cache.Waiting {
 		t.Status = Status_PENDING
@@ -245,17 +242,17 @@ func (a *applier) leaveCache(t *Task) {
 
 // setOutcome makes t the task whose outcome equal ones copy. nil means that there is none.
 func (a *applier) setOutcome(key string, t *Task) {
-	a.mem.cache.put(key, nil)
+	a.mem.Cache.Put(key, nil)
 	if t != nil {
 		k := Key(t.Key)
-		a.mem.cache.put(key, &k)
+		a.mem.Cache.Put(key, &k)
 	}
 }
 
 // lastOutcome returns the finished task whose outcome equal ones can copy, nil if there is none. key is
 // their callKey. mu is held.
 func (s *State) lastOutcome(key string) (*Task, error) {
-	k, err := s.mem.cache.get(s, key)
+	k, err := lookUp(s, s.mem.Cache, key)
 	if k == nil || err != nil {
 		return nil, err
 	}
@@ -269,50 +266,23 @@ func (a *applier) purgeOutcome(t *Task, tooMany bool) (keep bool, err error) {
 	if t.Cache == nil {
 		return false, nil
 	}
-	last, err := a.mem.cache.get(a.State, t.callKey())
+	last, err := lookUp(a.State, a.mem.Cache, callKey(t))
 	if err != nil || last == nil || *last != Key(t.Key) {
 		return false, err
 	}
 	if t.Status == Status_SUCCESS && !tooMany && t.Cache.ComputedMs+t.Cache.Options.MaxAgeMs > a.now {
 		return true, nil
 	}
-	a.setOutcome(t.callKey(), nil)
+	a.setOutcome(callKey(t), nil)
 	return false, nil
 }
 
-// ForArgs returns the Cache of a call with these arguments, a JSON object without references to steps.
-//
-// Two calls get the same key only if no function can tell them apart. So the key covers the text of the
-// arguments, except for its white space: a function can see the order of the keys of a dict, and a
-// program can see whether it got 1.5 or 1.50. Files are in the text by the digest of their content.
-func (c *StepCache) ForArgs(args []byte) *Cache {
-	var compact bytes.Buffer
-	if json.Compact(&compact, args) == nil {
-		args = compact.Bytes()
-	}
-	type member struct{ name, value []byte }
-	var members []member
-	for name, value := range rawjson.Members(args) {
-		members = append(members, member{name, value})
-	}
-	if c.AnyOrder {
-		slices.SortStableFunc(members, func(a, b member) int { return bytes.Compare(a.name, b.name) })
-	}
-	sum := sha256.New()
-	sum.Write(c.Options.Key)
-	for _, m := range members {
-		fmt.Fprintf(sum, "%d %s %d ", len(m.name), m.name, len(m.value))
-		sum.Write(m.value)
-	}
-	return &Cache{Key: sum.Sum(nil), MaxAgeMs: c.Options.MaxAgeMs, Renew: c.Options.Renew || c.Forced}
-}
+func validStepCache(c *StepCache) bool { return c == nil || c.Options != nil && validCache(c.Options) }
 
-func (c *StepCache) valid() bool { return c == nil || c.Options != nil && c.Options.valid() }
-
-// clone returns a copy that shares no memory with the log entry.
-func (c *StepCache) clone() *StepCache {
+// cloneStepCache returns a copy that shares no memory with the log entry.
+func cloneStepCache(c *StepCache) *StepCache {
 	if c == nil {
 		return nil
 	}
-	return &StepCache{Options: c.Options.clone(), AnyOrder: c.AnyOrder, Forced: c.Forced}
+	return &StepCache{Options: cloneCache(c.Options), AnyOrder: c.AnyOrder, Forced: c.Forced}
 }

@@ -6,7 +6,7 @@ import (
 )
 
 func save(key Key, attempt uint32, number uint64, value string, files ...*File) *Command {
-	return &Command{Kind: &Command_Checkpoint{&Checkpoint{
+	return &Command{Kind: &Command_Checkpoint{Checkpoint: &Checkpoint{
 		Key: key[:], Attempt: attempt, Saved: &Saved{Number: number, Value: []byte(value), Files: files},
 	}}}
 }
@@ -36,7 +36,7 @@ func TestCheckpointIsFenced(t *testing.T) {
 	m.gives(Code_STALE, save(k(1), 1, 4, `"replaced"`))
 	m.gives(Code_CONFLICT, save(k(1), 2, 1, `"from zero"`))
 	m.gives(Code_NOT_FOUND, save(k(2), 1, 1, `1`))
-	m.gives(Code_INVALID, &Command{Kind: &Command_Checkpoint{&Checkpoint{Key: k(1).Bytes(), Attempt: 2}}})
+	m.gives(Code_INVALID, &Command{Kind: &Command_Checkpoint{Checkpoint: &Checkpoint{Key: k(1).Bytes(), Attempt: 2}}})
 	m.hasSaved(`"c"`)
 }
 

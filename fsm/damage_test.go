@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pytasks/cluster/disk"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -159,7 +160,7 @@ func TestDamageAtOpen(t *testing.T) {
 		if err := os.WriteFile(path, file, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := store.Verify(path, storeBuckets); err != nil {
+		if err := store.Verify(path, tables.StoreBuckets); err != nil {
 			if !errors.Is(err, store.ErrDamaged) {
 				t.Fatalf("byte %d ^ %x: %v", i, flip, err)
 			}
@@ -235,7 +236,7 @@ func (w whole) damages() map[string]func(file []byte) []byte {
 		}
 	}
 	key := k(33)
-	applied := append([]byte("applied"), u64(w.applied)...)
+	applied := append([]byte("applied"), tables.U64(w.applied)...)
 	page := os.Getpagesize()
 	return map[string]func(file []byte) []byte{
 		"result":           flipAll([]byte("result 41"), 3),

@@ -59,7 +59,7 @@ func TestTaskDeleteRefused(t *testing.T) {
 	m := newCluster(t)
 	steps := Key{11: 1}
 	m.ok(levelRaise(Level2), submit(task(1)), submit(task(2, at(place(1, 1)))))
-	m.ok(&Command{Kind: &Command_WorkflowStart{&WorkflowStart{
+	m.ok(&Command{Kind: &Command_WorkflowStart{WorkflowStart: &WorkflowStart{
 		Key: steps[:], Steps: []*NewStep{{Step: &Step{Name: "s"}, Task: &NewTask{Type: "p.f"}}},
 	}}}, cancel(steps.At(1).String()))
 	for key, code := range map[Key]Code{k(1): Code_UNFINISHED, k(2): Code_UNFINISHED, steps.At(1): Code_INVALID, k(9): Code_NOT_FOUND} {

@@ -2,8 +2,8 @@
 // applying them produces, and typed functions that write to it. It opens no connections. It does
 // not know which node is the leader, or which node should run a task.
 //
-// Read fsm.proto first: it defines every command and record. commands.go lists what each command
-// does, apply.go has the life of a task, and contents.go holds the records. memtable.go lists the
+// Read fsm.proto first: it defines every command and record. internal/record has them as Go types.
+// apply.go lists what each command does, and state.go holds the records. internal/tables lists the
 // buckets in which they are stored; package store reads and writes the file, and detects damage to
 // it. Package internal/ready knows which pending tasks may start.
 //
@@ -208,3 +208,5 @@
 // In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level4)) raises it. A new
 // cluster reaches MaxLevel before it registers its first node.
 package fsm
+
+//go:generate go run ./internal/record/gen

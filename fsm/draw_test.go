@@ -165,7 +165,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			key, _ = drawTask(rt, m, Status_SUCCESS)
 			values := rapid.SampledFrom([][]byte{nil, []byte(`{"rest":1}`)})
 			rest := &TaskRest{Id: key.String(), Args: values.Draw(rt, "args"), Result: values.Draw(rt, "result")}
-			return &Command{Kind: &Command_FilesDelete{&FilesDelete{Tasks: []*TaskRest{rest, {Id: "a"}, {Id: "b"}}}}}
+			return &Command{Kind: &Command_FilesDelete{FilesDelete: &FilesDelete{Tasks: []*TaskRest{rest, {Id: "a"}, {Id: "b"}}}}}
 		}
 		return taskDelete(rapid.SampledFrom([]string{key.String(), key.String(), "a", "b"}).Draw(rt, "id"))
 	case 33:
@@ -177,7 +177,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		if m.level < Level2 {
 			return drawRaise(rt)
 		}
-		return &Command{Kind: &Command_LimitRemove{&LimitRemove{Type: rapid.SampledFrom(drawnLimits).Draw(rt, "limited type")}}}
+		return &Command{Kind: &Command_LimitRemove{LimitRemove: &LimitRemove{Type: rapid.SampledFrom(drawnLimits).Draw(rt, "limited type")}}}
 	case 25, 26, 27, 28, 29:
 		if m.level < Level2 {
 			return drawRaise(rt)
@@ -201,7 +201,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 	case 20:
 		return levelRaise(rapid.Uint32Range(0, MaxLevel).Draw(rt, "level"))
 	case 19:
-		return &Command{Kind: &Command_NodeLabel{&NodeLabel{
+		return &Command{Kind: &Command_NodeLabel{NodeLabel: &NodeLabel{
 			NodeBoot: drawPlace(rt, m), Forget: rapid.IntRange(0, 3).Draw(rt, "reset") == 3,
 			Labels: rapid.SampledFrom([][]*Label{
 				{{Key: "zone", Value: "eu"}}, {{Key: "gpu", Value: "yes"}, {Key: "a", Value: "1"}}, {{Key: "zone", Removed: true}}, nil,

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"pytasks/fsm/internal/record"
 )
 
 // AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
@@ -23,19 +25,19 @@ const (
 	maxEnvSealed = MaxEnvValue + 64 // encryption adds a few bytes
 )
 
-// envPrefix begins the keys of variables in bucketAuth. The name and the pack follow. Neither
+// envPrefix begins the keys of variables in tables.BucketAuth. The name and the pack follow. Neither
 // contains a slash.
 const envPrefix = "env/"
 
 func envKey(name, pack string) string { return envPrefix + name + "/" + pack }
 
-// valid checks only what protects the state. Which names are allowed may change with each release,
+// validVariable checks only what protects the state. Which names are allowed may change with each release,
 // so package httpapi checks that.
-func (c *EnvPut) valid() bool {
+func validVariable(c *EnvPut) bool {
 	validText := func(text string, size int) bool {
 		return text != "" && len(text) <= size && !strings.Contains(text, "/")
 	}
-	return validText(c.Name, maxEnvName) && validText(c.Pack, maxNameLen) &&
+	return validText(c.Name, maxEnvName) && validText(c.Pack, record.MaxNameLen) &&
 		len(c.Sealed) > 0 && len(c.Sealed) <= maxEnvSealed && len(c.SealedBy) <= maxKeyText
 }
 
@@ -45,7 +47,7 @@ func (a *applier) envPut(c *EnvPut) (*Outcome, error) {
 	key := envKey(c.Name, c.Pack)
 	old := a.auth.env[key]
 	switch {
-	case !c.valid():
+	case !validVariable(c):
 		return &Outcome{Code: Code_INVALID}, nil
 	case bytes.Equal(c.Sealed, old.GetSealed()): // the command was applied before
 		return &Outcome{}, nil
@@ -74,7 +76,7 @@ func (a *applier) envRemove(c *EnvRemove) (*Outcome, error) {
 	for key, v := range a.auth.env {
 		if v.Name == c.Name && (c.Pack == "" || v.Pack == c.Pack) {
 			delete(a.auth.env, key)
-			a.mem.auth.put(key, nil)
+			a.mem.Auth.Put(key, nil)
 			a.auth.envIndex, out.Code = a.changes.Index, Code_OK
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 	"pytasks/taskpacks/ids"
 )
@@ -46,7 +47,7 @@ const isWorkflowBit = 8
 // eventState is what the state keeps in memory about its events.
 type eventState struct {
 	gone  EventID // readers no longer get the events up to this one; see forgetEvents
-	bytes int64   // size of the records in bucketEvents
+	bytes int64   // size of the records in tables.BucketEvents
 	buf   []byte  // events of the current log entry; the next entry reuses its memory
 }
 
@@ -69,13 +70,13 @@ func (a *applier) storeEvents() {
 		return
 	}
 	val := append(make([]byte, 0, len(buf)+store.ChecksumSize), buf...)
-	a.mem.events.add(u64(a.changes.Index), val)
-	a.mem.bytes += len(val)
+	a.mem.Events.Add(tables.U64(a.changes.Index), val)
+	a.mem.Bytes += len(val)
 	a.events.bytes += int64(len(val))
 	a.events.buf = buf[:0]
 }
 
-// eachEvent calls f for every event in a value of bucketEvents.
+// eachEvent calls f for every event in a value of tables.BucketEvents.
 func eachEvent(index uint64, val []byte, f func(Event)) error {
 	ms, n := protowire.ConsumeVarint(val)
 	if n < 0 {
@@ -101,17 +102,17 @@ func eachEvent(index uint64, val []byte, f func(Event)) error {
 }
 
 // eachEventRecord calls f for the events of each log entry from an index on, until f returns false. val is
-// a value of bucketEvents, which may not be in the store yet. mu is held.
+// a value of tables.BucketEvents, which may not be in the store yet. mu is held.
 func (s *State) eachEventRecord(from uint64, f func(index uint64, val []byte) (more bool, err error)) error {
 	more := true
 	if from <= s.storedIndex {
 		err := s.view(func(tx store.Tx) (err error) {
-			cur := tx.Bucket(bucketEvents).Cursor()
-			for k, val := cur.Seek(u64(from)); k != nil && more; k, val = cur.Next() {
-				if more, err = f(readU64(k), val); err != nil {
+			cur := tx.Bucket(tables.BucketEvents).Cursor()
+			for k, val := cur.Seek(tables.U64(from)); k != nil && more; k, val = cur.Next() {
+				if more, err = f(tables.ReadU64(k), val); err != nil {
 					return err
 				}
-				from = readU64(k) + 1 // a memtable that was just written still has the same records
+				from = tables.ReadU64(k) + 1 // a memtable that was just written still has the same records
 			}
 			return nil
 		})
@@ -119,16 +120,16 @@ func (s *State) eachEventRecord(from uint64, f func(index uint64, val []byte) (m
 			return err
 		}
 	}
-	for _, added := range [][]keyValue{s.mem.events.flushing.added, s.mem.events.active.added} {
-		first, _ := slices.BinarySearchFunc(added, u64(from), func(r keyValue, key []byte) int {
-			return bytes.Compare(r.key, key)
+	for _, added := range [][]tables.KeyValue{s.mem.Events.Flushing.Added, s.mem.Events.Active.Added} {
+		first, _ := slices.BinarySearchFunc(added, tables.U64(from), func(r tables.KeyValue, key []byte) int {
+			return bytes.Compare(r.Key, key)
 		})
 		for _, r := range added[first:] {
 			if !more {
 				return nil
 			}
 			var err error
-			if more, err = f(readU64(r.key), r.val); err != nil {
+			if more, err = f(tables.ReadU64(r.Key), r.Val); err != nil {
 				return err
 			}
 		}
@@ -240,7 +241,7 @@ func (s *State) EventsEnd() EventID { return EventID{Index: s.Applied() + 1} }
 
 // forgetEvents hides the events up to a log entry from readers. purgeEvents then deletes their records.
 func (a *applier) forgetEvents(tx store.Tx, index uint64) error {
-	val, ok := tx.Bucket(bucketEvents).Get(u64(index))
+	val, ok := tx.Bucket(tables.BucketEvents).Get(tables.U64(index))
 	if !ok || index <= a.events.gone.Index {
 		return nil
 	}
@@ -250,9 +251,9 @@ func (a *applier) forgetEvents(tx store.Tx, index uint64) error {
 // purgeEvents deletes the records of the events that forgetEvents has hidden. If the rest takes too much
 // space, it also deletes the oldest of those.
 func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error) {
-	cur := tx.Bucket(bucketEvents).Cursor()
-	for k, val := a.mem.events.oldest(cur, nil); k != nil && deleted < c.Limit; k, val = cur.Next() {
-		if index := readU64(k); index > a.events.gone.Index {
+	cur := tx.Bucket(tables.BucketEvents).Cursor()
+	for k, val := a.mem.Events.Oldest(cur, nil); k != nil && deleted < c.Limit; k, val = cur.Next() {
+		if index := tables.ReadU64(k); index > a.events.gone.Index {
 			isUncounted := c.KeepFromIndex != 0 && index >= c.KeepFromIndex
 			if c.MaxEventBytes == 0 || uint64(a.events.bytes) <= c.MaxEventBytes || isUncounted {
 				break
@@ -262,7 +263,7 @@ func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error)
 			}
 		}
 		a.events.bytes -= int64(len(val))
-		a.mem.events.delete(bytes.Clone(k))
+		a.mem.Events.Delete(bytes.Clone(k))
 		deleted++
 	}
 	return deleted, nil
@@ -270,7 +271,7 @@ func (a *applier) purgeEvents(tx store.Tx, c *Purge) (deleted uint32, err error)
 
 // loadEvents counts the size of the events.
 func (c *contents) loadEvents(tx store.Tx) error {
-	return tx.Bucket(bucketEvents).Each(func(k, val []byte) error {
+	return tx.Bucket(tables.BucketEvents).Each(func(k, val []byte) error {
 		if len(k) != 8 {
 			return store.Damaged("the events have a record with the key %x", k)
 		}

@@ -2,9 +2,17 @@ package fsm
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"maps"
 	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+
+	"pytasks/fsm/internal/record"
 )
 
 // A node without the log reads an excerpt of the leader's state: nodes, packs, users, keys, variables and
@@ -14,7 +22,7 @@ import (
 // excerpt has the records that the leader has sent.
 type excerpt struct {
 	contents
-	records map[recordKey]vtMessage
+	records map[recordKey]record.Message
 	level   uint32
 }
 
@@ -82,8 +90,8 @@ func (s *State) ApplyUpdate(u *Update, deliver func()) error {
 }
 
 // change puts and removes records. It builds new maps, because readers use the old ones.
-func (e *excerpt) change(changed map[recordKey]vtMessage, c *Changes) {
-	records := map[recordKey]vtMessage{}
+func (e *excerpt) change(changed map[recordKey]record.Message, c *Changes) {
+	records := map[recordKey]record.Message{}
 	maps.Copy(records, e.records)
 	for key, r := range changed {
 		if records[key] = r; r == nil {
@@ -119,8 +127,8 @@ func (e *excerpt) change(changed map[recordKey]vtMessage, c *Changes) {
 }
 
 // excerptRecords returns the records that belong into an excerpt. mu is held.
-func (c *contents) excerptRecords() map[recordKey]vtMessage {
-	records := map[recordKey]vtMessage{}
+func (c *contents) excerptRecords() map[recordKey]record.Message {
+	records := map[recordKey]record.Message{}
 	for _, n := range c.nodeIndex.present {
 		records[recordKey{kindNode, strconv.Itoa(int(n.Number))}] = n
 	}
@@ -137,7 +145,7 @@ func (c *contents) excerptRecords() map[recordKey]vtMessage {
 	return records
 }
 
-func addRecords[R vtMessage](to map[recordKey]vtMessage, kind recordKind, from map[string]R) {
+func addRecords[R record.Message](to map[recordKey]record.Message, kind recordKind, from map[string]R) {
 	for name, r := range from {
 		to[recordKey{kind, name}] = r
 	}
@@ -166,4 +174,357 @@ func (s *State) EndExcerpt(ctx context.Context) error {
 // WaitWhole waits until readers see the whole state, or ctx ends.
 func (s *State) WaitWhole(ctx context.Context) error {
 	return s.waitUntil(ctx, func() bool { return !s.IsExcerpt() })
+}
+
+// Update is what a node without the log gets in its place: the changes of the excerpt, and of the tasks that
+// are assigned to the node.
+type Update struct {
+	Index    uint64 // the update includes the log up to here
+	NowMs    int64  // the cluster's time
+	Complete bool   // it replaces all earlier updates: Started has all tasks of the node
+	// Ended has the key, the attempt and the node of the attempts that are over. They come before Started.
+	Ended   []*Task
+	Started []*Task // in the order of their assignment
+
+	level       uint32
+	clockOffset int64
+	envIndex    uint64
+	records     map[recordKey]record.Message // nil values are removed records
+}
+
+type recordKey struct {
+	kind recordKind
+	name string
+}
+
+// recordKind is the type of a record in an Update. The numbers are sent between nodes, so only append.
+type recordKind uint64
+
+const (
+	kindEnded recordKind = iota
+	kindStarted
+	kindNode
+	kindPack
+	kindUser
+	kindKeys
+	kindRotation
+	kindVariable
+	kindWebhook
+)
+
+// newRecord returns an empty record, or nil if only a later release knows the kind.
+func (k recordKind) newRecord() record.Message {
+	switch k {
+	case kindEnded, kindStarted:
+		return new(Task)
+	case kindNode:
+		return new(Node)
+	case kindPack:
+		return new(Pack)
+	case kindUser:
+		return new(User)
+	case kindKeys:
+		return new(SigningKeys)
+	case kindRotation:
+		return new(SecretRotation)
+	case kindVariable:
+		return new(EnvVariable)
+	case kindWebhook:
+		return new(Webhook)
+	}
+	return nil
+}
+
+// Encode returns the update as bytes, compressed with s2: six numbers, and then the kind, name and value of
+// each record. A removed record has an empty value.
+func (u *Update) Encode() (b []byte, err error) {
+	complete := uint64(0)
+	if u.Complete {
+		complete = 1
+	}
+	for _, n := range []uint64{u.Index, uint64(u.NowMs), complete, uint64(u.level), uint64(u.clockOffset), u.envIndex} {
+		b = binary.AppendUvarint(b, n)
+	}
+	add := func(key recordKey, r record.Message) {
+		var value []byte
+		if r != nil && err == nil {
+			value, err = r.MarshalVT()
+		}
+		b = binary.AppendUvarint(b, uint64(key.kind))
+		b = append(binary.AppendUvarint(b, uint64(len(key.name))), key.name...)
+		b = append(binary.AppendUvarint(b, uint64(len(value))), value...)
+	}
+	for _, t := range u.Ended {
+		add(recordKey{kind: kindEnded}, t)
+	}
+	for _, t := range u.Started {
+		add(recordKey{kind: kindStarted}, t)
+	}
+	for key, r := range u.records {
+		add(key, r)
+	}
+	return s2.Encode(nil, b), err
+}
+
+var errShortUpdate = errors.New("it is cut short")
+
+// DecodeUpdate reads what Update.Encode has written.
+func DecodeUpdate(packed []byte) (*Update, error) {
+	b, err := s2.Decode(nil, packed)
+	number := func() uint64 {
+		v, n := binary.Uvarint(b)
+		if b = b[max(n, 0):]; n <= 0 && err == nil {
+			err = errShortUpdate
+		}
+		return v
+	}
+	field := func() (f []byte) {
+		if size := number(); size <= uint64(len(b)) {
+			f, b = b[:size], b[size:]
+		} else {
+			err = errShortUpdate
+		}
+		return f
+	}
+	u := &Update{
+		Index: number(), NowMs: int64(number()), Complete: number() == 1, level: uint32(number()),
+		clockOffset: int64(number()), envIndex: number(), records: map[recordKey]record.Message{},
+	}
+	for len(b) > 0 && err == nil {
+		key, value := recordKey{recordKind(number()), string(field())}, field()
+		r := key.kind.newRecord()
+		if r == nil || err != nil {
+			continue
+		}
+		switch err = r.UnmarshalVT(value); {
+		case key.kind == kindEnded:
+			u.Ended = append(u.Ended, r.(*Task))
+		case key.kind == kindStarted:
+			u.Started = append(u.Started, r.(*Task))
+		case len(value) == 0:
+			u.records[key] = nil
+		default:
+			u.records[key] = r
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("decode update: %w", err)
+	}
+	return u, nil
+}
+
+const (
+	// lazyDelay is how long news may wait for more if the node need not act on it: that its own result was
+	// committed, or that the record of another node has changed.
+	lazyDelay = 250 * time.Millisecond
+	// refreshEvery is how often a node gets the cluster's time if nothing else happens.
+	refreshEvery = time.Minute
+)
+
+// Subscription collects the changes that one node without the log needs.
+type Subscription struct {
+	state        *State
+	id           string        // of the node
+	urgent, lazy chan struct{} // capacity 1: there is news
+	needed       atomic.Uint64 // see Needed
+
+	// The other fields are guarded by the state's mu.
+
+	node     *Node // its record when the subscription last looked; nil if there is none
+	started  []*Task
+	ended    []*Task
+	sent     *recordSet // nil before the first update
+	restores uint64     // State.restores at the last update
+}
+
+// recordSet is the records of an excerpt at one time. It never changes, so subscriptions share it.
+type recordSet struct{ records map[recordKey]record.Message }
+
+// subscriptions has all subscriptions of a state. They are not replicated.
+type subscriptions struct {
+	byID     map[string]*Subscription
+	current  *recordSet // nil if records have changed since
+	envIndex uint64     // when the subscriptions last looked
+	level    uint32     // the same
+}
+
+// Subscribe begins to collect the changes for a node. An earlier subscription of the node gets no more. The
+// caller must call Close.
+func (s *State) Subscribe(id string) *Subscription {
+	sub := &Subscription{state: s, id: id, urgent: make(chan struct{}, 1), lazy: make(chan struct{}, 1)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.subscribed.byID == nil {
+		s.subscribed.byID = map[string]*Subscription{}
+	}
+	s.subscribed.byID[id], s.subscribed.current = sub, nil
+	sub.needed.Store(s.applied)
+	sub.Hurry()
+	return sub
+}
+
+// Close ends the subscription. It is safe to call twice.
+func (sub *Subscription) Close() {
+	s := sub.state
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.subscribed.byID[sub.id] == sub {
+		delete(s.subscribed.byID, sub.id)
+	}
+	sub.Hurry()
+}
+
+// Hurry makes Next return now, even if nothing has changed.
+func (sub *Subscription) Hurry() { signal(sub.urgent) }
+
+// Needed returns the index of the last log entry that has given a task to the node, or taken one away. The
+// node gets an update with at least that index without asking.
+func (sub *Subscription) Needed() uint64 { return sub.needed.Load() }
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// noteForSubscribers passes on what a log entry has changed. mu is held.
+func (s *State) noteForSubscribers(c *Changes) {
+	all := &s.subscribed
+	if len(all.byID) == 0 {
+		return
+	}
+	of := func(t *Task) *Subscription {
+		if t.GetStatus() != Status_STARTED || t.NodeBoot == nil {
+			return nil
+		}
+		return all.byID[s.nodes[t.NodeBoot.Node].GetId()]
+	}
+	for _, ch := range c.Tasks {
+		from, to := of(ch.Old), of(ch.New)
+		if from == to && (from == nil || ch.Old.Attempt == ch.New.Attempt) {
+			continue
+		}
+		if from != nil {
+			from.ended = append(from.ended, &Task{
+				Key: ch.Old.Key, Attempt: ch.Old.Attempt, NodeBoot: ch.Old.NodeBoot, Status: Status_STARTED,
+			})
+			if signal(from.lazy); ch.New.Status != Status_SUCCESS { // otherwise its code has ended
+				from.needed.Store(c.Index)
+				from.Hurry()
+			}
+		}
+		if to != nil {
+			to.started = append(to.started, ch.New)
+			to.needed.Store(c.Index)
+			to.Hurry()
+		}
+	}
+	urgent := c.Packs || c.Users || c.SigningKeys || c.SecretRotation ||
+		all.envIndex != s.auth.envIndex || all.level != s.level.Load()
+	if urgent || c.Nodes || c.Webhooks {
+		all.current, all.envIndex, all.level = nil, s.auth.envIndex, s.level.Load()
+	}
+	if !urgent && !c.Nodes {
+		return
+	}
+	for _, sub := range all.byID {
+		if signal(sub.lazy); urgent || sub.node != s.nodes[s.nodeIndex.byID[sub.id]] {
+			sub.Hurry()
+		}
+	}
+}
+
+// Next waits for changes and returns them. The first update is complete. After Close, Next returns ErrStale.
+func (sub *Subscription) Next(ctx context.Context) (*Update, error) {
+	due := time.NewTimer(refreshEvery)
+	defer due.Stop()
+	for lazy := sub.lazy; ; {
+		select {
+		case <-lazy:
+			lazy = nil
+			due.Reset(lazyDelay)
+		case <-sub.urgent:
+			return sub.take()
+		case <-due.C:
+			return sub.take()
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// take returns what has changed since its last call.
+func (sub *Subscription) take() (*Update, error) {
+	s := sub.state
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.subscribed.byID[sub.id] != sub || sub.sent != nil && sub.restores != s.restores.Load() {
+		return nil, ErrStale
+	}
+	for _, news := range []chan struct{}{sub.urgent, sub.lazy} {
+		select {
+		case <-news:
+		default:
+		}
+	}
+	u := &Update{
+		Index: s.applied, NowMs: s.now, Complete: sub.sent == nil,
+		level: s.level.Load(), clockOffset: s.clockOffset, envIndex: s.auth.envIndex,
+	}
+	sub.node, sub.restores = s.nodes[s.nodeIndex.byID[sub.id]], s.restores.Load()
+	if s.subscribed.current == nil {
+		s.subscribed.current = &recordSet{s.excerptRecords()}
+	}
+	u.records, sub.sent = s.subscribed.current.since(sub.sent), s.subscribed.current
+	return u, sub.takeTasks(u)
+}
+
+// takeTasks fills in the tasks of an update. mu is held.
+func (sub *Subscription) takeTasks(u *Update) error {
+	s, started := sub.state, sub.started
+	u.Ended, sub.started, sub.ended = sub.ended, nil, nil
+	if !u.Complete {
+		for _, t := range started {
+			l := s.index.tasks[Key(t.Key)]
+			if l != nil && l.status == Status_STARTED && l.attempt == t.Attempt && l.nodeBoot.Is(t.NodeBoot) {
+				u.Started = append(u.Started, t)
+			}
+		}
+		return nil
+	}
+	if u.Ended = nil; sub.node == nil {
+		return nil
+	}
+	for _, l := range s.index.assignedTo(sub.node.Number) {
+		t, err := s.task(l.Key)
+		if err != nil {
+			return err
+		}
+		u.Started = append(u.Started, t)
+	}
+	return nil
+}
+
+// since returns the records that differ from those in old, which may be nil. Records never change, so it
+// compares their addresses.
+func (set *recordSet) since(old *recordSet) map[recordKey]record.Message {
+	switch old {
+	case nil:
+		return set.records
+	case set:
+		return nil
+	}
+	changed := map[recordKey]record.Message{}
+	for key, r := range set.records {
+		if old.records[key] != r {
+			changed[key] = r
+		}
+	}
+	for key := range old.records {
+		if set.records[key] == nil {
+			changed[key] = nil
+		}
+	}
+	return changed
 }

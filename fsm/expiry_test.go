@@ -102,15 +102,15 @@ func TestExpiryOfSteps(t *testing.T) {
 	m := newCluster(t)
 	soon, step := &Moment{AfterMs: 1000}, func(n *NewTask) *NewStep { n.Key = nil; return &NewStep{Step: &Step{Name: "s"}, Task: n} }
 	range1, range2 := Key{11: 1}, Key{11: 2}
-	m.ok(levelRaise(Level2), &Command{Kind: &Command_WorkflowStart{&WorkflowStart{Key: range1[:], Steps: []*NewStep{
+	m.ok(levelRaise(Level2), &Command{Kind: &Command_WorkflowStart{WorkflowStart: &WorkflowStart{Key: range1[:], Steps: []*NewStep{
 		step(task(1, expires(soon))), step(task(1, deadline(soon))),
 	}}}})
 	m.clock += 5000
 	first, second := range1.At(1), range1.At(2)
 	m.ok(tick(10))
 	m.is(Status_SCHEDULED, 0, first, second)
-	m.ok(&Command{Kind: &Command_StepRun{&StepRun{Key: first[:]}}})
-	m.ok(&Command{Kind: &Command_StepRun{&StepRun{Key: second[:], FirstKey: range2[:], Total: 1, Until: 1, NewParts: []*NewPart{{Args: []byte("{}")}}}}})
+	m.ok(&Command{Kind: &Command_StepRun{StepRun: &StepRun{Key: first[:]}}})
+	m.ok(&Command{Kind: &Command_StepRun{StepRun: &StepRun{Key: second[:], FirstKey: range2[:], Total: 1, Until: 1, NewParts: []*NewPart{{Args: []byte("{}")}}}}})
 	m.clock += 999
 	m.ok(tick(10))
 	m.is(Status_PENDING, 0, first, range2)

@@ -2,10 +2,14 @@ package fsm
 
 import (
 	"encoding/binary"
+	"slices"
 	"strings"
 
+	"github.com/google/btree"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -59,7 +63,7 @@ func (h *holdings) side(pinned bool) *holding {
 // ownerResults are the finished tasks of one user.
 type ownerResults struct {
 	holdings
-	// sinceMs is where a purge starts to look for them: bucketFinished has no earlier record of this user.
+	// sinceMs is where a purge starts to look for them: tables.BucketFinished has no earlier record of this user.
 	// It only saves time, and may differ between nodes.
 	sinceMs int64
 }
@@ -88,7 +92,7 @@ func holderOf(t *Task) holder {
 type result struct {
 	holder
 	status  Status
-	size    int64 // Task.storedBytes
+	size    int64 // storedBytes
 	files   []fileRef
 	failed  packRelease // the release on which it has failed; zero for other tasks and compiled packs
 	awaited bool        // it is in the After of an unfinished task
@@ -96,16 +100,16 @@ type result struct {
 
 // fileRef is a reference to a file.
 type fileRef struct {
-	digest [digestLen]byte
+	digest [record.DigestLen]byte
 	size   int64
 }
 
 type packRelease struct{ pack, release string }
 
 func resultOf(t *Task) result {
-	r := result{holder: holderOf(t), status: t.Status, size: t.storedBytes(), failed: failedOn(t)}
+	r := result{holder: holderOf(t), status: t.Status, size: storedBytes(t), failed: failedOn(t)}
 	if t.Files != nil || t.ResultFiles != nil {
-		r.files = t.fileRefs()
+		r.files = fileRefs(t)
 	}
 	return r
 }
@@ -127,7 +131,7 @@ type finishedStats struct {
 	workflows map[Key]*workflowResults
 	failed    map[packRelease]int // number of tasks that have failed on a release
 
-	mixed        int   // records of bucketFinished without a holder, see finishedKey
+	mixed        int   // records of tables.BucketFinished without a holder, see finishedKey
 	mixedSinceMs int64 // none of them is earlier; it only saves time, and may differ between nodes
 }
 
@@ -205,7 +209,7 @@ func (f *finishedStats) pin(workflow Key, pinned bool) {
 }
 
 // load counts the finished tasks. It leaves out those that users have deleted, which are still in
-// bucketFinished: see taskDelete. files has the files of each finished task.
+// tables.BucketFinished: see taskDelete. files has the files of each finished task.
 func (f *finishedStats) load(tx store.Tx, unfinished map[Key]*Workflow, files map[Key][]fileRef) error {
 	f.owners, f.workflows = map[string]*ownerResults{}, map[Key]*workflowResults{}
 	f.failed = map[packRelease]int{}
@@ -215,7 +219,7 @@ func (f *finishedStats) load(tx store.Tx, unfinished map[Key]*Workflow, files ma
 		size   int64
 	}
 	deleted := map[entry]int{}
-	err := tx.Bucket(bucketDeleted).Each(func(_, val []byte) error {
+	err := tx.Bucket(tables.BucketDeleted).Each(func(_, val []byte) error {
 		return eachFinished(val, func(key Key, status Status, size int64) error {
 			deleted[entry{key, status, size}]++
 			return nil
@@ -224,8 +228,8 @@ func (f *finishedStats) load(tx store.Tx, unfinished map[Key]*Workflow, files ma
 	if err != nil {
 		return err
 	}
-	done := tx.Bucket(bucketDone)
-	return tx.Bucket(bucketFinished).Each(func(k, val []byte) error {
+	done := tx.Bucket(tables.BucketDone)
+	return tx.Bucket(tables.BucketFinished).Each(func(k, val []byte) error {
 		at, err := parseFinishedKey(k)
 		if err != nil {
 			return err
@@ -267,7 +271,7 @@ func (r *result) readRecord(val []byte) error {
 	return nil
 }
 
-// finishedKey is a key of bucketFinished. Keys sort by time. Each record has tasks that finished in one
+// finishedKey is a key of tables.BucketFinished. Keys sort by time. Each record has tasks that finished in one
 // log entry, or that a purge had to keep.
 type finishedKey struct {
 	ms    int64
@@ -298,7 +302,7 @@ func parseFinishedKey(key []byte) (k finishedKey, err error) {
 	if len(key) < mixedKeyLen || len(key) > mixedKeyLen && len(key) <= mixedKeyLen+int(key[mixedKeyLen]) {
 		return k, store.Damaged("the finished tasks have a record with the key %x", key)
 	}
-	k.ms, k.index, k.mixed = int64(readU64(key[:8])), readU64(key[8:mixedKeyLen]), len(key) == mixedKeyLen
+	k.ms, k.index, k.mixed = int64(tables.ReadU64(key[:8])), tables.ReadU64(key[8:mixedKeyLen]), len(key) == mixedKeyLen
 	if !k.mixed {
 		n, rest := key[mixedKeyLen], key[mixedKeyLen+1:]
 		copy(k.workflow[:], rest[:n])
@@ -307,7 +311,7 @@ func parseFinishedKey(key []byte) (k finishedKey, err error) {
 	return k, nil
 }
 
-// finishedRecord is a record of bucketFinished that the current log entry adds.
+// finishedRecord is a record of tables.BucketFinished that the current log entry adds.
 type finishedRecord struct {
 	key   finishedKey
 	tasks []byte // see appendFinished
@@ -336,7 +340,7 @@ func (a *applier) storeFinished() {
 		if r.key.mixed {
 			a.finished.mixed++
 		}
-		a.mem.finished.add(r.key.bytes(), r.tasks)
+		a.mem.Finished.Add(r.key.bytes(), r.tasks)
 	}
 }
 
@@ -356,16 +360,16 @@ func (f *finishedStats) all() Usage {
 	return Usage{f.total.kept.count + f.total.pinned.count, f.bytes, f.files.bytes}
 }
 
-// appendFinished appends a task to a value of bucketFinished: its key, status and size.
+// appendFinished appends a task to a value of tables.BucketFinished: its key, status and size.
 func appendFinished(val []byte, t *Task) []byte {
-	return appendFinishedEntry(val, Key(t.Key), t.Status, t.storedBytes())
+	return appendFinishedEntry(val, Key(t.Key), t.Status, storedBytes(t))
 }
 
 func appendFinishedEntry(val []byte, k Key, status Status, size int64) []byte {
 	return protowire.AppendVarint(append(append(val, k[:]...), byte(status)), uint64(size))
 }
 
-// eachFinished calls f for every task in a value of bucketFinished.
+// eachFinished calls f for every task in a value of tables.BucketFinished.
 func eachFinished(val []byte, f func(k Key, status Status, size int64) error) error {
 	for len(val) > 0 {
 		const head = len(Key{}) + 1
@@ -382,4 +386,174 @@ func eachFinished(val []byte, f func(k Key, status Status, size int64) error) er
 		val = val[head+n:]
 	}
 	return nil
+}
+
+// All users share the limits of the cluster, and one user may take all of a limit that nobody else needs.
+// This file has what keeps that user from taking it away from the others.
+
+// Share returns how much a user may have of a limit that is reached. users counts this user and all others
+// who have some of it. Shares come on top of the limit, so that one user can fill it without blocking
+// anybody. Apply uses Share, so changing it needs a higher cluster level.
+func Share(limit int64, users int) int64 { return max(1, limit/int64(2*max(1, users))) }
+
+// fairLevel returns the highest level at which all amounts together fit into a limit, if each is cut down
+// to that level. It sorts amounts.
+func fairLevel(amounts []int64, limit uint64) int64 {
+	slices.Sort(amounts)
+	for i, amount := range amounts {
+		if level := limit / uint64(len(amounts)-i); uint64(amount) > level {
+			return int64(level)
+		}
+		limit -= uint64(amount)
+	}
+	return never
+}
+
+// never is a level that no amount exceeds, or a time that never comes.
+const never = 1<<63 - 1
+
+// fairLimits decides whose records a purge deletes to get within some limits: those of the users who are
+// above the fairLevel of a limit that is exceeded. O is what one user has. The amounts may only fall while
+// it is in use.
+type fairLimits[O any] struct {
+	owners map[string]*O
+	limits []fairLimit[O]
+}
+
+type fairLimit[O any] struct {
+	total  *int64
+	max    uint64
+	level  int64
+	amount func(*O) int64
+}
+
+// add adds a limit for the sum at total, of which each user has an amount.
+func (f *fairLimits[O]) add(total *int64, limit uint64, amount func(*O) int64) {
+	if uint64(*total) <= limit {
+		return
+	}
+	amounts := make([]int64, 0, len(f.owners))
+	for _, o := range f.owners {
+		amounts = append(amounts, amount(o))
+	}
+	f.limits = append(f.limits, fairLimit[O]{total, limit, fairLevel(amounts, limit), amount})
+}
+
+// exceeded reports whether any limit is still exceeded.
+func (f *fairLimits[O]) exceeded() bool {
+	return slices.ContainsFunc(f.limits, func(l fairLimit[O]) bool { return uint64(*l.total) > l.max })
+}
+
+// isOver reports whether a user still has too much.
+func (f *fairLimits[O]) isOver(owner string) bool {
+	o := f.owners[owner]
+	return o != nil && slices.ContainsFunc(f.limits, func(l fairLimit[O]) bool {
+		return uint64(*l.total) > l.max && l.amount(o) > l.level
+	})
+}
+
+// over returns the users who have too much.
+func (f *fairLimits[O]) over() map[string]*O {
+	over := map[string]*O{}
+	for name, o := range f.owners {
+		if f.isOver(name) {
+			over[name] = o
+		}
+	}
+	return over
+}
+
+// Portion is what one user has of something that all users share.
+type Portion struct {
+	Own, Total Usage
+	Users      int // who have some of it, and this user in any case
+}
+
+// ownerWorkflows are the unfinished workflows of one user.
+type ownerWorkflows struct {
+	keys  *btree.BTreeG[Key]
+	bytes int64 // see listBytes
+}
+
+// countWorkflow adds an unfinished workflow if by is 1, and removes it if by is -1. w may be nil.
+func (c *contents) countWorkflow(w *Workflow, by int64) {
+	if w == nil {
+		return
+	}
+	o := c.workflowsOf[w.Owner]
+	if o == nil {
+		o = &ownerWorkflows{keys: btree.NewG(8, func(a, b Key) bool { return a.Compare(b) < 0 })}
+		c.workflowsOf[strings.Clone(w.Owner)] = o
+	}
+	size := by * listBytes(w)
+	c.workflowBytes += size
+	o.bytes += size
+	if by > 0 {
+		o.keys.ReplaceOrInsert(Key(w.Key))
+	} else if o.keys.Delete(Key(w.Key)); o.keys.Len() == 0 {
+		delete(c.workflowsOf, w.Owner)
+	}
+}
+
+// Queued returns a user's portion of the unfinished tasks, without their files.
+func (s *State) Queued(owner string) Portion {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	owners, bytes := s.index.ready.Totals()
+	p := Portion{Total: Usage{Count: int64(len(s.index.tasks)), Bytes: bytes + s.workflowBytes}, Users: owners}
+	if p.Own.Count, p.Own.Bytes = s.index.ready.Owned(owner); p.Own.Count == 0 {
+		p.Users++
+	}
+	if o := s.workflowsOf[owner]; o != nil {
+		p.Own.Bytes += o.bytes
+	}
+	return p
+}
+
+// Pinned returns a user's portion of the finished tasks that unfinished workflows and tasks keep, and the key
+// of the user's newest unfinished workflow, which is zero if there is none.
+func (s *State) Pinned(owner string) (p Portion, newest Key) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	p = Portion{Total: s.finished.total.pinned.usage(), Users: len(s.workflowsOf) + 1}
+	if o := s.finished.owners[owner]; o != nil {
+		p.Own = o.pinned.usage()
+	}
+	if o := s.workflowsOf[owner]; o != nil {
+		newest, _ = o.keys.Max()
+		p.Users--
+	}
+	return p, newest
+}
+
+// Queues returns a user's portions of the queues. ready counts the queues with tasks that may start now, all
+// counts every queue whose tasks need more than their pack and one CPU. Own has the queues that no other user
+// has tasks in. Queues looks at every line.
+func (s *State) Queues(owner string) (ready, all Portion) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	readyShared, allShared := map[QueueKey]bool{}, map[QueueKey]bool{} // true if others have tasks in it
+	mark := func(shared map[QueueKey]bool, line *Line) {
+		shared[line.Queue] = shared[line.Queue] || line.Owner != owner
+	}
+	users := map[string]bool{owner: true}
+	s.index.ready.EachLine(func(line *Line, isReady, isPlain bool) {
+		if isReady {
+			mark(readyShared, line)
+		}
+		if !isPlain {
+			mark(allShared, line)
+			users[line.Owner] = true
+		}
+	})
+	portion := func(shared map[QueueKey]bool) Portion {
+		p := Portion{Total: Usage{Count: int64(len(shared))}, Users: len(users)}
+		for _, isShared := range shared {
+			if !isShared {
+				p.Own.Count++
+			}
+		}
+		return p
+	}
+	return portion(readyShared), portion(allShared)
 }

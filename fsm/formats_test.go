@@ -14,6 +14,7 @@ import (
 	"github.com/klauspost/compress/s2"
 	bolt "go.etcd.io/bbolt"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -25,7 +26,7 @@ func snapshot1(t *testing.T, s *State) []byte {
 	b.WriteString("pytasks snapshot 1\n")
 	packed, sum := s2.NewWriter(&b), sha256.New()
 	w := bufio.NewWriter(io.MultiWriter(packed, sum))
-	for _, name := range bucketsV1 {
+	for _, name := range tables.BucketsV1 {
 		writeBytes(w, name)
 		for _, key := range slices.Sorted(maps.Keys(records[string(name)])) {
 			writeBytes(w, []byte(key))
@@ -116,14 +117,14 @@ func TestOpenBefore(t *testing.T) {
 		remove func(tx *bolt.Tx) error
 		kept   bool
 	}{
-		{"before packs", func(tx *bolt.Tx) error { return removeBuckets(tx, buckets[len(bucketsV1):]) }, true},
-		{"before users", func(tx *bolt.Tx) error { return removeBuckets(tx, buckets[len(bucketsV2):]) }, true},
-		{"before workflows", func(tx *bolt.Tx) error { return removeBuckets(tx, buckets[len(bucketsV3):]) }, true},
-		{"no bucket of the audit log", func(tx *bolt.Tx) error { return tx.DeleteBucket(bucketAudit) }, false},
-		{"no bucket of blobs", func(tx *bolt.Tx) error { return tx.DeleteBucket(bucketBlobs) }, false},
-		{"no bucket", func(tx *bolt.Tx) error { return tx.DeleteBucket(bucketPacks) }, false},
+		{"before packs", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV1):]) }, true},
+		{"before users", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV2):]) }, true},
+		{"before workflows", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV3):]) }, true},
+		{"no bucket of the audit log", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketAudit) }, false},
+		{"no bucket of blobs", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketBlobs) }, false},
+		{"no bucket", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketPacks) }, false},
 		{"no tally", func(tx *bolt.Tx) error {
-			return tx.Bucket([]byte("tallies")).Delete(bucketPacks)
+			return tx.Bucket([]byte("tallies")).Delete(tables.BucketPacks)
 		}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -140,7 +141,7 @@ func TestOpenBefore(t *testing.T) {
 			if err := errors.Join(db.Update(tt.remove), db.Close()); err != nil {
 				t.Fatal(err)
 			}
-			if err := store.Verify(filepath.Join(dir, "state.db"), storeBuckets); (err == nil) != tt.kept {
+			if err := store.Verify(filepath.Join(dir, "state.db"), tables.StoreBuckets); (err == nil) != tt.kept {
 				t.Errorf("Verify: %v, want it whole: %v", err, tt.kept)
 			}
 			m = openMachine(t, dir)

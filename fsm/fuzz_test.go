@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -80,7 +81,7 @@ func FuzzReadSnapshot(f *testing.F) {
 	f.Add(good[:len(good)/2])
 	f.Add([]byte(snapshotFormat3))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		db, err := store.Open(filepath.Join(t.TempDir(), "state.db"), storeBuckets)
+		db, err := store.Open(filepath.Join(t.TempDir(), "state.db"), tables.StoreBuckets)
 		if err != nil {
 			t.Fatal(err)
 		}

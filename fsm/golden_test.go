@@ -43,17 +43,17 @@ func goldenCommands() []*Command {
 	stepCache := &StepCache{Options: task.Cache, AnyOrder: true, Forced: true}
 	failure := &Failure{Type: "ValueError", Message: "no", Traceback: "line 1", Exception: `{"args":["no"]}`}
 	return []*Command{
-		{Kind: &Command_Submit{&Submit{
+		{Kind: &Command_Submit{Submit: &Submit{
 			Tasks:          []*NewTask{task},
 			IdempotencyKey: "once", BodyHash: []byte{0xde, 0xad}, KeepKeyMs: 86400000,
 		}}},
-		{Kind: &Command_Assign{&Assign{Key: key[:], Attempt: 2, NodeBoot: at, Pack: "test@1.0", Unconfirmed: true}}},
-		{Kind: &Command_Begin{&Begin{Key: key[:], Attempt: 2, LeaseMs: 30000}}},
-		{Kind: &Command_Checkpoint{&Checkpoint{Key: key[:], Attempt: 2, Saved: &Saved{
+		{Kind: &Command_Assign{Assign: &Assign{Key: key[:], Attempt: 2, NodeBoot: at, Pack: "test@1.0", Unconfirmed: true}}},
+		{Kind: &Command_Begin{Begin: &Begin{Key: key[:], Attempt: 2, LeaseMs: 30000}}},
+		{Kind: &Command_Checkpoint{Checkpoint: &Checkpoint{Key: key[:], Attempt: 2, Saved: &Saved{
 			Number: 7, Attempt: 2, TimeMs: 1700000000100, Value: []byte(`{"step":7}`), ValueBlob: task.ArgsBlob,
 			Files: task.Files, Release: "1.0",
 		}}}},
-		{Kind: &Command_Finish{&Finish{
+		{Kind: &Command_Finish{Finish: &Finish{
 			Key: key[:], Attempt: 2, Result: []byte(`3`), Error: failure,
 			Reason: ReasonError, RunUs: 1234, Permanent: true, RetryInMs: 250, Log: []byte("step 1\n"),
 			ResultBlob: &Blob{Digest: bytes.Repeat([]byte{0x7a}, 32), Size: 80000}, WantsRetry: true, RetryAfterMs: 30000,
@@ -62,55 +62,55 @@ func goldenCommands() []*Command {
 				SetPriority: true, Priority: 3, SetWhere: true, Where: "zone=us", TimeoutMs: 9000,
 			},
 		}}},
-		{Kind: &Command_Requeue{&Requeue{Key: key[:], Attempt: 2, Reason: ReasonDrain}}},
-		{Kind: &Command_Cancel{&Cancel{Id: "nightly", LetFinish: true}}},
-		{Actor: root, Kind: &Command_TaskDelete{&TaskDelete{Id: "nightly"}}},
-		{Kind: &Command_Tick{&Tick{Limit: 100}}},
-		{Kind: &Command_Purge{&Purge{
+		{Kind: &Command_Requeue{Requeue: &Requeue{Key: key[:], Attempt: 2, Reason: ReasonDrain}}},
+		{Kind: &Command_Cancel{Cancel: &Cancel{Id: "nightly", LetFinish: true}}},
+		{Actor: root, Kind: &Command_TaskDelete{TaskDelete: &TaskDelete{Id: "nightly"}}},
+		{Kind: &Command_Tick{Tick: &Tick{Limit: 100}}},
+		{Kind: &Command_Purge{Purge: &Purge{
 			FinishedBeforeMs: 1700000000000, MaxCount: 1000, MaxBytes: 1 << 30, Limit: 50,
 			AuditBeforeMs: 1690000000000, MaxAuditBytes: 1 << 26, MaxKeys: 1_000_000, MaxKeyBytes: 1 << 29,
 			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812, MaxUsedUploadBytes: 1 << 28,
 		}}},
-		{Actor: root, Kind: &Command_FilesDelete{&FilesDelete{Tasks: []*TaskRest{
+		{Actor: root, Kind: &Command_FilesDelete{FilesDelete: &FilesDelete{Tasks: []*TaskRest{
 			{Id: "nightly", Args: []byte(`{"call":"1"}`), Result: []byte(`{"value":"2"}`)}, {Id: "weekly"},
 		}}}},
-		{Kind: &Command_NodeUp{&NodeUp{
+		{Kind: &Command_NodeUp{NodeUp: &NodeUp{
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
 			Temporary: true,
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, Concurrency: 1, Group: "g"},
 		}}},
-		{Kind: &Command_NodeDown{&NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
-		{Kind: &Command_NodeDrain{&NodeDrain{NodeBoot: at, Draining: true, UntilResumed: true, TimeoutMs: 30000, Force: true}}},
-		{Kind: &Command_PackPut{&PackPut{
+		{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
+		{Kind: &Command_NodeDrain{NodeDrain: &NodeDrain{NodeBoot: at, Draining: true, UntilResumed: true, TimeoutMs: 30000, Force: true}}},
+		{Kind: &Command_PackPut{PackPut: &PackPut{
 			Name: "test", Release: "1.0+3fa9c1e2b4d5", Version: "1.0", Digest: bytes.Repeat([]byte{0x3f}, 32), Size: 4096,
 			Kind: "python", Info: []byte(`{}`), Script: true, Unlisted: true,
 		}}},
-		{Kind: &Command_PackUse{&PackUse{Name: "test", Release: "1.0+3fa9c1e2b4d5"}}},
-		{Kind: &Command_PackRemove{&PackRemove{Name: "test", Release: "1.0+3fa9c1e2b4d5", Force: true, Limit: 1000, Resume: true}}},
-		{Kind: &Command_NodePacks{&NodePacks{NodeBoot: at, Packs: []byte(`[]`)}}},
-		{Actor: root, Kind: &Command_UserPut{&UserPut{
+		{Kind: &Command_PackUse{PackUse: &PackUse{Name: "test", Release: "1.0+3fa9c1e2b4d5"}}},
+		{Kind: &Command_PackRemove{PackRemove: &PackRemove{Name: "test", Release: "1.0+3fa9c1e2b4d5", Force: true, Limit: 1000, Resume: true}}},
+		{Kind: &Command_NodePacks{NodePacks: &NodePacks{NodeBoot: at, Packs: []byte(`[]`)}}},
+		{Actor: root, Kind: &Command_UserPut{UserPut: &UserPut{
 			Name: "ann", PasswordHash: "$argon2id$v=19$m=65536,t=1,p=4$c2FsdA$aGFzaA", AllowedTasks: []string{"p.main.f", "q.*"},
 			Scopes: []string{"tasks:write", "admin"}, Create: true, KeepRights: true, Restore: true,
 		}}},
-		{Actor: root, Kind: &Command_UserRemove{&UserRemove{Name: "ann"}}},
-		{Actor: checked, Kind: &Command_ApiKeyAdd{&ApiKeyAdd{User: "ann", Key: &ApiKey{
+		{Actor: root, Kind: &Command_UserRemove{UserRemove: &UserRemove{Name: "ann"}}},
+		{Actor: checked, Kind: &Command_ApiKeyAdd{ApiKeyAdd: &ApiKeyAdd{User: "ann", Key: &ApiKey{
 			Name: "web", Hash: keyHash("1"), Scopes: []string{"tasks:read"}, AllowedTasks: []string{"p.*"},
 			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2, ReadOnly: true,
 		}}}},
 		apiKeyRevoke("ann", "1"),
 		apiKeyUse("ann", "1", 1700000000000),
-		{Actor: root, Kind: &Command_SigningKeysPut{&SigningKeysPut{Version: 41, Keys: []*SigningKey{{
+		{Actor: root, Kind: &Command_SigningKeysPut{SigningKeysPut: &SigningKeysPut{Version: 41, Keys: []*SigningKey{{
 			Id: "k1", Algorithm: "EdDSA", PublicDer: []byte{0x30, 0x2a}, Sealed: []byte{0x5e, 0xa1}, SealedBy: "s1",
 			CreatedMs: 1700000000000, VerifyUntilMs: 1700000900000,
 		}}}}},
-		{Actor: root, Kind: &Command_NodeLabel{&NodeLabel{NodeBoot: at, Labels: []*Label{{Key: "zone", Value: "eu", Removed: true}}, Forget: true}}},
+		{Actor: root, Kind: &Command_NodeLabel{NodeLabel: &NodeLabel{NodeBoot: at, Labels: []*Label{{Key: "zone", Value: "eu", Removed: true}}, Forget: true}}},
 		levelRaise(2),
 		clockStep(-86400000),
-		{Actor: root, Kind: &Command_EnvPut{&EnvPut{Name: "API_KEY", Pack: "test", Sealed: []byte{0x5e, 0xa3}, SealedBy: "s1", Version: 43}}},
-		{Actor: root, Kind: &Command_EnvRemove{&EnvRemove{Name: "API_KEY", Pack: "test"}}},
-		{Actor: root, Kind: &Command_WorkflowStart{&WorkflowStart{
+		{Actor: root, Kind: &Command_EnvPut{EnvPut: &EnvPut{Name: "API_KEY", Pack: "test", Sealed: []byte{0x5e, 0xa3}, SealedBy: "s1", Version: 43}}},
+		{Actor: root, Kind: &Command_EnvRemove{EnvRemove: &EnvRemove{Name: "API_KEY", Pack: "test"}}},
+		{Actor: root, Kind: &Command_WorkflowStart{WorkflowStart: &WorkflowStart{
 			Key: rangeKey[:], Name: "nightly", IdempotencyKey: "once", BodyHash: []byte{0xde, 0xad}, KeepKeyMs: 86400000,
 			Steps: []*NewStep{{
 				Step: &Step{
@@ -120,27 +120,27 @@ func goldenCommands() []*Command {
 				Task: task,
 			}},
 		}}},
-		{Kind: &Command_StepRun{&StepRun{
+		{Kind: &Command_StepRun{StepRun: &StepRun{
 			Key: key[:], FirstKey: rangeKey[:], Total: 3, From: 1, Until: 2, NewParts: []*NewPart{{
 				Part: 1, Args: []byte(`{"a":1}`), ArgsBlob: plot.Blob, Files: []*File{plot}, NodeBoot: place(3, 7),
 				Cache: task.Cache, CopyOf: key[:],
 			}},
 			NodeBoot: place(3, 7), IfSucceeded: key[:], Cache: task.Cache,
 		}}},
-		{Kind: &Command_StepEnd{&StepEnd{Key: key[:], Skipped: true, Error: failure}}},
-		{Actor: root, Kind: &Command_WorkflowCancel{&WorkflowCancel{Key: rangeKey[:]}}},
-		{Actor: root, Kind: &Command_WorkflowRerun{&WorkflowRerun{
+		{Kind: &Command_StepEnd{StepEnd: &StepEnd{Key: key[:], Skipped: true, Error: failure}}},
+		{Actor: root, Kind: &Command_WorkflowCancel{WorkflowCancel: &WorkflowCancel{Key: rangeKey[:]}}},
+		{Actor: root, Kind: &Command_WorkflowRerun{WorkflowRerun: &WorkflowRerun{
 			Key: rangeKey[:], Reruns: 1, Steps: []*RerunStep{{
 				Step: 2, Key: key[:], Release: "1.0+3fa9c1e2b4d5", OnlyFailed: true, Cache: stepCache, Reuse: true,
 			}},
 		}}},
-		{Actor: root, Kind: &Command_WorkflowDelete{&WorkflowDelete{Key: rangeKey[:], Reruns: 1, Tasks: [][]byte{key[:]}}}},
-		{Actor: root, Kind: &Command_WebhookPut{&WebhookPut{
+		{Actor: root, Kind: &Command_WorkflowDelete{WorkflowDelete: &WorkflowDelete{Key: rangeKey[:], Reruns: 1, Tasks: [][]byte{key[:]}}}},
+		{Actor: root, Kind: &Command_WebhookPut{WebhookPut: &WebhookPut{
 			Name: "pager", Url: "https://example.org/hook", Filter: []byte(`{"status":["FAILURE"]}`), Sealed: []byte{0x5e, 0xa3},
 			SealedBy: "s1", Version: 45, Enable: true,
 		}}},
-		{Actor: root, Kind: &Command_WebhookRemove{&WebhookRemove{Name: "pager"}}},
-		{Kind: &Command_WebhookAck{&WebhookAck{Name: "pager", Version: 45, Progress: &WebhookProgress{
+		{Actor: root, Kind: &Command_WebhookRemove{WebhookRemove: &WebhookRemove{Name: "pager"}}},
+		{Kind: &Command_WebhookAck{WebhookAck: &WebhookAck{Name: "pager", Version: 45, Progress: &WebhookProgress{
 			Number: 7, Index: 812, Position: 3, Accepted: 100, Dropped: 2, AcceptedMs: 1700000000000, FailingMs: 1700000001000,
 			Error: "answered 500", Disabled: true,
 			Retries: []*WebhookRetry{{
@@ -148,23 +148,23 @@ func goldenCommands() []*Command {
 				Count: 9, AfterIndex: 805, AfterPosition: 1,
 			}},
 		}}}},
-		{Actor: root, Kind: &Command_FilePut{&FilePut{Blob: plot.Blob, KeepMs: 3600000, End: true, NodeId: "id1"}}},
-		{Actor: root, Kind: &Command_SchedulePut{&SchedulePut{
+		{Actor: root, Kind: &Command_FilePut{FilePut: &FilePut{Blob: plot.Blob, KeepMs: 3600000, End: true, NodeId: "id1"}}},
+		{Actor: root, Kind: &Command_SchedulePut{SchedulePut: &SchedulePut{
 			Name: "nightly", Owner: "ann", Paused: true, Version: 44, NextMs: 1700000600000, Plan: &SchedulePlan{
 				Workflow: []byte(`{}`), Cron: "0 3 * * *", Timezone: "Europe/Berlin", AtMs: 1700000500000, Missed: MissedAll, Overlap: OverlapForbid,
 				Task: []byte(`{"type":"test.add"}`), Pack: "test", Tagged: true,
 			},
 		}}},
-		{Actor: root, Kind: &Command_ScheduleRemove{&ScheduleRemove{Name: "nightly", Version: 44}}},
-		{Kind: &Command_ScheduleFire{&ScheduleFire{
+		{Actor: root, Kind: &Command_ScheduleRemove{ScheduleRemove: &ScheduleRemove{Name: "nightly", Version: 44}}},
+		{Kind: &Command_ScheduleFire{ScheduleFire: &ScheduleFire{
 			Name: "nightly", Version: 44, TickMs: 1700000600000, NextMs: 1700000700000, LastMs: 1700000650000,
 			Reason: ReasonError, Error: "no such type", Task: &NewTask{Key: key[:], Type: "test.add"}, Workflow: &WorkflowStart{Key: key[:], Name: "nightly"},
 		}}},
-		{Actor: root, Kind: &Command_LimitPut{&LimitPut{
+		{Actor: root, Kind: &Command_LimitPut{LimitPut: &LimitPut{
 			Type: "test.*", Running: 5, Rate: &Rate{Tasks: 100, PerMs: 1000}, Paused: true, KeepRunning: true, KeepRate: true, KeepPaused: true,
 		}}},
-		{Actor: root, Kind: &Command_LimitRemove{&LimitRemove{Type: "test.*"}}},
-		{Actor: root, Kind: &Command_SecretRotate{&SecretRotate{Version: 42, Rotation: &SecretRotation{
+		{Actor: root, Kind: &Command_LimitRemove{LimitRemove: &LimitRemove{Type: "test.*"}}},
+		{Actor: root, Kind: &Command_SecretRotate{SecretRotate: &SecretRotate{Version: 42, Rotation: &SecretRotation{
 			From: "s1", To: "s2", Sealed: []byte{0x5e, 0xa2}, Phase: 2, Version: 42, StartedMs: 1700000000000,
 		}}}},
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/google/btree"
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -214,24 +215,24 @@ func (c *comparison) blobs(s *State, want *model) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	err := s.view(func(tx store.Tx) error {
-		return tx.Bucket(bucketBlobs).Each(func(k, v []byte) error {
-			got[fmt.Sprintf("%x of %s, %d%s", k[:32], Key(k[32:48]), k[48], k[49:])] = int64(readU64(v[:8]))
+		return tx.Bucket(tables.BucketBlobs).Each(func(k, v []byte) error {
+			got[fmt.Sprintf("%x of %s, %d%s", k[:32], Key(k[32:48]), k[48], k[49:])] = int64(tables.ReadU64(v[:8]))
 			return nil
 		})
 	})
 	if err != nil {
 		c.t.Fatalf("read the blobs: %v", err)
 	}
-	for r, b := range s.mem.blobs.changes {
-		name := fmt.Sprintf("%x of %s, %d", r.digest, r.task, r.key()[48])
+	for r, b := range s.mem.Blobs.Changes {
+		name := fmt.Sprintf("%x of %s, %d", r.Digest, r.Task, r.Kind)
 		if delete(got, name); b != nil {
 			got[name] = b.Size
 		}
 	}
-	for key, u := range s.mem.uploads.changes {
-		name := fmt.Sprintf("%x of %s, %d%s", key.digest, Key{}, 4, key.owner)
+	for key, u := range s.mem.Uploads.Changes {
+		name := fmt.Sprintf("%x of %s, %d%s", key.Digest, Key{}, 4, key.Owner)
 		if delete(got, name); u != nil {
-			got[name] = u.size
+			got[name] = u.Size
 		}
 	}
 	if !maps.Equal(got, names) {

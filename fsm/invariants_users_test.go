@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -41,30 +42,30 @@ func (c *comparison) audits(s *State, want *model) {
 	var got []AuditRecord
 	add := func(k, v []byte) error {
 		var err error
-		got, err = appendAudits(got, readU64(k[1:]), v)
+		got, err = appendAudits(got, tables.ReadU64(k[1:]), v)
 		return err
 	}
 	dropped := map[string]bool{}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	tables := []journalChanges{s.mem.audits.flushing, s.mem.audits.active}
-	for _, m := range tables {
-		for _, k := range m.deleted {
+	journals := []tables.JournalChanges{s.mem.Audits.Flushing, s.mem.Audits.Active}
+	for _, m := range journals {
+		for _, k := range m.Deleted {
 			dropped[string(k)] = true
 		}
 	}
 	err := s.view(func(tx store.Tx) error {
-		return tx.Bucket(bucketAudit).Each(func(k, v []byte) error {
+		return tx.Bucket(tables.BucketAudit).Each(func(k, v []byte) error {
 			if dropped[string(k)] {
 				return nil
 			}
 			return add(k, v)
 		})
 	})
-	for _, m := range tables {
-		for _, e := range m.added {
-			if !dropped[string(e.key)] && err == nil {
-				err = add(e.key, e.val)
+	for _, m := range journals {
+		for _, e := range m.Added {
+			if !dropped[string(e.Key)] && err == nil {
+				err = add(e.Key, e.Val)
 			}
 		}
 	}

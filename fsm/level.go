@@ -10,24 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-)
 
-// The cluster level decides which commands and fields the log may contain: those that every member
-// can apply. It is part of the state. LevelRaise raises it, and nothing lowers it. See "Adding a
-// command" in doc.go.
-const (
-	// Level1 covers commands 1 to 19, which every release knows, and LevelRaise.
-	Level1 uint32 = 1
-	// Level2 is the level of release 2257499.
-	Level2 uint32 = 2
-	// Level3 is the level of release 0.3.0.
-	Level3 uint32 = 3
-	// Level4 adds everything that is new since then.
-	Level4 uint32 = 4
-
-	// MaxLevel is the highest level that this build can apply. Start the next level right after a
-	// release, not before: a release must not claim a level whose commands it does not know.
-	MaxLevel = Level4
+	"pytasks/fsm/internal/record"
 )
 
 // unknownLevel is what RequiredLevel returns for a command that this build does not know.
@@ -67,7 +51,7 @@ func (s *State) CheckLevel(c *Command) error {
 // LevelRaiseEntry returns the log entry that raises the cluster level. Every member must be able to
 // apply that level.
 func LevelRaiseEntry(level uint32) []byte {
-	data, err := EncodeEntry(&Entry{Commands: []*Command{{Kind: &Command_LevelRaise{&LevelRaise{Level: level}}}}})
+	data, err := EncodeEntry(&Entry{Commands: []*Command{{Kind: &Command_LevelRaise{LevelRaise: &LevelRaise{Level: level}}}}})
 	if err != nil {
 		panic(err) // cannot happen: the entry has a few bytes
 	}
@@ -89,11 +73,11 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 // build does not know the command or one of its fields, RequiredLevel returns a level that this
 // build cannot apply.
 func RequiredLevel(c *Command) uint32 {
-	if c.Kind == nil || len(c.unknownFields) > 0 {
+	if c.Kind == nil || len(c.ProtoReflect().GetUnknown()) > 0 {
 		return unknownLevel
 	}
-	number := c.number()
-	return max(commands[number].level, commandLayouts()[number].level(reflect.ValueOf(c.Kind).Elem().Field(0)),
+	number := record.NumberOf(c)
+	return max(record.Kinds[number].Level, commandLayouts()[number].level(reflect.ValueOf(c.Kind).Elem().Field(0)),
 		actorLayout().level(reflect.ValueOf(c.Actor)))
 }
 
@@ -144,8 +128,8 @@ func (l *layout) level(pointer reflect.Value) uint32 {
 
 // commandLayouts returns the layout of each command, by its number.
 var commandLayouts = sync.OnceValue(func() []*layout {
-	layouts := make([]*layout, len(commands))
-	for kind, number := range commandNumbers() {
+	layouts := make([]*layout, len(record.Kinds))
+	for kind, number := range record.CommandNumbers() {
 		layouts[number] = layoutOf(kind.Elem().Field(0).Type)
 	}
 	return layouts
@@ -178,7 +162,7 @@ func layoutOf(t reflect.Type) *layout {
 
 func fieldLevel(f protoreflect.FieldDescriptor) uint32 {
 	if f.ContainingOneof() != nil { // only Command has one
-		return commands[f.Number()].level
+		return record.Kinds[f.Number()].Level
 	}
 	return max(Level1, proto.GetExtension(f.Options(), E_Level).(uint32))
 }

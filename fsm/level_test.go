@@ -14,6 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -37,11 +39,11 @@ func TestLevels(t *testing.T) {
 			}
 			found[name] = true
 			if f.ContainingOneof() != nil {
-				if int(f.Number()) >= len(commands) || commands[f.Number()].apply == nil {
-					t.Errorf("command %d, %s, has no row in the table `commands`", f.Number(), f.Name())
+				if int(f.Number()) >= len(record.Kinds) || record.Kinds[f.Number()].Level == 0 {
+					t.Errorf("command %d, %s, has no row in record.Kinds", f.Number(), f.Name())
 					continue
 				}
-				if !slices.Contains(released, name) && commands[f.Number()].level == MaxLevel {
+				if !slices.Contains(released, name) && record.Kinds[f.Number()].Level == MaxLevel {
 					continue
 				}
 			}
@@ -134,7 +136,7 @@ func TestLevelRaise(t *testing.T) {
 	}
 	at(m, Level1)
 	before := snapshotBytes(t, m.State)
-	if _, there := storeRecords(t, m.State)[string(bucketMeta)][string(metaLevel)]; there {
+	if _, there := storeRecords(t, m.State)[string(tables.BucketMeta)][string(tables.MetaLevel)]; there {
 		t.Error("a state at Level1 has a record of the level, which earlier releases do not have")
 	}
 	m.ok(levelRaise(Level2))
@@ -191,13 +193,13 @@ func TestNewerStops(t *testing.T) {
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
 	}
-	db, err := store.Open(filepath.Join(dir, "state.db"), storeBuckets)
+	db, err := store.Open(filepath.Join(dir, "state.db"), tables.StoreBuckets)
 	if err != nil {
 		t.Fatal(err)
 	}
 	err = db.Update(func(tx store.Tx) error {
-		meta := tx.Writer(bucketMeta)
-		return errors.Join(meta.Put(metaLevel, u64(uint64(MaxLevel)+1)), meta.Done())
+		meta := tx.Writer(tables.BucketMeta)
+		return errors.Join(meta.Put(tables.MetaLevel, tables.U64(uint64(MaxLevel)+1)), meta.Done())
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

@@ -101,7 +101,7 @@ func TestAssignRefuses(t *testing.T) {
 		want  Code
 	}{
 		{"unknown task", nil, assign(k(9), 1, place(1, 1)), Code_NOT_FOUND},
-		{"no key", nil, &Command{Kind: &Command_Assign{&Assign{}}}, Code_NOT_FOUND},
+		{"no key", nil, &Command{Kind: &Command_Assign{Assign: &Assign{}}}, Code_NOT_FOUND},
 		{"same attempt again", []*Command{assign(k(1), 1, place(1, 1))}, assign(k(1), 1, place(1, 1)), Code_INVALID},
 		{"running", []*Command{assign(k(1), 1, place(1, 1))}, assign(k(1), 2, place(2, 1)), Code_INVALID},
 		{"attempt skipped", nil, assign(k(1), 2, place(1, 1)), Code_INVALID},

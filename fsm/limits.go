@@ -1,16 +1,15 @@
 package fsm
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 	"pytasks/taskpacks/forms"
 )
@@ -25,22 +24,15 @@ const (
 	MaxRatePeriod = 366 * 24 * 3600 * 1000
 )
 
-func (l *Limit) valid() bool {
-	return l == nil || l.Key != "" && len(l.Key) <= MaxLimitKey && l.Rate.valid()
+func validLimit(l *Limit) bool {
+	return l == nil || l.Key != "" && len(l.Key) <= MaxLimitKey && validRate(l.Rate)
 }
 
-func (r *Rate) valid() bool {
+func validRate(r *Rate) bool {
 	return r == nil || r.Tasks > 0 && r.PerMs > 0 && r.PerMs <= MaxRatePeriod
 }
 
-func (l *Limit) clone() *Limit {
-	if l == nil {
-		return nil
-	}
-	return &Limit{Key: strings.Clone(l.Key), Running: l.Running, Rate: l.Rate}
-}
-
-func (r *Rate) plain() ready.Rate { return ready.Rate{Tasks: r.GetTasks(), PerMs: r.GetPerMs()} }
+func plainRate(r *Rate) ready.Rate { return ready.Rate{Tasks: r.GetTasks(), PerMs: r.GetPerMs()} }
 
 func rateOf(r ready.Rate) *Rate {
 	if r.Tasks == 0 {
@@ -56,12 +48,12 @@ func CoversType(limited, taskType string) bool { return ready.CoversType(limited
 // setLimit adds or replaces the limit of a task type.
 func (c *contents) setLimit(l *TypeLimit) {
 	c.limits[l.Type] = l
-	c.index.ready.SetLimit(l.Type, ready.Limit{Running: l.Running, Rate: l.Rate.plain(), Paused: l.Paused})
+	c.index.ready.SetLimit(l.Type, ready.Limit{Running: l.Running, Rate: plainRate(l.Rate), Paused: l.Paused})
 }
 
 // limitPut sets or changes the limit of a task type. If the result allows everything, it removes the limit.
 func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
-	if c.Type == "" || len(c.Type) > maxPattern || !c.Rate.valid() {
+	if c.Type == "" || len(c.Type) > maxPattern || !validRate(c.Rate) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	old := a.limits[c.Type]
@@ -86,7 +78,7 @@ func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
 	}
 	next.Type, next.ChangedMs, next.ChangedBy = strings.Clone(c.Type), a.clock(), a.taskOwner()
 	a.setLimit(next)
-	a.mem.limits.put(next.Type, next)
+	a.mem.Limits.Put(next.Type, next)
 	return &Outcome{}, nil
 }
 
@@ -102,50 +94,23 @@ func (a *applier) limitRemove(c *LimitRemove) (*Outcome, error) {
 func (a *applier) deleteLimit(taskType string) {
 	a.index.ready.RemoveLimit(taskType)
 	delete(a.limits, taskType)
-	a.mem.limits.put(taskType, nil)
-}
-
-// auditText describes for the audit log what the command changes.
-func (c *LimitPut) auditText() string {
-	var words []string
-	switch {
-	case c.KeepRunning:
-	case c.Running == 0:
-		words = append(words, "running unlimited")
-	default:
-		words = append(words, fmt.Sprint("running ", c.Running))
-	}
-	switch {
-	case c.KeepRate:
-	case c.Rate == nil:
-		words = append(words, "rate unlimited")
-	default:
-		words = append(words, "rate "+c.Rate.Text())
-	}
-	switch {
-	case c.KeepPaused:
-	case c.Paused:
-		words = append(words, "paused")
-	default:
-		words = append(words, "not paused")
-	}
-	return strings.Join(words, ", ")
+	a.mem.Limits.Put(taskType, nil)
 }
 
 // loadLimits adds the stored limits and rates to an index that has no tasks yet.
 func (c *contents) loadLimits(tx store.Tx) (err error) {
 	c.index.ready.Advance(c.now)
-	if readMeta(tx).level >= Level3 {
+	if tables.ReadMeta(tx).Level >= Level3 {
 		c.index.ready.SeparateOwners()
 	}
-	if c.limits, err = c.mem.limits.load(tx, nameOf); err != nil {
+	if c.limits, err = c.mem.Limits.Load(tx, tables.NameOf); err != nil {
 		return err
 	}
 	for _, l := range c.limits {
 		c.setLimit(l)
 	}
-	return tx.Bucket(bucketRates).Each(func(key, val []byte) error {
-		if err := c.index.ready.LoadRate(string(key), int64(readU64(val))); err != nil {
+	return tx.Bucket(tables.BucketRates).Each(func(key, val []byte) error {
+		if err := c.index.ready.LoadRate(string(key), int64(tables.ReadU64(val))); err != nil {
 			return store.Damaged("the rate %q: %w", key, err)
 		}
 		return nil
@@ -209,12 +174,6 @@ func (s *State) KeyLimit(key string) *Limit {
 	return nil
 }
 
-// rateUnits has the periods that Text writes as a letter.
-var rateUnits = []struct {
-	ms   int64
-	name string
-}{{1000, "s"}, {60_000, "m"}, {3_600_000, "h"}, {86_400_000, "d"}}
-
 // ParseRate parses a rate: a number of tasks and a period, such as 10/m or 5/30s.
 func ParseRate(text string) (*Rate, bool) {
 	number, period, _ := strings.Cut(text, "/")
@@ -230,16 +189,5 @@ func ParseRate(text string) (*Rate, bool) {
 	if d, err := forms.Duration(period); err == nil {
 		r.PerMs = d.Milliseconds()
 	}
-	return r, r.valid()
-}
-
-// Text returns the rate as people write it: 10/m.
-func (r *Rate) Text() string {
-	tasks := strconv.FormatUint(uint64(r.Tasks), 10)
-	for _, u := range rateUnits {
-		if r.PerMs == u.ms {
-			return tasks + "/" + u.name
-		}
-	}
-	return tasks + "/" + (time.Duration(r.PerMs) * time.Millisecond).String()
+	return r, validRate(r)
 }

@@ -114,7 +114,7 @@ func (l *linked) draw() *Command {
 		return oneOf(l, finish(key, attempt, `1`), fail(key, attempt), begin(key, attempt), letFinish(running.ID()),
 			save(key, attempt, running.Saved.GetNumber()+1, `1`, fileOf("s", 3)),
 			fail(key, attempt, func(f *Finish) { f.Reason = ReasonTimeout }),
-			&Command{Kind: &Command_Requeue{&Requeue{Key: key[:], Attempt: attempt, Reason: ReasonWorkerLost}}})
+			&Command{Kind: &Command_Requeue{Requeue: &Requeue{Key: key[:], Attempt: attempt, Reason: ReasonWorkerLost}}})
 	case "again":
 		return runAgain(key, attempt, &Again{
 			After: l.drawAfter(), ArgsBlob: oneOf(l, nil, blobOf("y", 90)), SetPriority: oneOf(l, false, true),
@@ -200,9 +200,9 @@ func (l *linked) checkIndex(s *State) {
 		switch {
 		case p.pack != PackKey(t.Type, t.Release) || p.wants != t.Where || uint32(p.priority) != t.Priority:
 			l.rt.Fatalf("%v is at %+v", t, p)
-		case t.Release != "" && s.Pack("p").find(t.Release) == nil:
+		case t.Release != "" && findRelease(s.Pack("p"), t.Release) == nil:
 			l.rt.Fatalf("the release of %v is not installed", t)
-		case l.isOpen(t) && (!waits || p.due != neverDue), !l.isOpen(t) && p.due != t.dueAt():
+		case l.isOpen(t) && (!waits || p.due != neverDue), !l.isOpen(t) && p.due != dueAt(t):
 			l.rt.Fatalf("%v is due at %d; open: %v", t, p.due, l.isOpen(t))
 		}
 	}

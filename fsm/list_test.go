@@ -272,7 +272,7 @@ func TestListBytes(t *testing.T) {
 	if err != nil || len(page.Tasks) != 6 || page.Tasks[0].Args == nil || page.Tasks[0].Result == nil {
 		t.Fatalf("got %v, %v, want 6 tasks with args and results", page, err)
 	}
-	size := page.Tasks[0].storedBytes()
+	size := storedBytes(page.Tasks[0])
 	for bytes, want := range map[int64]int{1: 6, size + 1: 3, 3 * size: 2} {
 		if got, pages := m.pages(Filter{Statuses: []Status{Status_SUCCESS}, Bytes: bytes}, func() {}); len(got) != 6 || pages != want {
 			t.Errorf("%d bytes, tasks of %d: got %d tasks on %d pages, want 6 on %d", bytes, size, len(got), pages, want)

@@ -9,10 +9,11 @@ import (
 	"slices"
 	"testing"
 
-	"pytasks/fsm/internal/ready"
-
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
+
+	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -245,15 +246,15 @@ func released(s string) func(*NewTask)     { return func(n *NewTask) { n.Release
 func tagged(tags ...string) func(*NewTask) { return func(n *NewTask) { n.Tags = tags } }
 
 func submit(tasks ...*NewTask) *Command {
-	return &Command{Kind: &Command_Submit{&Submit{Tasks: tasks}}}
+	return &Command{Kind: &Command_Submit{Submit: &Submit{Tasks: tasks}}}
 }
 
 func keyed(key, hash string, keep int64, tasks ...*NewTask) *Command {
-	return &Command{Kind: &Command_Submit{&Submit{Tasks: tasks, IdempotencyKey: key, BodyHash: []byte(hash), KeepKeyMs: keep}}}
+	return &Command{Kind: &Command_Submit{Submit: &Submit{Tasks: tasks, IdempotencyKey: key, BodyHash: []byte(hash), KeepKeyMs: keep}}}
 }
 
 func assign(key Key, attempt uint32, p *NodeBoot) *Command {
-	return &Command{Kind: &Command_Assign{&Assign{Key: key[:], Attempt: attempt, NodeBoot: p}}}
+	return &Command{Kind: &Command_Assign{Assign: &Assign{Key: key[:], Attempt: attempt, NodeBoot: p}}}
 }
 
 // large replaces the arguments of a task with a blob.
@@ -263,7 +264,7 @@ func large(text string, size int64) func(*NewTask) {
 
 // blobOf returns a blob whose digest begins with a letter.
 func blobOf(text string, size int64) *Blob {
-	return &Blob{Digest: append([]byte(text), make([]byte, digestLen-len(text))...), Size: size}
+	return &Blob{Digest: append([]byte(text), make([]byte, record.DigestLen-len(text))...), Size: size}
 }
 
 func finish(key Key, attempt uint32, result string, opts ...func(*Finish)) *Command {
@@ -271,7 +272,7 @@ func finish(key Key, attempt uint32, result string, opts ...func(*Finish)) *Comm
 	for _, opt := range opts {
 		opt(f)
 	}
-	return &Command{Kind: &Command_Finish{f}}
+	return &Command{Kind: &Command_Finish{Finish: f}}
 }
 
 func fail(key Key, attempt uint32, opts ...func(*Finish)) *Command {
@@ -279,7 +280,7 @@ func fail(key Key, attempt uint32, opts ...func(*Finish)) *Command {
 	for _, opt := range opts {
 		opt(f)
 	}
-	return &Command{Kind: &Command_Finish{f}}
+	return &Command{Kind: &Command_Finish{Finish: f}}
 }
 
 // finishLarge finishes a task with a blob as the result.
@@ -292,27 +293,29 @@ func retryIn(ms int64) func(f *Finish) { return func(f *Finish) { f.RetryInMs = 
 func logged(log []byte) func(*Finish)  { return func(f *Finish) { f.Log = log } }
 
 func release(key Key, attempt uint32, reason string) *Command {
-	return &Command{Kind: &Command_Requeue{&Requeue{Key: key[:], Attempt: attempt, Reason: reason}}}
+	return &Command{Kind: &Command_Requeue{Requeue: &Requeue{Key: key[:], Attempt: attempt, Reason: reason}}}
 }
 
-func cancel(id string) *Command { return &Command{Kind: &Command_Cancel{&Cancel{Id: id}}} }
+func cancel(id string) *Command { return &Command{Kind: &Command_Cancel{Cancel: &Cancel{Id: id}}} }
 
-func taskDelete(id string) *Command { return &Command{Kind: &Command_TaskDelete{&TaskDelete{Id: id}}} }
+func taskDelete(id string) *Command {
+	return &Command{Kind: &Command_TaskDelete{TaskDelete: &TaskDelete{Id: id}}}
+}
 
-func tick(limit uint32) *Command { return &Command{Kind: &Command_Tick{&Tick{Limit: limit}}} }
+func tick(limit uint32) *Command { return &Command{Kind: &Command_Tick{Tick: &Tick{Limit: limit}}} }
 
-func purge(p *Purge) *Command { return &Command{Kind: &Command_Purge{p}} }
+func purge(p *Purge) *Command { return &Command{Kind: &Command_Purge{Purge: p}} }
 
 func up(id, name string, boot uint64) *Command {
-	return &Command{Kind: &Command_NodeUp{&NodeUp{Id: id, Name: name, Boot: boot, Slots: 4, Http: "http://" + name}}}
+	return &Command{Kind: &Command_NodeUp{NodeUp: &NodeUp{Id: id, Name: name, Boot: boot, Slots: 4, Http: "http://" + name}}}
 }
 
 func down(p *NodeBoot, reason string, forget bool) *Command {
-	return &Command{Kind: &Command_NodeDown{&NodeDown{NodeBoot: p, Reason: reason, Forget: forget}}}
+	return &Command{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: p, Reason: reason, Forget: forget}}}
 }
 
 func drain(p *NodeBoot, draining bool) *Command {
-	return &Command{Kind: &Command_NodeDrain{&NodeDrain{NodeBoot: p, Draining: draining}}}
+	return &Command{Kind: &Command_NodeDrain{NodeDrain: &NodeDrain{NodeBoot: p, Draining: draining}}}
 }
 
 // drainLasting drains a node until it is resumed.
@@ -321,7 +324,7 @@ func drainLasting(node uint32, opts ...func(*NodeDrain)) *Command {
 	for _, o := range opts {
 		o(d)
 	}
-	return &Command{Kind: &Command_NodeDrain{d}}
+	return &Command{Kind: &Command_NodeDrain{NodeDrain: d}}
 }
 
 func resume(node uint32) *Command {
@@ -329,7 +332,7 @@ func resume(node uint32) *Command {
 }
 
 func nodePacks(p *NodeBoot, packs string) *Command {
-	return &Command{Kind: &Command_NodePacks{&NodePacks{NodeBoot: p, Packs: []byte(packs)}}}
+	return &Command{Kind: &Command_NodePacks{NodePacks: &NodePacks{NodeBoot: p, Packs: []byte(packs)}}}
 }
 
 // packPut installs a release, changed by opts.
@@ -340,7 +343,7 @@ func packPut(name, release string, opts ...func(*PackPut)) *Command {
 	for _, opt := range opts {
 		opt(p)
 	}
-	return &Command{Kind: &Command_PackPut{p}}
+	return &Command{Kind: &Command_PackPut{PackPut: p}}
 }
 
 func digestOf(release string) []byte {
@@ -349,10 +352,10 @@ func digestOf(release string) []byte {
 }
 
 func packUse(name, release string) *Command {
-	return &Command{Kind: &Command_PackUse{&PackUse{Name: name, Release: release}}}
+	return &Command{Kind: &Command_PackUse{PackUse: &PackUse{Name: name, Release: release}}}
 }
 
-func packRemove(p *PackRemove) *Command { return &Command{Kind: &Command_PackRemove{p}} }
+func packRemove(p *PackRemove) *Command { return &Command{Kind: &Command_PackRemove{PackRemove: p}} }
 
 // userPut creates or changes a user with a password, changed by opts.
 func userPut(name string, opts ...func(*UserPut)) *Command {
@@ -360,11 +363,11 @@ func userPut(name string, opts ...func(*UserPut)) *Command {
 	for _, opt := range opts {
 		opt(u)
 	}
-	return &Command{Kind: &Command_UserPut{u}}
+	return &Command{Kind: &Command_UserPut{UserPut: u}}
 }
 
 func userRemove(name string) *Command {
-	return &Command{Kind: &Command_UserRemove{&UserRemove{Name: name}}}
+	return &Command{Kind: &Command_UserRemove{UserRemove: &UserRemove{Name: name}}}
 }
 
 func keysPut(version uint64, ids ...string) *Command {
@@ -372,23 +375,23 @@ func keysPut(version uint64, ids ...string) *Command {
 	for _, id := range ids {
 		c.Keys = append(c.Keys, &SigningKey{Id: id, Algorithm: "EdDSA", Sealed: []byte(id)})
 	}
-	return &Command{Kind: &Command_SigningKeysPut{c}}
+	return &Command{Kind: &Command_SigningKeysPut{SigningKeysPut: c}}
 }
 
 func secretPut(version uint64, r *SecretRotation) *Command {
-	return &Command{Kind: &Command_SecretRotate{&SecretRotate{Version: version, Rotation: r}}}
+	return &Command{Kind: &Command_SecretRotate{SecretRotate: &SecretRotate{Version: version, Rotation: r}}}
 }
 
 func envPut(name, pack, sealed string, version uint64) *Command {
-	return &Command{Kind: &Command_EnvPut{&EnvPut{Name: name, Pack: pack, Sealed: []byte(sealed), SealedBy: "s1", Version: version}}}
+	return &Command{Kind: &Command_EnvPut{EnvPut: &EnvPut{Name: name, Pack: pack, Sealed: []byte(sealed), SealedBy: "s1", Version: version}}}
 }
 
 func envRemove(name, pack string) *Command {
-	return &Command{Kind: &Command_EnvRemove{&EnvRemove{Name: name, Pack: pack}}}
+	return &Command{Kind: &Command_EnvRemove{EnvRemove: &EnvRemove{Name: name, Pack: pack}}}
 }
 
 func filePut(b *Blob, keepMs int64) *Command {
-	return &Command{Kind: &Command_FilePut{&FilePut{Blob: b, KeepMs: keepMs}}}
+	return &Command{Kind: &Command_FilePut{FilePut: &FilePut{Blob: b, KeepMs: keepMs}}}
 }
 
 // schedulePut creates or replaces the schedule "nightly", which first runs at startClock + 1000.
@@ -399,7 +402,7 @@ func schedulePut(opts ...func(*SchedulePut)) *Command {
 	for _, opt := range opts {
 		opt(p)
 	}
-	return &Command{Kind: &Command_SchedulePut{p}}
+	return &Command{Kind: &Command_SchedulePut{SchedulePut: p}}
 }
 
 // fire handles a tick of the schedule "nightly": it queues n, or nothing if n is nil.
@@ -408,19 +411,19 @@ func fire(version uint64, tick, next int64, n *NewTask, opts ...func(*ScheduleFi
 	for _, opt := range opts {
 		opt(f)
 	}
-	return &Command{Kind: &Command_ScheduleFire{f}}
+	return &Command{Kind: &Command_ScheduleFire{ScheduleFire: f}}
 }
 
 func scheduleRemove(name string, version uint64) *Command {
-	return &Command{Kind: &Command_ScheduleRemove{&ScheduleRemove{Name: name, Version: version}}}
+	return &Command{Kind: &Command_ScheduleRemove{ScheduleRemove: &ScheduleRemove{Name: name, Version: version}}}
 }
 
 func levelRaise(level uint32) *Command {
-	return &Command{Kind: &Command_LevelRaise{&LevelRaise{Level: level}}}
+	return &Command{Kind: &Command_LevelRaise{LevelRaise: &LevelRaise{Level: level}}}
 }
 
 func clockStep(ahead int64) *Command {
-	return &Command{Kind: &Command_ClockStep{&ClockStep{OffsetMs: ahead}}}
+	return &Command{Kind: &Command_ClockStep{ClockStep: &ClockStep{OffsetMs: ahead}}}
 }
 
 // by sets the actor of a command.
@@ -435,11 +438,13 @@ func webhookPut(opts ...func(*WebhookPut)) *Command {
 	for _, opt := range opts {
 		opt(p)
 	}
-	return &Command{Kind: &Command_WebhookPut{p}}
+	return &Command{Kind: &Command_WebhookPut{WebhookPut: p}}
 }
 
 func webhookRemove(name string) *Command {
-	return &Command{Kind: &Command_WebhookRemove{&WebhookRemove{Name: name}}}
+	return &Command{Kind: &Command_WebhookRemove{WebhookRemove: &WebhookRemove{Name: name}}}
 }
 
-func webhookAck(ack *WebhookAck) *Command { return &Command{Kind: &Command_WebhookAck{ack}} }
+func webhookAck(ack *WebhookAck) *Command {
+	return &Command{Kind: &Command_WebhookAck{WebhookAck: ack}}
+}

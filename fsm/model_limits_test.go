@@ -195,7 +195,7 @@ var drawnRate = &Rate{Tasks: 4, PerMs: 500}
 var drawnLimits = []string{"p.f", "p.f", "p.f", "p.*", "*", "q.g", ""}
 
 func drawLimitPut(rt *rapid.T) *Command {
-	return &Command{Kind: &Command_LimitPut{&LimitPut{
+	return &Command{Kind: &Command_LimitPut{LimitPut: &LimitPut{
 		Type:    rapid.SampledFrom(drawnLimits).Draw(rt, "limited type"),
 		Running: rapid.SampledFrom([]uint32{2, 1, 0, 0}).Draw(rt, "running"),
 		Rate:    rapid.SampledFrom([]*Rate{nil, nil, drawnRate, {Tasks: 1, PerMs: 1000}, {PerMs: 1}}).Draw(rt, "rate"),

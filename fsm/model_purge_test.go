@@ -233,7 +233,7 @@ func (c *comparison) portions(s *State, want *model) {
 		}
 		for key, w := range want.workflows {
 			if w.Owner == owner && !w.Status.Final() {
-				queued.Bytes += w.listBytes()
+				queued.Bytes += listBytes(w)
 				newest = slices.MaxFunc([]Key{newest, key}, Key.Compare)
 			}
 		}

@@ -458,7 +458,7 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 	case 26, 27:
 		return drawStep(rt, m, kind)
 	case 28:
-		return &Command{Kind: &Command_WorkflowCancel{&WorkflowCancel{Key: key[:]}}}
+		return &Command{Kind: &Command_WorkflowCancel{WorkflowCancel: &WorkflowCancel{Key: key[:]}}}
 	}
 	w := m.workflows[key]
 	if kind == 39 {
@@ -471,7 +471,7 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 				c.Tasks = append(c.Tasks, t.Key)
 			}
 		}
-		return &Command{Kind: &Command_WorkflowDelete{c}}
+		return &Command{Kind: &Command_WorkflowDelete{WorkflowDelete: c}}
 	}
 	c := &WorkflowRerun{Key: key[:], Reruns: rapid.SampledFrom([]uint32{w.Reruns, w.Reruns, w.Reruns, 0}).Draw(rt, "reruns")}
 	for i, s := range w.Steps {
@@ -486,7 +486,7 @@ func drawWorkflow(rt *rapid.T, m *model, kind int) *Command {
 		step.Reuse = m.level >= Level3 && rapid.Bool().Draw(rt, "reuse")
 		c.Steps = append(c.Steps, step)
 	}
-	return &Command{Kind: &Command_WorkflowRerun{c}}
+	return &Command{Kind: &Command_WorkflowRerun{WorkflowRerun: c}}
 }
 
 func drawStart(rt *rapid.T, m *model, key Key) *Command {
@@ -499,10 +499,10 @@ func drawStart(rt *rapid.T, m *model, key Key) *Command {
 		n.Key = nil
 		if rapid.IntRange(0, 19).Draw(rt, "valid") < 19 {
 			n.CustomId, n.DelayMs, n.EtaMs, n.NodeBoot = "", 0, 0, nil
-			if !n.validNeeds() {
+			if !validNeeds(n) {
 				n.Where = ""
 			}
-			if !n.validInput() {
+			if !validInput(n) {
 				n.ArgsBlob, n.Files = nil, nil
 			}
 		}
@@ -512,7 +512,7 @@ func drawStart(rt *rapid.T, m *model, key Key) *Command {
 		}
 		c.Steps = append(c.Steps, &NewStep{Step: s, Task: n})
 	}
-	return &Command{Kind: &Command_WorkflowStart{c}}
+	return &Command{Kind: &Command_WorkflowStart{WorkflowStart: c}}
 }
 
 // drawStep draws a StepRun or a StepEnd, usually a valid one.

@@ -2,57 +2,18 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
 	"strings"
+
+	"pytasks/fsm/internal/record"
 )
-
-// clone returns a copy of a node's record to change.
-func (n *Node) clone() *Node {
-	return &Node{
-		Number: n.Number, Id: n.Id, Name: n.Name, Boot: n.Boot, Slots: n.Slots, Packs: n.Packs, Http: n.Http,
-		Version: n.Version, Draining: n.Draining, Down: n.Down, Gone: n.Gone, UpMs: n.UpMs,
-		Drain: n.Drain, StartLabels: n.StartLabels, RuntimeLabels: n.RuntimeLabels,
-		Isolation: n.Isolation, Resources: n.Resources, Temporary: n.Temporary,
-	}
-}
-
-// clone returns a copy that shares no memory with the log entry.
-func (i *Isolation) clone() *Isolation {
-	if i == nil {
-		return nil
-	}
-	c := &Isolation{}
-	for _, layer := range i.Layers {
-		c.Layers = append(c.Layers, strings.Clone(layer))
-	}
-	for _, gap := range i.Gaps {
-		c.Gaps = append(c.Gaps, strings.Clone(gap))
-	}
-	return c
-}
-
-// clone returns a copy that shares no memory with the log entry.
-func (r *Resources) clone() *Resources {
-	if r == nil {
-		return nil
-	}
-	return &Resources{
-		CpuMilli: r.CpuMilli, Memory: r.Memory, Gpus: r.Gpus, Concurrency: r.Concurrency, Group: strings.Clone(r.Group),
-	}
-}
-
-// Is reports whether b and other are the same run of the same node's process. It is false if either
-// is nil.
-func (b *NodeBoot) Is(other *NodeBoot) bool {
-	return b != nil && other != nil && b.Node == other.Node && b.Boot == other.Boot
-}
-
-// AcceptsTasks reports whether a node takes new tasks according to its record: it is up and not
-// drained.
-func (n *Node) AcceptsTasks() bool { return !n.Down && !n.Gone && !n.Draining && n.Drain == nil }
 
 // forgotten returns the record of a temporary node that is gone. Old tasks need its name. If the node was only
 // cut off and registers again, it gets its number back, and what operators have set.
-func (n *Node) forgotten() *Node {
+func forgotten(n *Node) *Node {
 	return &Node{
 		Number: n.Number, Id: n.Id, Name: n.Name, Boot: n.Boot, UpMs: n.UpMs, Temporary: true, Down: true, Gone: true,
 		Draining: n.Draining, Drain: n.Drain, RuntimeLabels: n.RuntimeLabels,
@@ -61,11 +22,11 @@ func (n *Node) forgotten() *Node {
 
 func (a *applier) putNode(n *Node) {
 	if n.Temporary && n.Down {
-		n = n.forgotten()
+		n = forgotten(n)
 	}
 	a.nodeIndex.set(a.nodes[n.Number], n)
 	a.nodes[n.Number] = n
-	a.mem.nodes.put(n.Number, n)
+	a.mem.Nodes.Put(n.Number, n)
 	a.changes.Nodes = true
 }
 
@@ -74,7 +35,7 @@ func (a *applier) putNode(n *Node) {
 func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	n := &Node{Number: uint32(len(a.nodes)) + 1, Id: strings.Clone(c.Id)} // see newTask
 	if known := a.nodes[a.nodeIndex.byID[c.Id]]; known != nil {
-		n = known.clone()
+		n = record.CopyNode(known)
 	}
 	var namesakes []*Node
 	for _, other := range a.nodeIndex.present {
@@ -97,12 +58,12 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	}
 	n.Name, n.Down, n.Temporary = strings.Clone(c.Name), false, c.Temporary
 	n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Boot, c.Slots, c.Packs, c.Http, c.Version
-	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, c.Isolation.clone(), c.Resources.clone()
+	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, record.Detach(c.Isolation), record.Detach(c.Resources)
 	for _, l := range c.Labels {
-		n.StartLabels = append(n.StartLabels, l.clone())
+		n.StartLabels = append(n.StartLabels, cloneLabel(l))
 	}
 	for _, other := range namesakes {
-		old := other.clone()
+		old := record.CopyNode(other)
 		old.Gone = true
 		a.putNode(old)
 	}
@@ -121,7 +82,7 @@ func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 		return out, nil
 	}
 	if c.Reason == ReasonSilent && a.Level() >= Level3 {
-		n = n.clone()
+		n = record.CopyNode(n)
 		n.Temporary = true
 		a.putNode(n)
 		return &Outcome{}, nil
@@ -130,7 +91,7 @@ func (a *applier) nodeDown(c *NodeDown) (*Outcome, error) {
 		return nil, err
 	}
 	if !n.Down || c.Forget != n.Gone {
-		n = n.clone()
+		n = record.CopyNode(n)
 		n.Down, n.Gone = true, n.Gone || c.Forget
 		a.putNode(n)
 	}
@@ -160,7 +121,7 @@ func (a *applier) nodeDrain(c *NodeDrain) (*Outcome, error) {
 	if n == nil {
 		return out, nil
 	}
-	n = n.clone()
+	n = record.CopyNode(n)
 	n.Draining = c.Draining
 	a.putNode(n)
 	return &Outcome{}, nil
@@ -175,7 +136,7 @@ func (a *applier) drainUntilResumed(c *NodeDrain) *Outcome {
 	if c.Draining && n.Drain == nil && !c.Force && !a.otherNodeAccepts(n.Number) {
 		return &Outcome{Code: Code_LAST_NODE}
 	}
-	n = n.clone()
+	n = record.CopyNode(n)
 	switch {
 	case !c.Draining:
 		n.Drain = nil
@@ -203,7 +164,7 @@ func (a *applier) nodePacks(c *NodePacks) (*Outcome, error) {
 	if n == nil {
 		return out, nil
 	}
-	n = n.clone()
+	n = record.CopyNode(n)
 	n.Packs = bytes.Clone(c.Packs) // see newTask
 	a.putNode(n)
 	return &Outcome{}, nil
@@ -263,4 +224,200 @@ func (s *State) Running(number uint32) int {
 		return g.count
 	}
 	return 0
+}
+
+// nodeIndex finds nodes without a look at all records. Most records are those of removed nodes if temporary
+// nodes come and go. It is derived from the records.
+type nodeIndex struct {
+	present []*Node             // those that are not Gone, by number
+	byID    map[string]uint32   // numbers of all nodes
+	byName  map[string][]uint32 // the same, ascending; nodes may have had a name one after the other
+}
+
+func newNodeIndex(nodes map[uint32]*Node) nodeIndex {
+	x := nodeIndex{byID: map[string]uint32{}, byName: map[string][]uint32{}}
+	for _, number := range slices.Sorted(maps.Keys(nodes)) {
+		x.set(nil, nodes[number])
+	}
+	return x
+}
+
+// set replaces the record of a node. old is nil for a new node.
+func (x *nodeIndex) set(old, n *Node) {
+	i, found := slices.BinarySearchFunc(x.present, n, func(a, b *Node) int { return cmp.Compare(a.Number, b.Number) })
+	if found {
+		x.present = slices.Delete(x.present, i, i+1)
+	}
+	if !n.Gone {
+		x.present = slices.Insert(x.present, i, n)
+	}
+	switch {
+	case old == nil:
+		x.byID[n.Id] = n.Number
+	case old.Name == n.Name:
+		return
+	default:
+		x.byName[old.Name] = slices.DeleteFunc(x.byName[old.Name], func(number uint32) bool { return number == n.Number })
+	}
+	i, _ = slices.BinarySearch(x.byName[n.Name], n.Number)
+	x.byName[n.Name] = slices.Insert(x.byName[n.Name], i, n.Number)
+}
+
+// Limits of labels.
+const (
+	MaxLabels   = 32 // that a node can have from its start; as many more can be set at runtime
+	MaxWhere    = 8  // that a task can require
+	maxLabelLen = 63 // of a key or a value, in bytes
+)
+
+// ValidLabel reports whether text is valid as a label's key or value: 1 to 63 characters of A-Z a-z
+// 0-9 . _ / -
+func ValidLabel(text string) bool {
+	if len(text) < 1 || len(text) > maxLabelLen {
+		return false
+	}
+	for i := range len(text) {
+		switch c := text[i]; {
+		case '0' <= c && c <= '9', 'a' <= c|0x20 && c|0x20 <= 'z', c == '.', c == '_', c == '/', c == '-':
+		default:
+			return false
+		}
+	}
+	return true
+}
+
+// FormatWhere returns labels as text: "key=value,key=value", sorted by key.
+func FormatWhere(labels map[string]string) string {
+	var b strings.Builder
+	for i, key := range slices.Sorted(maps.Keys(labels)) {
+		if i > 0 {
+			b.WriteByte(',')
+		}
+		b.WriteString(key + "=" + labels[key])
+	}
+	return b.String()
+}
+
+// ParseWhere parses the labels that a task requires. ok is false if the text is not exactly what
+// FormatWhere returns for at most MaxWhere valid labels.
+func ParseWhere(where string) (labels map[string]string, ok bool) {
+	labels = map[string]string{}
+	if where == "" {
+		return labels, true
+	}
+	for part := range strings.SplitSeq(where, ",") {
+		key, value, _ := strings.Cut(part, "=")
+		if !ValidLabel(key) || !ValidLabel(value) {
+			return nil, false
+		}
+		labels[key] = value
+	}
+	return labels, len(labels) <= MaxWhere && FormatWhere(labels) == where
+}
+
+// nodeLabel sets or removes labels at runtime.
+func (a *applier) nodeLabel(c *NodeLabel) (*Outcome, error) {
+	n := a.nodes[c.NodeBoot.GetNode()]
+	if n == nil || n.Gone {
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	}
+	labels := map[string]*Label{}
+	if !c.Forget {
+		for _, l := range n.RuntimeLabels {
+			labels[l.Key] = l
+		}
+	}
+	for _, l := range c.Labels {
+		if !ValidLabel(l.Key) || !l.Removed && !ValidLabel(l.Value) {
+			return &Outcome{Code: Code_INVALID}, nil
+		}
+		labels[l.Key] = cloneLabel(l)
+	}
+	if len(labels) > MaxLabels {
+		return &Outcome{Code: Code_INVALID}, nil
+	}
+	n = record.CopyNode(n)
+	n.RuntimeLabels = nil
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		n.RuntimeLabels = append(n.RuntimeLabels, labels[key])
+	}
+	a.putNode(n)
+	return &Outcome{}, nil
+}
+
+// cloneLabel returns a copy that shares no memory with the log entry; see newTask. A removed label has
+// no value.
+func cloneLabel(l *Label) *Label {
+	if l.Removed {
+		return &Label{Key: strings.Clone(l.Key), Removed: true}
+	}
+	return &Label{Key: strings.Clone(l.Key), Value: strings.Clone(l.Value)}
+}
+
+// validResources reports whether a task may ask for these resources.
+func validResources(r *Resources) bool {
+	return r.GetCpuMilli() <= MaxCPU && r.GetMemory() >= 0 && r.GetMemory() <= MaxMemory && r.GetGpus() <= MaxGPUs &&
+		r.GetConcurrency() <= MaxConcurrency && len(r.GetGroup()) <= record.MaxNameLen
+}
+
+// Work is a kind of task: tasks of one type that need the same resources.
+type Work struct {
+	Type  string
+	Needs Amounts // of each task
+	Group Group   // with whom they share that
+
+	Priority uint8 // 0 except in State.LoadByPriority
+}
+
+// Load is how many unfinished tasks of each kind a node has.
+type Load map[Work]int
+
+func (l Load) withoutPriorities() Load {
+	merged := make(Load, len(l))
+	for w, n := range l {
+		w.Priority = 0
+		merged[w] += n
+	}
+	return merged
+}
+
+// Used returns what all the tasks together need. The tasks of a Group count once for each Size of them.
+func (l Load) Used() (used Amounts) {
+	var groups Load
+	for w, n := range l {
+		if w.Group.Size == 0 {
+			used = used.Plus(w.Needs.Times(n))
+			continue
+		}
+		if groups == nil {
+			groups = Load{}
+		}
+		groups[Work{Needs: w.Needs, Group: w.Group}] += n
+	}
+	for w, n := range groups {
+		used = used.Plus(w.Needs.Times((n + w.Group.Size - 1) / w.Group.Size))
+	}
+	return used
+}
+
+// FormatMemory formats a number of bytes as people write it: "8 GiB" for 8589934592, and "8 GB" for
+// 8000000000.
+func FormatMemory(n int64) string {
+	for _, u := range []struct {
+		name        string
+		size, exact int64
+	}{{"TiB", 1 << 40, 1 << 39}, {"GiB", 1 << 30, 1 << 28}, {"MiB", 1 << 20, 1 << 20}} {
+		if n >= u.size && n%u.exact == 0 {
+			return strconv.FormatFloat(float64(n)/float64(u.size), 'f', -1, 64) + " " + u.name
+		}
+	}
+	switch {
+	case n >= 1e12:
+		return strconv.FormatFloat(float64(n/1e10)/100, 'f', -1, 64) + " TB"
+	case n >= 1e9:
+		return strconv.FormatFloat(float64(n/1e7)/100, 'f', -1, 64) + " GB"
+	case n >= 1e6:
+		return strconv.FormatInt(n/1e6, 10) + " MB"
+	}
+	return strconv.FormatInt(n, 10) + " bytes"
 }

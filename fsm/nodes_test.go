@@ -94,14 +94,14 @@ func TestRemoved(t *testing.T) {
 func TestNodeUpRecord(t *testing.T) {
 	m := newMachine(t)
 	cmd := &NodeUp{Id: "id1", Name: "alpha", Boot: 1, Slots: 8, Packs: []byte(`[]`), Http: "http://a", Version: "1.0"}
-	m.ok(&Command{Kind: &Command_NodeUp{cmd}}, drain(place(1, 1), true))
+	m.ok(&Command{Kind: &Command_NodeUp{NodeUp: cmd}}, drain(place(1, 1), true))
 	first := m.Node(1)
 	want := &Node{Number: 1, Id: "id1", Name: "alpha", Boot: 1, Slots: 8, Packs: []byte(`[]`), Http: "http://a", Version: "1.0", Draining: true, UpMs: startClock}
 	if first.String() != want.String() {
 		t.Errorf("the record is %v, want %v", first, want)
 	}
 	m.clock += 1000
-	m.ok(&Command{Kind: &Command_NodeUp{cmd}})
+	m.ok(&Command{Kind: &Command_NodeUp{NodeUp: cmd}})
 	if n := m.Node(1); !n.Draining || n.UpMs != startClock {
 		t.Errorf("the same start, registered again, is %v", n)
 	}

@@ -2,10 +2,14 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 
+	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/record"
 )
 
 // RemoveLimit is the number of tasks that one PackRemove fails, unless its sender sets another
@@ -25,8 +29,8 @@ const (
 	removeBytes = 8 << 20
 )
 
-// find returns a release of a pack, nil if it is not installed. A nil pack has none.
-func (p *Pack) find(release string) *PackRelease {
+// findRelease returns a release of a pack, nil if it is not installed. A nil pack has none.
+func findRelease(p *Pack, release string) *PackRelease {
 	for _, r := range p.GetReleases() {
 		if r.Release == release {
 			return r
@@ -35,25 +39,17 @@ func (p *Pack) find(release string) *PackRelease {
 	return nil
 }
 
-// clone returns a copy of a pack's record to change. The releases in it must be replaced, never
+// clonePack returns a copy of a pack's record to change. The releases in it must be replaced, never
 // changed.
-func (p *Pack) clone() *Pack {
+func clonePack(p *Pack) *Pack {
 	return &Pack{
 		Name: p.Name, Releases: slices.Clone(p.Releases),
 		Current: p.Current, Previous: p.Previous, Removing: p.Removing, Runs: slices.Clone(p.Runs),
 	}
 }
 
-func (r *PackRelease) clone() *PackRelease {
-	return &PackRelease{
-		Release: r.Release, Version: r.Version, Digest: r.Digest, Size: r.Size, Kind: r.Kind, Info: r.Info,
-		InstalledMs: r.InstalledMs, InstalledIndex: r.InstalledIndex, Removing: r.Removing,
-		Script: r.Script, UsedMs: r.UsedMs, Users: r.Users, Unlisted: r.Unlisted,
-	}
-}
-
 // setCurrent makes a release the current one.
-func (p *Pack) setCurrent(release string) {
+func setCurrent(p *Pack, release string) {
 	if p.Current != release {
 		p.Previous, p.Current = p.Current, release
 	}
@@ -61,7 +57,7 @@ func (p *Pack) setCurrent(release string) {
 
 // rank says how well a release suits as the current one: an installed release best, then a script, then an
 // unlisted script. A nil release has the lowest rank.
-func (r *PackRelease) rank() int {
+func rank(r *PackRelease) int {
 	switch {
 	case r == nil:
 		return 0
@@ -75,15 +71,15 @@ func (r *PackRelease) rank() int {
 
 // chooseCurrent makes sure that Current and Previous accept tasks. If the current release does not,
 // the newest one that does replaces it. A script replaces it only if there is nothing else.
-func (p *Pack) chooseCurrent() {
+func chooseCurrent(p *Pack) {
 	takes := func(r *PackRelease) bool { return r != nil && !r.Removing }
-	if !takes(p.find(p.Previous)) {
+	if !takes(findRelease(p, p.Previous)) {
 		p.Previous = ""
 	}
-	if !takes(p.find(p.Current)) {
+	if !takes(findRelease(p, p.Current)) {
 		p.Current = ""
 		for _, r := range p.Releases {
-			if takes(r) && r.rank() >= p.find(p.Current).rank() {
+			if takes(r) && rank(r) >= rank(findRelease(p, p.Current)) {
 				p.Current = r.Release
 			}
 		}
@@ -100,13 +96,13 @@ func (a *applier) putPack(p *Pack) {
 	a.notePackChange(p.Name)
 	if len(p.Releases) == 0 {
 		delete(a.packs, p.Name)
-		a.mem.packs.put(p.Name, nil)
+		a.mem.Packs.Put(p.Name, nil)
 		return
 	}
-	p.chooseCurrent()
+	chooseCurrent(p)
 	a.packs[p.Name] = p
-	a.mem.packs.put(p.Name, p)
-	a.mem.bytes += p.SizeVT()
+	a.mem.Packs.Put(p.Name, p)
+	a.mem.Bytes += p.SizeVT()
 }
 
 // dropReleases removes the releases that gone selects. No unfinished task may need them.
@@ -133,7 +129,7 @@ func (a *applier) releaseInstalled(n *NewTask) bool {
 		return true // compiled into the nodes; the task waits if no node has it
 	}
 	p := a.packs[PackOf(n.Type)]
-	r := p.find(n.Release)
+	r := findRelease(p, n.Release)
 	if r == nil || r.Removing {
 		return false
 	}
@@ -143,17 +139,17 @@ func (a *applier) releaseInstalled(n *NewTask) bool {
 }
 
 func (a *applier) packPut(c *PackPut) (*Outcome, error) {
-	validName := c.Name != "" && len(c.Name) <= maxNameLen && !strings.ContainsAny(c.Name, ".@")
-	if !validName || c.Release == "" || len(c.Release) > maxNameLen ||
-		len(c.Digest) != digestLen || len(c.Info) > maxPackInfo {
+	validName := c.Name != "" && len(c.Name) <= record.MaxNameLen && !strings.ContainsAny(c.Name, ".@")
+	if !validName || c.Release == "" || len(c.Release) > record.MaxNameLen ||
+		len(c.Digest) != record.DigestLen || len(c.Info) > maxPackInfo {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	p := a.packs[c.Name]
 	if p == nil {
 		p = &Pack{Name: strings.Clone(c.Name)}
 	}
-	p = p.clone()
-	r := p.find(c.Release)
+	p = clonePack(p)
+	r := findRelease(p, c.Release)
 	switch {
 	case p.Removing || r.GetRemoving():
 		return &Outcome{Code: Code_PACK_BUSY}, nil
@@ -176,7 +172,7 @@ func (a *applier) packPut(c *PackPut) (*Outcome, error) {
 	if r.Script {
 		return a.putScript(p, r), nil
 	}
-	p.setCurrent(r.Release)
+	setCurrent(p, r.Release)
 	installed := 0
 	for _, r := range p.Releases {
 		if !r.Script {
@@ -202,12 +198,12 @@ func (a *applier) packPut(c *PackPut) (*Outcome, error) {
 
 func (a *applier) packUse(c *PackUse) (*Outcome, error) {
 	p := a.packs[c.Name]
-	r := p.find(c.Release)
+	r := findRelease(p, c.Release)
 	if r == nil || r.Removing {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
-	p = p.clone()
-	p.setCurrent(r.Release)
+	p = clonePack(p)
+	setCurrent(p, r.Release)
 	a.putPack(p)
 	return &Outcome{}, nil
 }
@@ -222,7 +218,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 	if !slices.ContainsFunc(p.GetReleases(), selected) {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
-	p = p.clone()
+	p = clonePack(p)
 	tasks := 0
 	for _, r := range p.Releases {
 		if selected(r) {
@@ -232,7 +228,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 	if tasks > 0 && !c.Force {
 		return &Outcome{Code: Code_PACK_BUSY, Count: uint64(tasks)}, nil
 	}
-	limit, size, next := int(c.Limit), removeBytes, p.releaseAfterRemoval(selected)
+	limit, size, next := int(c.Limit), removeBytes, releaseAfterRemoval(p, selected)
 	delete(a.packs, p.Name) // until putPack: no task may move to a release that is about to be removed
 	for i, r := range p.Releases {
 		if !selected(r) {
@@ -248,7 +244,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 			}
 			tasks, limit = tasks-1, limit-1
 		}
-		p.Releases[i] = r.clone()
+		p.Releases[i] = record.CopyPackRelease(r)
 		p.Releases[i].Removing = true
 	}
 	if tasks == 0 {
@@ -265,7 +261,7 @@ func (a *applier) failRemoved(k Key, next string) error {
 	if err != nil {
 		return err
 	}
-	t := old.clone()
+	t := record.CopyTask(old)
 	if t.Latest && t.Status != Status_STARTED && next != "" {
 		a.moveTo(t, next)
 		a.putTask(old, t)
@@ -273,7 +269,7 @@ func (a *applier) failRemoved(k Key, next string) error {
 	}
 	// All nodes must store the same text, so changing it needs a higher cluster level.
 	t.Error = &Failure{Type: "PackRemoved", Message: "the pack was removed: install it again and send the task again"}
-	t.finish(a.clock(), Status_FAILURE, ReasonPackRemoved)
+	endTask(t, a.clock(), Status_FAILURE, ReasonPackRemoved)
 	a.putTask(old, t)
 	return nil
 }
@@ -366,4 +362,198 @@ func (s *State) WatchPacks() (changed func(name string) bool) {
 		}
 		return s.index.packChanges != changes || changes.last[name] > since
 	}
+}
+
+// Limits for scripts, for all packs together. Apply uses them, so they must be the same on all
+// nodes.
+const (
+	// keptScripts is how many scripts are kept that no task needs. Below Level3, it includes those that
+	// unfinished tasks need. Each node opens all scripts when it starts.
+	keptScripts = 100
+	// keptUnlisted is how many unlisted scripts are kept beside those, so that they displace none of them.
+	keptUnlisted = 50
+	// keptForRetries is how many more are kept because tasks have failed on them, from Level3 on.
+	keptForRetries = 200
+	// maxScripts is how many scripts unfinished tasks may need. From Level3 on, each user has a Share on top.
+	maxScripts = 500
+	// scriptUnusedMs is how long an unused script is kept.
+	scriptUnusedMs = 30 * 24 * 3600_000
+	// usedStepMs is the time between two updates of PackRelease.UsedMs. An update for every task would
+	// double the cost of a task.
+	usedStepMs = 10 * 60_000
+)
+
+// storedScript is a release of a pack that is a script.
+type storedScript struct {
+	pack string
+	*PackRelease
+}
+
+// putScript stores the record of pack p, to which a client has just sent the script r. Then it
+// removes scripts that were not used for a long time, and more of them if there are still too many. If a
+// client needs one of them, it sends it again.
+func (a *applier) putScript(p *Pack, r *PackRelease) *Outcome {
+	var needed, failed, spare, unlisted []storedScript
+	for _, other := range a.packs {
+		for _, s := range other.Releases {
+			switch {
+			case !s.Script || other.Name == p.Name && s.Release == r.Release:
+			case a.packTasks(other.Name, s.Release) > 0:
+				needed = append(needed, storedScript{other.Name, s})
+			case a.Level() >= Level3 && a.finished.failed[packRelease{other.Name, s.Release}] > 0:
+				failed = append(failed, storedScript{other.Name, s})
+			case s.Unlisted:
+				unlisted = append(unlisted, storedScript{other.Name, s})
+			default:
+				spare = append(spare, storedScript{other.Name, s})
+			}
+		}
+	}
+	if len(needed) >= maxScripts && (a.Level() < Level3 || !hasShare(needed, a.actor.GetUser())) {
+		return &Outcome{Code: Code_PACK_BUSY}
+	}
+	if rank(r) >= rank(findRelease(p, p.Current)) {
+		setCurrent(p, r.Release)
+	}
+	if a.Level() >= Level3 {
+		addRun(p, a.taskOwner(), r.Release)
+	}
+	a.putPack(p)
+
+	keep := keptScripts
+	if r.Unlisted {
+		spare, keep = unlisted, keptUnlisted
+	}
+	slices.SortFunc(spare, usedEarlier)
+	for len(spare) > 0 && (spare[0].UsedMs <= a.now-scriptUnusedMs ||
+		a.Level() < Level3 && 1+len(needed)+len(spare) > keptScripts) {
+		a.dropScript(spare[0])
+		spare = spare[1:]
+	}
+	a.trimScripts(spare, keep-1)
+	slices.SortFunc(failed, usedEarlier)
+	a.trimScripts(failed, keptForRetries)
+	return &Outcome{}
+}
+
+// usedEarlier orders scripts by their last use. The order is total, because that of a map is random.
+func usedEarlier(a, b storedScript) int {
+	return cmp.Or(cmp.Compare(a.UsedMs, b.UsedMs), cmp.Compare(a.InstalledIndex, b.InstalledIndex),
+		cmp.Compare(a.pack, b.pack), cmp.Compare(a.Release, b.Release))
+}
+
+// scriptsByUser returns how many of the scripts each user has.
+func scriptsByUser(scripts []storedScript) map[string]int {
+	counts := map[string]int{}
+	for _, s := range scripts {
+		for _, user := range s.Users {
+			counts[user]++
+		}
+	}
+	return counts
+}
+
+// hasShare reports whether a user may add a script although unfinished tasks need too many.
+func hasShare(needed []storedScript, user string) bool {
+	counts := scriptsByUser(needed)
+	counts[user]++
+	return int64(counts[user]) <= Share(maxScripts, len(counts))
+}
+
+// trimScripts removes scripts until keep of them are left. It takes the first one of the user who has most.
+// A script with several users counts as one of the user who has fewest.
+func (a *applier) trimScripts(scripts []storedScript, keep int) {
+	for len(scripts) > keep {
+		counts, chosen, most := scriptsByUser(scripts), 0, 0
+		for i, s := range scripts {
+			fewest := len(scripts)
+			for _, user := range s.Users {
+				fewest = min(fewest, counts[user])
+			}
+			if fewest > most {
+				chosen, most = i, fewest
+			}
+		}
+		a.dropScript(scripts[chosen])
+		scripts = slices.Delete(scripts, chosen, chosen+1)
+	}
+}
+
+func (a *applier) dropScript(s storedScript) {
+	p := clonePack(a.packs[s.pack])
+	a.dropReleases(p, func(r *PackRelease) bool { return r.Release == s.Release })
+	a.putPack(p)
+}
+
+// scriptUsed records that the actor has queued a task for r, if r is a script.
+func (a *applier) scriptUsed(p *Pack, r *PackRelease) {
+	if !r.Script {
+		return
+	}
+	isNew := !slices.Contains(r.Users, a.actor.GetUser())
+	if !isNew && a.now-r.UsedMs < usedStepMs {
+		return
+	}
+	p = clonePack(p)
+	i := slices.Index(p.Releases, r)
+	r = record.CopyPackRelease(r)
+	if isNew {
+		r.Users = append(slices.Clip(r.Users), a.taskOwner())
+	}
+	if a.now-r.UsedMs >= usedStepMs {
+		r.UsedMs = a.now
+	}
+	p.Releases[i] = r
+	a.putPack(p)
+}
+
+// Pack.Runs says which version of a script each user has run last. That is not the one they sent last: after
+// a change is reverted, the cluster has the code already.
+
+// choosesCode reports whether a command runs the code that its sender has now. A rerun, a schedule and a
+// running task use code that was chosen earlier, and so does a retry: see isRetry.
+func choosesCode(c *Command) bool {
+	return (c.GetSubmit() != nil || c.GetWorkflowStart() != nil) && !c.Actor.FromTask()
+}
+
+// isRetry reports whether a task has an id of the kind that RetryID returns.
+func isRetry(n *NewTask) bool {
+	if n.CustomId == "" {
+		return false
+	}
+	id, err := uuid.Parse(n.CustomId)
+	return err == nil && id.Version() == 5
+}
+
+// isLatestRun reports whether release is the script that a user has run last.
+func isLatestRun(p *Pack, user, release string) bool {
+	for _, run := range slices.Backward(p.Runs) {
+		if run.User == user {
+			return run.Release == release
+		}
+	}
+	return false
+}
+
+// addRun records that a user has run a script. p must be a clone.
+func addRun(p *Pack, user, release string) {
+	p.Runs = slices.DeleteFunc(p.Runs, func(r *ScriptRun) bool { return r.User == user && r.Release == release })
+	p.Runs = append(p.Runs, &ScriptRun{User: user, Release: release})
+}
+
+// scriptRun records that the actor runs the script r in the new task n.
+func (a *applier) scriptRun(n *NewTask, r *PackRelease) {
+	if !r.Script || a.Level() < Level3 || !choosesCode(a.command) {
+		return
+	}
+	p := a.packs[PackOf(n.Type)]
+	if isLatestRun(p, a.actor.GetUser(), r.Release) || isRetry(n) {
+		return
+	}
+	p = clonePack(p)
+	addRun(p, a.taskOwner(), r.Release)
+	// Two programs of a user may take turns with every task. putPack would make each node look at all its
+	// packs again each time, although no release has changed.
+	a.packs[p.Name] = p
+	a.mem.Packs.Put(p.Name, p)
 }

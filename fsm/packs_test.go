@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/record"
 )
 
 // hasPack checks the releases of pack p, for example "1 2 3", and which are the current and the
@@ -32,7 +34,7 @@ func TestPackPutRecord(t *testing.T) {
 	cmd := &PackPut{
 		Name: "p", Release: "1.0+3fa9c1e2b4d5", Version: "1.0", Digest: digestOf("x"), Size: 4096, Kind: "python", Info: []byte(`{"a":1}`),
 	}
-	m.ok(&Command{Kind: &Command_PackPut{cmd}})
+	m.ok(&Command{Kind: &Command_PackPut{PackPut: cmd}})
 	want := []*Pack{{
 		Name: "p", Current: "1.0+3fa9c1e2b4d5", Releases: []*PackRelease{{
 			Release: "1.0+3fa9c1e2b4d5", Version: "1.0", Digest: digestOf("x"), Size: 4096, Kind: "python", Info: []byte(`{"a":1}`),
@@ -46,14 +48,14 @@ func TestPackPutRecord(t *testing.T) {
 		}
 	}
 	check()
-	if m.mem.size() == 0 || m.mem.bytes < len(cmd.Info) {
+	if m.mem.Size() == 0 || m.mem.Bytes < len(cmd.Info) {
 		t.Error("a pack alone does not count in the memtable: it would not be written")
 	}
 	if c := m.changes[0]; !c.Packs || c.Nodes || len(c.Tasks) != 0 {
 		t.Errorf("the observer was told %+v, want that packs changed", c)
 	}
 	m.clock += 1000
-	m.ok(&Command{Kind: &Command_PackPut{cmd}})
+	m.ok(&Command{Kind: &Command_PackPut{PackPut: cmd}})
 	check()
 	m.mustFlush()
 	if err := m.Close(); err != nil {
@@ -137,9 +139,9 @@ func TestPackPutRefuses(t *testing.T) {
 		"no name":           func(p *PackPut) { p.Name = "" },
 		"a point":           func(p *PackPut) { p.Name = "p.f" },
 		"an at":             func(p *PackPut) { p.Name = "p@1" },
-		"a long name":       func(p *PackPut) { p.Name = strings.Repeat("n", maxNameLen+1) },
+		"a long name":       func(p *PackPut) { p.Name = strings.Repeat("n", record.MaxNameLen+1) },
 		"no release":        func(p *PackPut) { p.Release = "" },
-		"a long release":    func(p *PackPut) { p.Release = strings.Repeat("n", maxNameLen+1) },
+		"a long release":    func(p *PackPut) { p.Release = strings.Repeat("n", record.MaxNameLen+1) },
 		"half a digest":     func(p *PackPut) { p.Digest = p.Digest[:16] },
 		"too much to say":   func(p *PackPut) { p.Info = make([]byte, maxPackInfo+1) },
 		"nothing but names": func(p *PackPut) { *p = PackPut{Name: "p", Release: "1"} },

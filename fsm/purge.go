@@ -2,7 +2,12 @@ package fsm
 
 import (
 	"bytes"
+	"context"
+	"iter"
+	"slices"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -47,14 +52,14 @@ type taskPurge struct {
 // purgeTasks returns how many finished tasks it has looked at.
 func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
 	p := &taskPurge{applier: a, Purge: c, tx: tx, gone: map[string]bool{}, workflows: workflowCache{}}
-	for _, k := range a.mem.finished.active.deleted {
+	for _, k := range a.mem.Finished.Active.Deleted {
 		p.gone[string(k)] = true
 	}
 	if !a.byHolder {
 		err = p.deleteOldest()
 		return p.seen, err
 	}
-	if err = p.deleteAged(p.limits()); err != nil || !p.exceeds(a.finished.total.kept.usage()) {
+	if err = p.deleteAged(p.limits()); err != nil || !exceeds(p.Purge, a.finished.total.kept.usage()) {
 		return p.seen, err
 	}
 	if a.finished.mixed > 0 || a.splitMixed {
@@ -66,7 +71,7 @@ func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
 }
 
 // exceeds reports whether the finished tasks are too many or too large.
-func (c *Purge) exceeds(u Usage) bool {
+func exceeds(c *Purge, u Usage) bool {
 	return uint64(u.Count) > c.MaxCount || uint64(u.Bytes) > c.MaxBytes ||
 		c.MaxFileBytes > 0 && uint64(u.FileBytes) > c.MaxFileBytes
 }
@@ -83,12 +88,12 @@ func (p *taskPurge) limits() *fairLimits[ownerResults] {
 	return l
 }
 
-// each calls visit for the records of bucketFinished from a time on, until visit returns false or the purge
+// each calls visit for the records of tables.BucketFinished from a time on, until visit returns false or the purge
 // has looked at enough tasks. It returns the time of the first record that visit has not accepted.
 func (p *taskPurge) each(fromMs int64, visit func(at *finishedKey, val []byte) (bool, error)) (int64, error) {
-	cur := p.tx.Bucket(bucketFinished).Cursor()
+	cur := p.tx.Bucket(tables.BucketFinished).Cursor()
 	var at finishedKey
-	for k, val := cur.Seek(u64(uint64(fromMs))); k != nil; k, val = cur.Next() {
+	for k, val := cur.Seek(tables.U64(uint64(fromMs))); k != nil; k, val = cur.Next() {
 		if p.gone[string(k)] {
 			continue
 		}
@@ -112,7 +117,7 @@ func (p *taskPurge) isHeld(at *finishedKey) bool {
 func (p *taskPurge) deleteOldest() error {
 	_, err := p.each(0, func(at *finishedKey, val []byte) (bool, error) {
 		keepSince := p.FinishedBeforeMs
-		if p.exceeds(p.finished.all()) {
+		if exceeds(p.Purge, p.finished.all()) {
 			keepSince = max(keepSince, p.now+1) // age does not matter
 		}
 		if at.ms >= keepSince || p.isHeld(at) {
@@ -167,7 +172,7 @@ func (p *taskPurge) deleteYoung(at *finishedKey, val []byte) error {
 	return p.delete(at, val, never, p.now)
 }
 
-// delete removes a record of bucketFinished and deletes its tasks, except for those that count as finished
+// delete removes a record of tables.BucketFinished and deletes its tasks, except for those that count as finished
 // at keepSince or later. It files these again, at the time againMs.
 func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64) error {
 	err := p.remove(at, val, func(t *Task) error {
@@ -175,7 +180,7 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 		if err != nil {
 			return err
 		}
-		keep := w.needsTasks(keepSince) || p.index.awaitedID(t) != nil
+		keep := needsTasks(w, keepSince) || p.index.awaitedID(t) != nil
 		if !keep {
 			if keep, err = p.purgeOutcome(t, keepSince > p.now); err != nil {
 				return err
@@ -187,7 +192,7 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 			return nil
 		}
 		if bytes.Equal(w.GetLastTask(), t.Key) {
-			p.mem.workflows.put(Key(w.Key), nil)
+			p.mem.Workflows.Put(Key(w.Key), nil)
 		}
 		p.forgetTask(t)
 		return nil
@@ -216,10 +221,10 @@ func (p *taskPurge) split() error {
 	return err
 }
 
-// remove removes a record of bucketFinished. It calls f for each of its tasks that no user has deleted.
+// remove removes a record of tables.BucketFinished. It calls f for each of its tasks that no user has deleted.
 func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) error {
 	key := at.bytes()
-	p.mem.finished.delete(key)
+	p.mem.Finished.Delete(key)
 	p.gone[string(key)] = true
 	if at.mixed {
 		p.finished.mixed--
@@ -238,4 +243,315 @@ func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) err
 		}
 		return f(t)
 	})
+}
+
+// taskDelete deletes a finished task. The task's entry in tables.BucketFinished stays until a purge reaches it:
+// finding it now would mean searching the whole bucket. A copy of the entry in tables.BucketDeleted says that
+// it no longer counts. A key can have several: if a Submit is applied again after its task was deleted,
+// the new task has the same key.
+func (a *applier) taskDelete(c *TaskDelete) (*Outcome, error) {
+	t, err := a.taskByID(c.Id)
+	switch {
+	case err != nil || t == nil:
+		return &Outcome{Code: Code_NOT_FOUND}, err
+	case !t.Status.Final():
+		return &Outcome{Code: Code_UNFINISHED, Status: t.Status}, nil
+	case t.Step != nil:
+		// Its workflow needs it, unless that was deleted and the task is left over from an earlier run.
+		if w, err := a.workflow(Key(t.Step.Workflow)); w != nil || err != nil || a.Level() < Level3 {
+			return &Outcome{Code: Code_INVALID, Status: t.Status}, err
+		}
+	}
+	if out, err := a.refuseIfAwaited(t); out != nil || err != nil {
+		return out, err
+	}
+	return &Outcome{Status: t.Status}, a.deleteFinished(t)
+}
+
+func (a *applier) deleteFinished(t *Task) error {
+	if _, err := a.purgeOutcome(t, true); err != nil {
+		return err
+	}
+	if err := a.unfileFinished(t); err != nil {
+		return err
+	}
+	a.forgetTask(t)
+	a.changes.Deleted = true
+	return nil
+}
+
+// unfileFinished records that the entry of a task in tables.BucketFinished no longer counts.
+func (a *applier) unfileFinished(t *Task) error {
+	entries, err := lookUp(a.State, a.mem.Deleted, Key(t.Key))
+	if err == nil {
+		a.mem.Deleted.Put(Key(t.Key), appendFinished(slices.Clone(entries), t))
+	}
+	return err
+}
+
+// forgetTask removes the record of a finished task and everything that refers to it.
+func (a *applier) forgetTask(t *Task) {
+	a.mem.Tasks.Delete(Key(t.Key))
+	a.removeBlobs(t)
+	if t.CustomId != "" {
+		a.mem.Names.Put(t.CustomId, nil)
+	}
+	a.finished.remove(t)
+}
+
+// skipDeleted reports whether a purge must skip an entry of tables.BucketFinished, because its task was deleted.
+// If so, it also removes the copy in tables.BucketDeleted, because the purge deletes the entry itself.
+func (a *applier) skipDeleted(tx store.Tx, k Key, status Status, size int64) (skip bool, err error) {
+	entries, err := a.mem.Deleted.Read(tx, k)
+	if len(entries) == 0 {
+		return false, err
+	}
+	var others []byte
+	err = eachFinished(entries, func(_ Key, s Status, n int64) error {
+		if !skip && s == status && n == size {
+			skip = true
+		} else {
+			others = appendFinishedEntry(others, k, s, n)
+		}
+		return nil
+	})
+	if skip {
+		a.mem.Deleted.Put(k, others)
+	}
+	return skip, err
+}
+
+// MaxFilesDelete is how many tasks one FilesDelete may name.
+const MaxFilesDelete = 1000
+
+// filesDelete removes the files from the records of tasks that have succeeded. It skips tasks whose results others
+// may still read. The outcome's Count is the number of changed records.
+func (a *applier) filesDelete(c *FilesDelete) (*Outcome, error) {
+	if len(c.Tasks) > MaxFilesDelete {
+		return &Outcome{Code: Code_INVALID}, nil
+	}
+	out := &Outcome{}
+	for _, rest := range c.Tasks {
+		old, err := a.taskByID(rest.Id)
+		if err != nil {
+			return nil, err
+		}
+		if !rest.Shrinks(old) || a.index.awaitedID(old) != nil {
+			continue
+		}
+		// The size of the record changes, and with it the entry in tables.BucketFinished.
+		if err := a.unfileFinished(old); err != nil {
+			return nil, err
+		}
+		t := record.CopyTask(old)
+		t.Files, t.ResultFiles, t.FilesDeleted = nil, nil, true
+		if len(rest.Args) > 0 {
+			t.Args, t.ArgsBlob = bytes.Clone(rest.Args), nil
+		}
+		if len(rest.Result) > 0 {
+			t.Result, t.ResultBlob = bytes.Clone(rest.Result), nil
+		}
+		a.removeBlobs(old)
+		a.addBlobs(t)
+		a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: true})
+		a.mem.Bytes += t.SizeVT()
+		r := resultOf(t)
+		a.finished.add(&r, a.workflows)
+		a.finished.remove(old)
+		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
+		out.Count++
+	}
+	return out, nil
+}
+
+// MaxDeleted is how many tasks one WorkflowDelete may list. Other log entries wait while it is applied.
+const MaxDeleted = 1000
+
+// workflowDelete deletes tasks of a finished workflow, and the workflow once no task is left. If a purge has
+// taken the workflow since the sender read it, the tasks that have outlived it are still deleted.
+func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
+	w, out, err := a.findWorkflow(c.Key)
+	switch {
+	case err != nil, w == nil && (len(c.Key) != len(Key{}) || a.countTasksOf(Key(c.Key)) == 0):
+		return out, err
+	case w != nil && !w.Status.Final():
+		return &Outcome{Code: Code_UNFINISHED, Status: w.Status}, nil
+	case w != nil && c.Reruns != w.Reruns:
+		return &Outcome{Code: Code_CONFLICT, Status: w.Status}, nil
+	case len(c.Tasks) > MaxDeleted:
+		return &Outcome{Code: Code_INVALID, Status: w.GetStatus()}, nil
+	}
+	workflow := Key(c.Key)
+	keys := append(slices.Clip(c.Tasks), w.GetLastTask())
+	if out, err := a.refuseIfAnyAwaited(workflow, keys); out != nil || err != nil {
+		return out, err
+	}
+	for _, key := range c.Tasks {
+		// A purge deletes a workflow together with its last task. So that task stays until the end, in
+		// case the sender stops halfway.
+		if bytes.Equal(key, w.GetLastTask()) {
+			continue
+		}
+		if err := a.deleteTaskOf(workflow, key); err != nil {
+			return nil, err
+		}
+	}
+	if w != nil && a.countTasksOf(workflow) <= 1 {
+		if err := a.deleteTaskOf(workflow, w.LastTask); err != nil {
+			return nil, err
+		}
+		a.mem.Workflows.Put(workflow, nil)
+		a.changes.Deleted = true
+	}
+	return &Outcome{Status: w.GetStatus(), Count: a.countTasksOf(workflow)}, nil
+}
+
+// refuseIfAnyAwaited is refuseIfAwaited for the tasks with these keys that belong to a workflow.
+func (a *applier) refuseIfAnyAwaited(workflow Key, keys [][]byte) (*Outcome, error) {
+	if len(a.index.awaited) == 0 {
+		return nil, nil
+	}
+	for _, key := range keys {
+		t, _, err := a.findTask(key)
+		if err != nil {
+			return nil, err
+		}
+		if !bytes.Equal(t.GetStep().GetWorkflow(), workflow[:]) {
+			continue
+		}
+		if out, err := a.refuseIfAwaited(t); out != nil || err != nil {
+			return out, err
+		}
+	}
+	return nil, nil
+}
+
+// deleteTaskOf deletes a task if it belongs to a workflow that has ended.
+func (a *applier) deleteTaskOf(workflow Key, key []byte) error {
+	t, _, err := a.findTask(key)
+	if err != nil || !bytes.Equal(t.GetStep().GetWorkflow(), workflow[:]) {
+		return err
+	}
+	if !t.Status.Final() { // a part that cancelAbandoned has not reached yet
+		t = a.revoke(t)
+	}
+	return a.deleteFinished(t)
+}
+
+// countTasksOf returns how many tasks a workflow has after it has ended.
+func (a *applier) countTasksOf(workflow Key) (n uint64) {
+	if results := a.finished.workflows[workflow]; results != nil {
+		n = uint64(results.count + results.awaited)
+	}
+	for _, g := range a.index.abandoned {
+		if g.workflow == workflow {
+			n += uint64(g.unfinished)
+		}
+	}
+	return n
+}
+
+// DeleteWorkflow deletes a finished workflow with the tasks of all its runs. It calls do for each command, as
+// with Queue.Do. After an error, some tasks may be gone, and another call deletes the rest. The error is
+// ErrUnfinished or ErrConflict if the workflow was run again in the meantime.
+func (s *State) DeleteWorkflow(
+	ctx context.Context, w *Workflow, do func(context.Context, *Command) (*Outcome, error),
+) error {
+	var keys [][]byte
+	send := func() (stop bool, err error) {
+		c := &WorkflowDelete{Key: w.Key, Reruns: w.Reruns, Tasks: keys}
+		keys = nil
+		out, err := do(ctx, &Command{Kind: &Command_WorkflowDelete{WorkflowDelete: c}})
+		return err != nil || out.Count == 0, err
+	}
+	// References are quick to follow. But a purge may have deleted the task that refers to others.
+	for _, tasks := range []iter.Seq2[Key, error]{s.referredTasks(w), s.searchTasks(w)} {
+		for key, err := range tasks {
+			if err != nil {
+				return err
+			}
+			if keys = append(keys, key[:]); len(keys) < MaxDeleted {
+				continue
+			}
+			if stop, err := send(); stop {
+				return err
+			}
+		}
+		if stop, err := send(); stop {
+			return err
+		}
+	}
+	return ErrConflict
+}
+
+// referredTasks returns the tasks that can be reached from the record of a workflow. Each comes before the one
+// that refers to it, so that a deletion that stops halfway leaves the rest within reach.
+func (s *State) referredTasks(w *Workflow) iter.Seq2[Key, error] {
+	return func(yield func(Key, error) bool) {
+		ifKept := func(k Key) bool {
+			t, err := s.TaskByKey(k)
+			return t == nil && err == nil || yield(k, err)
+		}
+		for _, step := range w.Steps {
+			runs, err := s.runsOf(step)
+			if err != nil {
+				yield(Key{}, err)
+				return
+			}
+			for _, run := range slices.Backward(runs) {
+				for i := range run.Parts.GetCreated() {
+					if !ifKept(Key(run.Parts.FirstKey).At(i)) {
+						return
+					}
+				}
+				if !ifKept(Key(run.Key)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// searchTasks returns the tasks of a workflow by reading all tasks. The times in their keys do not narrow the
+// search, because they come from the clocks of different nodes.
+func (s *State) searchTasks(w *Workflow) iter.Seq2[Key, error] {
+	return func(yield func(Key, error) bool) {
+		for f := (Filter{}); ; {
+			var keys []Key
+			next, err := s.visit(f, maxScan, func(t *Task, _ []byte) (more bool, err error) {
+				if bytes.Equal(t.Step.GetWorkflow(), w.Key) {
+					keys = append(keys, Key(t.Key))
+				}
+				return true, nil
+			})
+			if err != nil {
+				yield(Key{}, err)
+				return
+			}
+			for _, key := range keys {
+				if !yield(key, nil) {
+					return
+				}
+			}
+			if f.Cursor = cursorBelow(next); f.Cursor == "" {
+				return
+			}
+		}
+	}
+}
+
+// runsOf returns the tasks that a step has had, newest first, as far as they are kept. Reruns below Level3 left
+// a reference only if they kept parts.
+func (s *State) runsOf(step *Step) (runs []*Task, err error) {
+	for key := step.Task; key != nil; {
+		t, err := s.TaskByKey(Key(key))
+		if t == nil {
+			return runs, err
+		}
+		runs = append(runs, t)
+		if key = t.Step.GetReplaces(); key == nil {
+			key = t.Parts.GetEarlier()
+		}
+	}
+	return runs, nil
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/fsm/internal/tables"
 )
 
 // forgetNothing returns a Purge that deletes nothing. Tests lower one of its limits.
@@ -166,7 +168,7 @@ func TestPurgeKeys(t *testing.T) {
 	remembers := func() (keys []string) {
 		m.mustFlush()
 		for _, key := range []string{"a", "b", "c"} {
-			if r, err := m.mem.keys.get(m.State, key); err != nil {
+			if r, err := lookUp(m.State, m.mem.Keys, key); err != nil {
 				t.Fatal(err)
 			} else if r != nil {
 				keys = append(keys, key)
@@ -263,7 +265,7 @@ func TestPurgeFailed(t *testing.T) {
 	m.ok(purge(p))
 	snap := unpack(t, t.TempDir()+"/db", snapshotBytes(t, m.State))
 	for key := range snap {
-		if !strings.HasPrefix(key, string(bucketMeta)) && !strings.HasPrefix(key, string(bucketNodes)) {
+		if !strings.HasPrefix(key, string(tables.BucketMeta)) && !strings.HasPrefix(key, string(tables.BucketNodes)) {
 			t.Errorf("the store still has %s", key)
 		}
 	}

@@ -298,7 +298,7 @@ func TestQueueCodes(t *testing.T) {
 			}
 		})
 	}
-	if wire := (&Error{code: "stale"}); !errors.Is(wire, ErrStale) || errors.Is(wire, ErrFinished) || errors.Is(errors.New("stale"), ErrStale) {
+	if wire := ErrStale.WithMessage(""); !errors.Is(wire, ErrStale) || errors.Is(wire, ErrFinished) || errors.Is(errors.New("stale"), ErrStale) {
 		t.Error("errors do not match by their code")
 	}
 }

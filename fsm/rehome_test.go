@@ -11,6 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
+
+	"pytasks/fsm/internal/record"
 )
 
 // rehome is StartNewCluster for the model.
@@ -180,8 +182,8 @@ func TestExport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[[digestLen]byte]int64{
-		[digestLen]byte(blobOf("a", 0).Digest): 70_000, [digestLen]byte(blobOf("b", 0).Digest): 80_000, [digestLen]byte(digestOf("1")): 100,
+	want := map[[record.DigestLen]byte]int64{
+		[record.DigestLen]byte(blobOf("a", 0).Digest): 70_000, [record.DigestLen]byte(blobOf("b", 0).Digest): 80_000, [record.DigestLen]byte(digestOf("1")): 100,
 	}
 	if e.Index != m.index || e.TimeMs != m.Now() || fmt.Sprint(e.Blobs) != fmt.Sprint(want) {
 		t.Errorf("Export = %+v, want index %d, time %d, blobs %v", e, m.index, m.Now(), want)

@@ -89,8 +89,8 @@ func TestLogIsBounded(t *testing.T) {
 	still(m.State)
 	m.ok(submit(task(1, attempts(2), at(place(1, 1))), task(2, attempts(2), at(place(1, 1)))))
 	m.ok(fail(k(1), 1, logged(bytes.Repeat([]byte("l"), maxLog))), fail(k(2), 1, logged([]byte("l"))))
-	if m.mem.bytes < maxLog {
-		t.Errorf("a log of %d bytes counts %d bytes of the memtable", maxLog, m.mem.bytes)
+	if m.mem.Bytes < maxLog {
+		t.Errorf("a log of %d bytes counts %d bytes of the memtable", maxLog, m.mem.Bytes)
 	}
 	if m.State.index.tasks[k(1)].record != nil || m.State.index.tasks[k(2)].record == nil {
 		t.Error("the index holds the record with the large log, or not the one with the small log")

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
+
+	"pytasks/fsm/internal/record"
 )
 
 // TestRepeatedCommands applies each command of a user twice. If a leader dies before it answers, the
@@ -35,13 +37,13 @@ func TestRepeatedCommands(t *testing.T) {
 			again := proto.CloneOf(c)
 			first := apply(c)
 			runsSchedule := c.GetScheduleFire() != nil && c.GetScheduleFire().TickMs == 0
-			if first.Code != Code_OK || commands[c.number()].sender != user && !runsSchedule {
+			if first.Code != Code_OK || record.Kinds[record.NumberOf(c)].Sender != record.ByUser && !runsSchedule {
 				continue
 			}
 			second := apply(again)
 			switch {
 			case second.Code == Code_OK && slices.Equal(second.Ids, first.Ids):
-			case second.Code == Code_NOT_FOUND && commands[c.number()].removes: // Queue treats it as a success
+			case second.Code == Code_NOT_FOUND && record.Kinds[record.NumberOf(c)].Removes: // Queue treats it as a success
 			case second.Code == Code_FINISHED && second.Status == Status_REVOKED: // a cancelled task; the API does the same
 			case second.Code == Code_ACTOR_REVOKED && c.GetSigningKeysPut() != nil: // no user can drop the key of their token
 			default:

@@ -92,7 +92,7 @@ type coverage struct {
 }
 
 func (c *coverage) add(cmd *Command, out *Outcome) {
-	kind := strings.TrimPrefix(fmt.Sprintf("%T", cmd.Kind), "*fsm.Command_")
+	kind := strings.TrimPrefix(fmt.Sprintf("%T", cmd.Kind), "*record.Command_")
 	if out.Code != Code_OK || out.Status == Status_UNKNOWN {
 		kind += " " + out.Code.String()
 	} else {

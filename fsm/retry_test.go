@@ -1,8 +1,6 @@
 package fsm
 
-import (
-	"testing"
-)
+import "testing"
 
 func retryOn(failures ...string) func(*NewTask) {
 	return func(n *NewTask) { n.Retry = &Retry{MaxAttempts: 9, On: &RetryOn{Failures: failures}} }

@@ -18,7 +18,7 @@ func (a *applier) isRevoked() bool {
 	}
 	u := a.users[actor.User]
 	return !u.HadEpoch(actor.Epoch) || u.Narrowed != actor.Narrowed || actor.ByPassword && u.Epoch != actor.Epoch ||
-		u.lacksKey(actor.ApiKey)
+		lacksKey(u, actor.ApiKey)
 }
 
 // refuseRevoked returns the outcome of a command for which isRevoked is true. A Submit that was applied before the
@@ -31,7 +31,7 @@ func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
 	case self.Removed && c.GetUserRemove().GetName() == self.Name,
 		revoke.GetUser() == self.Name && self.KeyWithHash(revoke.Hash) == nil:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
-	case !self.Removed && put.GetName() == self.Name && a.updatedUser(self, put).changesFrom(self) == "":
+	case !self.Removed && put.GetName() == self.Name && changesFrom(a.updatedUser(self, put), self) == "":
 		return &Outcome{}, nil
 	}
 	if tasks := c.GetSubmit().GetTasks(); len(tasks) > 0 && len(tasks[0].Key) == len(Key{}) {

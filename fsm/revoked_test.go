@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
+
+	"pytasks/fsm/internal/record"
 )
 
 // withKey returns the actor for a request of ann with an API key, as a node sees it now.
@@ -69,7 +71,7 @@ func TestRevokeOneself(t *testing.T) {
 		c.Actor = withKey(m, "1")
 		c.Actor.ByPassword = true
 		m.ok(c)
-		if commands[c.number()].removes {
+		if record.Kinds[record.NumberOf(c)].Removes {
 			m.gives(Code_NOT_FOUND, c) // Queue treats it as a success
 		} else {
 			m.ok(c)

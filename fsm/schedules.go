@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"pytasks/taskpacks/rawjson"
+	"pytasks/fsm/internal/record"
 )
 
 // What a schedule does about ticks that it missed because the cluster was down.
@@ -30,71 +30,29 @@ const (
 const (
 	// MaxSchedules limits the number of schedules.
 	MaxSchedules = 10_000
-	// MaxScheduleTask limits the request for the task of a schedule, in bytes. All nodes keep it in
-	// memory.
-	MaxScheduleTask = 64 << 10
 
 	maxScheduleText = 255 // of each text in a plan, in bytes
 	maxScheduleRuns = 10  // in a record
 )
 
-func (c *SchedulePut) valid() bool {
+func validSchedule(c *SchedulePut) bool {
 	p := c.Plan
-	return c.Name != "" && len(c.Name) <= maxScheduleText && len(c.Owner) <= maxUserName && p != nil &&
+	return c.Name != "" && len(c.Name) <= maxScheduleText && len(c.Owner) <= record.MaxUserName && p != nil &&
 		(p.Cron != "" || p.AtMs > 0) && (len(p.Task) > 0) != (len(p.Workflow) > 0) &&
 		max(len(p.Task), len(p.Workflow)) <= p.MaxSize() &&
 		max(len(p.Cron), len(p.Timezone), len(p.Missed), len(p.Overlap), len(p.Pack)) <= maxScheduleText
 }
 
-// MaxSize returns how many bytes the task or workflow of a plan may have. Tags need room beside the plain view.
-func (p *SchedulePlan) MaxSize() int {
-	if p.Tagged {
-		return rawjson.MaxGrowth * MaxScheduleTask
-	}
-	return MaxScheduleTask
-}
-
-// IsInterval reports whether a schedule runs at intervals, such as "@every 10m". Intervals follow
-// the cluster's time. All other schedules follow the members' clocks.
-func (p *SchedulePlan) IsInterval() bool { return strings.HasPrefix(p.GetCron(), "@every ") }
-
-// hasTimesOf reports whether two plans have the same ticks.
-func (p *SchedulePlan) hasTimesOf(other *SchedulePlan) bool {
+// sameTimes reports whether two plans have the same ticks.
+func sameTimes(p *SchedulePlan, other *SchedulePlan) bool {
 	return p.Cron == other.Cron && p.Timezone == other.Timezone && p.AtMs == other.AtMs
-}
-
-// DueAt returns the next tick by the cluster's time, in ms. ok is false if there is none, or the
-// schedule is paused. offset is State.ClockOffset.
-func (s *Schedule) DueAt(offset int64) (ms int64, ok bool) {
-	if s.Plan.IsInterval() {
-		offset = s.ClockOffsetMs
-	}
-	return s.NextMs + offset, s.NextMs != 0 && !s.Paused
-}
-
-// Problem says why the latest tick queued no task, "" if nothing went wrong.
-func (s *Schedule) Problem() string {
-	if n := len(s.Runs); n > 0 && s.Runs[n-1].Reason == ReasonError {
-		return s.Runs[n-1].Error
-	}
-	return ""
-}
-
-// clone returns a copy to change. It shares the plan and the runs, which must be replaced, never
-// changed.
-func (s *Schedule) clone() *Schedule {
-	return &Schedule{
-		Name: s.Name, Plan: s.Plan, Owner: s.Owner, Paused: s.Paused, Version: s.Version, NextMs: s.NextMs,
-		ClockOffsetMs: s.ClockOffsetMs, PlannedMs: s.PlannedMs, ChangedMs: s.ChangedMs, Runs: s.Runs,
-		Origin: s.Origin,
-	}
 }
 
 // schedulePut creates or replaces a schedule. A command that changes nothing succeeds, so it can be
 // applied twice. Its sender still takes the schedule over, which then outlasts the API key that it was set with.
 func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	old := a.schedules[c.Name]
-	if !c.valid() || old == nil && len(a.schedules) >= MaxSchedules {
+	if !validSchedule(c) || old == nil && len(a.schedules) >= MaxSchedules {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	val, err := c.Plan.MarshalVT()
@@ -105,7 +63,7 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused {
 		if same, err := old.Plan.MarshalVT(); err != nil || bytes.Equal(same, val) {
 			if !proto.Equal(origin, old.Origin) {
-				s := old.clone()
+				s := record.CopySchedule(old)
 				s.Origin = origin
 				a.putSchedule(s.Name, s)
 			}
@@ -123,7 +81,7 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 		Name: strings.Clone(c.Name), Plan: plan, Owner: strings.Clone(c.Owner), Paused: c.Paused,
 		Version: a.changes.Index, ChangedMs: a.clock(), Runs: old.GetRuns(), Origin: origin,
 	}
-	if old != nil && plan.hasTimesOf(old.Plan) && (!old.Paused || plan.AtMs != 0) {
+	if old != nil && sameTimes(plan, old.Plan) && (!old.Paused || plan.AtMs != 0) {
 		// Keep the next tick. Otherwise, frequent changes could delay an interval for ever, and a
 		// single tick could come twice.
 		s.NextMs, s.ClockOffsetMs, s.PlannedMs = old.NextMs, old.ClockOffsetMs, old.PlannedMs
@@ -140,7 +98,7 @@ func (a *applier) pauseSchedules(match func(*Schedule) bool) {
 		if old.Paused || !match(old) {
 			continue
 		}
-		s := old.clone()
+		s := record.CopySchedule(old)
 		s.Paused, s.Version, s.ChangedMs = true, a.changes.Index, a.clock()
 		a.putSchedule(s.Name, s)
 	}
@@ -173,7 +131,7 @@ func (a *applier) scheduleFire(c *ScheduleFire) (*Outcome, error) {
 	if c.Version != old.Version || !byUser && (old.Paused || c.TickMs != old.NextMs) {
 		return &Outcome{Code: Code_STALE}, nil
 	}
-	s := old.clone()
+	s := record.CopySchedule(old)
 	run := &ScheduleRun{TickMs: a.clock(), Reason: strings.Clone(c.Reason), Error: strings.Clone(c.Error)}
 	if !byUser {
 		moved := int64(0) // how far the clocks were set since the tick was planned
@@ -206,8 +164,8 @@ func (a *applier) scheduleFire(c *ScheduleFire) (*Outcome, error) {
 			return out, err
 		}
 	}
-	if run.started() || run.Reason != "" {
-		s.addRun(run)
+	if hasStarted(run) || run.Reason != "" {
+		addScheduleRun(s, run)
 	}
 	a.putSchedule(s.Name, s)
 	return out, nil
@@ -221,7 +179,7 @@ func (a *applier) startedBefore(c *ScheduleFire) (*Outcome, error) {
 	case c.Task != nil && c.Workflow != nil:
 		return invalid, nil
 	case c.Task != nil:
-		if !c.Task.valid() {
+		if !validScheduled(c.Task) {
 			return invalid, nil
 		}
 		t, err := a.task(Key(c.Task.Key))
@@ -230,7 +188,7 @@ func (a *applier) startedBefore(c *ScheduleFire) (*Outcome, error) {
 		}
 		return nil, err
 	case c.Workflow != nil:
-		if !validRange(c.Workflow.Key) {
+		if !record.ValidRange(c.Workflow.Key) {
 			return invalid, nil
 		}
 		w, err := a.workflow(Key(c.Workflow.Key))
@@ -280,35 +238,23 @@ func (a *applier) startRun(
 				return err
 			}
 		default:
-			t := old.clone()
-			t.finish(a.clock(), Status_REVOKED, ReasonReplaced)
+			t := record.CopyTask(old)
+			endTask(t, a.clock(), Status_REVOKED, ReasonReplaced)
 			a.putTask(old, t)
 		}
 	}
 	return nil
 }
 
-// started reports whether the tick has started a task or a workflow.
-func (r *ScheduleRun) started() bool { return r.Task != nil || r.Workflow != nil }
+// hasStarted reports whether the tick has started a task or a workflow.
+func hasStarted(r *ScheduleRun) bool { return r.Task != nil || r.Workflow != nil }
 
-// NewTasks returns the tasks that the command creates.
-func (c *ScheduleFire) NewTasks() []*NewTask {
-	var tasks []*NewTask
-	for _, s := range c.GetWorkflow().GetSteps() {
-		tasks = append(tasks, s.Task)
-	}
-	if c.Task != nil {
-		tasks = append(tasks, c.Task)
-	}
-	return tasks
-}
-
-// addRun adds a run to the latest ones. If several ticks in a row started nothing for the same
+// addScheduleRun adds a run to the latest ones. If several ticks in a row started nothing for the same
 // reason, one run stands for all of them.
-func (s *Schedule) addRun(r *ScheduleRun) {
+func addScheduleRun(s *Schedule, r *ScheduleRun) {
 	runs := s.Runs
 	if n := len(runs); n > 0 {
-		if last := runs[n-1]; !r.started() && !last.started() && last.Reason == r.Reason && last.Error == r.Error {
+		if last := runs[n-1]; !hasStarted(r) && !hasStarted(last) && last.Reason == r.Reason && last.Error == r.Error {
 			r.SinceMs = cmp.Or(last.SinceMs, last.TickMs)
 			runs = runs[:n-1]
 		}
@@ -320,7 +266,7 @@ func (s *Schedule) addRun(r *ScheduleRun) {
 // putSchedule stores the record of a schedule. nil deletes it.
 func (a *applier) putSchedule(name string, s *Schedule) {
 	a.changes.Schedules, a.changes.ScheduleNames = true, append(a.changes.ScheduleNames, name)
-	a.mem.schedules.put(name, s)
+	a.mem.Schedules.Put(name, s)
 	i, found := slices.BinarySearchFunc(a.scheduleList, name, func(s *Schedule, name string) int {
 		return cmp.Compare(s.Name, name)
 	})
@@ -335,7 +281,7 @@ func (a *applier) putSchedule(name string, s *Schedule) {
 		a.scheduleList = slices.Insert(a.scheduleList, i, s)
 	}
 	a.schedules[name] = s
-	a.mem.bytes += s.SizeVT()
+	a.mem.Bytes += s.SizeVT()
 }
 
 // runsOf returns the unfinished tasks of a schedule, in the order of the queue.

@@ -182,7 +182,7 @@ func TestScheduleOfRemovedUser(t *testing.T) {
 func TestReusedScheduleName(t *testing.T) {
 	m := newMachine(t)
 	m.ok(levelRaise(Level2), schedulePut())
-	remove := &Command{Kind: &Command_ScheduleRemove{&ScheduleRemove{Name: "nightly"}}}
+	remove := &Command{Kind: &Command_ScheduleRemove{ScheduleRemove: &ScheduleRemove{Name: "nightly"}}}
 	m.ok(fire(m.Schedule("nightly").Version, 0, 0, task(1)), remove)
 	m.ok(schedulePut(func(p *SchedulePut) { p.Owner, p.Plan.Overlap = "eve", OverlapReplace }))
 	m.ok(fire(m.Schedule("nightly").Version, 0, 0, task(2)), fire(m.Schedule("nightly").Version, 0, 0, task(3)))

@@ -227,12 +227,12 @@ func TestScriptsOfOthersStay(t *testing.T) {
 	for i := range keptScripts + 5 {
 		m.ok(by("bob", script("p", fmt.Sprint(i))))
 	}
-	if p := m.Pack("p"); m.Pack("q") == nil || p.find("failed") == nil || p.find("5") != nil || p.find("6") == nil {
+	if p := m.Pack("p"); m.Pack("q") == nil || findRelease(p, "failed") == nil || findRelease(p, "5") != nil || findRelease(p, "6") == nil {
 		t.Errorf("ann has %v, and bob has run %v; want her script, and his from 6 on with the failed one",
 			m.Pack("q"), p.LatestRuns("bob"))
 	}
 	m.ok(taskDelete(k(1).String()), by("bob", script("p", "one more")))
-	if m.Pack("p").find("failed") != nil {
+	if findRelease(m.Pack("p"), "failed") != nil {
 		t.Error("the script of a deleted task is still kept")
 	}
 }

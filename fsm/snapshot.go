@@ -3,18 +3,24 @@ package fsm
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash"
 	"io"
+	"maps"
+	"math"
 	"os"
 	"slices"
 
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
+	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -52,10 +58,10 @@ type format struct {
 // formats lists the formats that this build reads, oldest first. It writes the newest one that the
 // cluster level allows, so that every member can restore the snapshot.
 var formats = []format{
-	{snapshotFormat1, bucketsV1, Level1},
-	{snapshotFormat2, bucketsV2, Level1},
-	{snapshotFormat3, bucketsV3, Level1},
-	{snapshotFormat4, buckets, Level2},
+	{snapshotFormat1, tables.BucketsV1, Level1},
+	{snapshotFormat2, tables.BucketsV2, Level1},
+	{snapshotFormat3, tables.BucketsV3, Level1},
+	{snapshotFormat4, tables.Buckets, Level2},
 }
 
 var (
@@ -161,7 +167,7 @@ func (s *snapshot) writeTo(w io.Writer) error {
 func (s *snapshot) format() (newest format, err error) {
 	err = s.View(func(tx store.Tx) error {
 		for _, f := range formats {
-			if f.level <= readMeta(tx).level {
+			if f.level <= tables.ReadMeta(tx).Level {
 				newest = f
 			}
 		}
@@ -210,13 +216,13 @@ func (s *State) Restore(r io.Reader) error {
 	if err := removeStore(path); err != nil {
 		return err
 	}
-	db, err := store.Open(path, storeBuckets)
+	db, err := store.Open(path, tables.StoreBuckets)
 	if err != nil {
 		return err
 	}
 	err = readBuckets(r, func(in *checksumReader, name []byte) error {
 		err := in.bucket(db, name)
-		if err == nil && bytes.Equal(name, bucketLive) {
+		if err == nil && bytes.Equal(name, tables.BucketLive) {
 			err = s.cfg.Fault.At("fsm.restore.middle")
 		}
 		return err
@@ -379,5 +385,256 @@ func (s *checksumReader) bucket(db *store.DB, name []byte) error {
 			return err
 		}
 	}
+	return nil
+}
+
+// Export describes an exported state.
+type Export struct {
+	Index  uint64                           // index of the last log entry that the state includes
+	TimeMs int64                            // time of the state, by the members' clocks, in ms since 1970
+	Blobs  map[[record.DigestLen]byte]int64 // sizes of the blobs and pack archives that the state refers to
+}
+
+// Export writes a snapshot of the state to w and returns a description of the same state. bbolt
+// cannot reuse the store's pages until Export returns, so w must not block.
+func (s *State) Export(w io.Writer) (*Export, error) {
+	if s.IsExcerpt() {
+		return nil, ErrNoLog
+	}
+	snap, err := s.snapshot()
+	if err != nil {
+		return nil, err
+	}
+	defer snap.Release()
+	e := &Export{Blobs: map[[record.DigestLen]byte]int64{}}
+	if err := snap.View(e.describe); err != nil {
+		return nil, fmt.Errorf("write snapshot: %w", err)
+	}
+	return e, snap.writeTo(w)
+}
+
+// describe sets the fields of e from the store.
+func (e *Export) describe(tx store.Tx) error {
+	m := tables.ReadMeta(tx)
+	e.Index, e.TimeMs = m.Applied, m.Now-m.ClockOffset
+	err := tx.Bucket(tables.BucketBlobs).Each(func(key, val []byte) error {
+		r, size, err := tables.ParseBlobRef(key, val)
+		e.Blobs[r.Digest] = size
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return tx.Bucket(tables.BucketPacks).Each(func(_, val []byte) error {
+		p := new(Pack)
+		if err := p.UnmarshalVT(val); err != nil {
+			return store.Damaged("decode the record of a pack: %w", err)
+		}
+		for _, r := range p.Releases {
+			if len(r.Digest) == record.DigestLen {
+				e.Blobs[[record.DigestLen]byte(r.Digest)] = r.Size
+			}
+		}
+		return nil
+	})
+}
+
+// Summary describes the content of a snapshot.
+type Summary struct {
+	Index  uint64                  // index of the last log entry that it includes
+	Level  uint32                  // cluster level
+	TimeMs int64                   // time of the state, by the members' clocks, in ms since 1970
+	Tasks  [Status_REVOKED + 1]int // by status
+	Packs  []*Pack                 // sorted by name
+	Users  []string                // names, sorted
+	Nodes  int                     // without removed nodes
+	Keys   int                     // stored Idempotency-Keys
+}
+
+// Summarize reads and verifies a snapshot of any format. It needs no more memory for a large
+// snapshot than for a small one.
+func Summarize(r io.Reader) (*Summary, error) {
+	sum := &Summary{Level: Level1}
+	err := readBuckets(r, func(in *checksumReader, name []byte) error {
+		for {
+			key, val, err := in.record()
+			if err != nil || len(key) == 0 {
+				return err
+			}
+			if err := sum.add(string(name), key, val); err != nil {
+				return err
+			}
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return sum, nil
+}
+
+func (s *Summary) add(bucket string, key, val []byte) error {
+	switch bucket {
+	case string(tables.BucketMeta):
+		switch string(key) {
+		case string(tables.MetaApplied):
+			s.Index = tables.ReadU64(val)
+		case string(tables.MetaNow):
+			s.TimeMs += int64(tables.ReadU64(val))
+		case string(tables.MetaClockOffset):
+			s.TimeMs -= int64(tables.ReadU64(val))
+		case string(tables.MetaLevel):
+			s.Level = uint32(tables.ReadU64(val))
+			return checkLevel(s.Level)
+		}
+	case string(tables.BucketLive), string(tables.BucketDone):
+		t, err := tables.DecodeTask(val)
+		if err != nil {
+			return err
+		}
+		if t.Status < 0 || int(t.Status) >= len(s.Tasks) {
+			return fmt.Errorf("%w: a task has the status %d", errBadSnapshot, t.Status)
+		}
+		s.Tasks[t.Status]++
+	case string(tables.BucketKeys):
+		s.Keys++
+	case string(tables.BucketNodes):
+		n := new(Node)
+		if err := n.UnmarshalVT(val); err != nil {
+			return fmt.Errorf("%w: decode the record of a node: %w", errBadSnapshot, err)
+		}
+		if !n.Gone {
+			s.Nodes++
+		}
+	case string(tables.BucketPacks):
+		p := new(Pack)
+		if err := p.UnmarshalVT(val); err != nil {
+			return fmt.Errorf("%w: decode the record of a pack: %w", errBadSnapshot, err)
+		}
+		s.Packs = append(s.Packs, p)
+	case string(tables.BucketUsers):
+		s.Users = append(s.Users, string(key))
+	}
+	return nil
+}
+
+// Digest returns the SHA-256 of the state's records, and the index of the last log entry that they
+// include. If two nodes have different digests for the same index, one of them is wrong. Digest
+// writes the memtable and reads the whole store, which takes about a second for a few million tasks.
+func (s *State) Digest() (index uint64, sum [sha256.Size]byte, err error) {
+	snap, err := s.snapshot()
+	if err != nil {
+		return 0, sum, err
+	}
+	defer snap.Release()
+	f, err := snap.format()
+	if err != nil {
+		return 0, sum, err
+	}
+	hash := sha256.New()
+	if err := snap.writeRecords(hash, f.buckets); err != nil {
+		return 0, sum, err
+	}
+	err = snap.View(func(tx store.Tx) error {
+		index = tables.ReadMeta(tx).Applied
+		return nil
+	})
+	return index, [sha256.Size]byte(hash.Sum(nil)), err
+}
+
+// WriteSnapshot writes a snapshot of the state to w.
+func (s *State) WriteSnapshot(w io.Writer) error {
+	snap, err := s.snapshot()
+	if err != nil {
+		return err
+	}
+	defer snap.Release()
+	return snap.writeTo(w)
+}
+
+// newClusterGap is how many log indexes a new cluster skips after the snapshot. The old cluster may
+// have written many more entries since then. If the new one used their indexes again, readers of
+// events could not know that they have missed some.
+const newClusterGap = 1_000_000_000
+
+// NewClusterChanges counts what StartNewCluster changed.
+type NewClusterChanges struct {
+	Index    uint64 // index of the last log entry that the state includes now
+	Requeued int    // tasks that were assigned to nodes
+	Nodes    int    // nodes that were removed
+}
+
+// StartNewCluster turns a restored state into the first state of a new cluster:
+//
+//   - It removes all nodes for good. Their records stay because tasks refer to them, and their
+//     numbers are not reused.
+//   - It requeues the tasks that were assigned to them, at their old positions. This counts neither
+//     as a failure nor as a lost node. Attempts keep their numbers, so that results from the old
+//     cluster have no effect. Tasks that must not run twice fail.
+//   - It deletes the events, because the old cluster may have written others since the snapshot.
+//     Readers get ErrEventsGone.
+//   - It deletes the signing keys and the rotation of the secret, because they are encrypted with
+//     secrets of the old cluster. Tokens of the old cluster are not valid in the new one, which
+//     creates its own keys.
+//
+// Everything else stays, including the clock. Environment variables for tasks stay, too: the new
+// cluster can decrypt them if it has the old secret. The changes count as one log entry. Call
+// StartNewCluster before the first log entry is applied.
+func (s *State) StartNewCluster() (*NewClusterChanges, error) {
+	s.mu.Lock()
+	a := &applier{State: s, byHolder: s.Level() >= Level3, changes: Changes{
+		Index: s.applied + newClusterGap, Nodes: true, SigningKeys: true, SecretRotation: true,
+	}}
+	out := &NewClusterChanges{Index: a.changes.Index}
+	if err := a.startNewCluster(out); err != nil {
+		s.mu.Unlock()
+		return nil, fmt.Errorf("prepare the state for a new cluster: %w", err)
+	}
+	s.advance(a.changes.Index)
+	s.mu.Unlock()
+	s.publish(a.changes)
+	return out, s.flush()
+}
+
+func (a *applier) startNewCluster(out *NewClusterChanges) error {
+	if broken := a.broken.Load(); broken != nil {
+		return broken
+	}
+	for _, number := range slices.Sorted(maps.Keys(a.nodes)) {
+		for _, l := range a.index.assignedTo(number) {
+			old, err := a.task(l.Key)
+			if err != nil {
+				return err
+			}
+			if !a.requeueTask(old, ReasonRestored).Status.Final() {
+				out.Requeued++
+			}
+		}
+		if n := a.nodes[number]; !n.Gone {
+			n = record.CopyNode(n)
+			n.Down, n.Gone = true, true
+			a.putNode(n)
+			out.Nodes++
+		}
+	}
+	err := a.continueWorkflows()
+	a.queueHandlers()
+	if err = cmp.Or(err, a.err); err != nil {
+		return err
+	}
+	a.storeFinished()
+	// Delete the events, and let webhooks continue with those of the new cluster.
+	if a.Level() >= Level2 {
+		a.events.gone, a.events.buf = EventID{Index: a.changes.Index, Position: math.MaxUint32}, nil
+		for _, w := range a.auth.webhooks {
+			next := proto.CloneOf(w)
+			next.Progress.Index, next.Progress.Position, next.Progress.Retries = a.changes.Index+1, 0, nil
+			if err := a.putWebhook(next); err != nil {
+				return err
+			}
+		}
+	}
+	a.auth.keys, a.auth.secretRotation = nil, nil
+	a.mem.Auth.Put(authKeys, nil)
+	a.mem.Auth.Put(authRotation, nil)
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -188,11 +189,11 @@ func TestRestoreRefuses(t *testing.T) {
 		"reading fails": io.MultiReader(cut(len(good)/2), iotest.ErrReader(errors.New("connection reset"))),
 		"other bucket":  packed(func(w *bufio.Writer) { writeBytes(w, []byte("else")) }),
 		"too large a record": packed(func(w *bufio.Writer) {
-			writeBytes(w, bucketMeta)
+			writeBytes(w, tables.BucketMeta)
 			_, _ = w.Write([]byte{0xff, 0xff, 0xff, 0xff, 0x7f})
 		}),
 		"wrong sum": packed(func(w *bufio.Writer) {
-			for _, name := range buckets {
+			for _, name := range tables.Buckets {
 				writeBytes(w, name)
 				writeBytes(w, nil)
 			}
@@ -377,7 +378,7 @@ func (readCloser) Close() error { return nil }
 // unpack returns the records of a snapshot, by bucket and key in hex.
 func unpack(t failer, path string, snap []byte) map[string]string {
 	t.Helper()
-	db, err := store.Open(path, storeBuckets)
+	db, err := store.Open(path, tables.StoreBuckets)
 	if err != nil {
 		t.Fatalf("%v", err)
 	}
@@ -387,7 +388,7 @@ func unpack(t failer, path string, snap []byte) map[string]string {
 	}
 	records := map[string]string{}
 	err = db.View(func(tx store.Tx) error {
-		for _, name := range buckets {
+		for _, name := range tables.Buckets {
 			err := tx.Bucket(name).Each(func(k, v []byte) error {
 				records[fmt.Sprintf("%s/%x", name, k)] = string(v)
 				return nil

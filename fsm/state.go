@@ -1,25 +1,29 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"pytasks/cluster/disk"
+	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
 const (
-	// The memtable is written to the store when it is this old or this large. Most tasks should be
+	// The memtable is written to the store when it is this old, or full. Most tasks should be
 	// finished by then, because an unfinished one is written twice.
-	flushAge   = 200 * time.Millisecond
-	flushSize  = 16 << 10 // changes
-	flushBytes = 8 << 20  // of arguments and results; writing them takes three times as much memory
+	flushAge = 200 * time.Millisecond
 	// While one memtable is written, the next may grow to maxBehind times the usual size. Then
 	// Apply waits for the disk.
 	maxBehind = 4
@@ -100,7 +104,7 @@ type WorkflowChange struct {
 type State struct {
 	cfg   Config
 	mark  *storeMark
-	write func(*memtable, *store.DB) error // replaced by tests
+	write func(*tables.Memtable, *store.DB) error // replaced by tests
 
 	mu             sync.RWMutex
 	contents                                   // guarded by mu
@@ -140,7 +144,7 @@ func Open(cfg Config) (*State, error) {
 		cfg.Observe = func(Changes) {}
 	}
 	s := &State{
-		cfg: cfg, mark: newStoreMark(cfg.Dir, cfg.BootID), write: (*memtable).write,
+		cfg: cfg, mark: newStoreMark(cfg.Dir, cfg.BootID), write: (*tables.Memtable).Write,
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), awaited: make(chan struct{}, 1),
 	}
 	s.audit.record = new(Audit)
@@ -151,7 +155,7 @@ func Open(cfg Config) (*State, error) {
 		return nil, err
 	}
 	if reason == nil {
-		reason = store.Verify(s.path(), storeBuckets)
+		reason = store.Verify(s.path(), tables.StoreBuckets)
 	}
 	if reason != nil {
 		if err := s.discard(reason); err != nil {
@@ -177,7 +181,7 @@ func Open(cfg Config) (*State, error) {
 
 // open opens the store and reads the parts that the state keeps in memory.
 func (s *State) open() error {
-	db, err := store.Open(s.path(), storeBuckets)
+	db, err := store.Open(s.path(), tables.StoreBuckets)
 	if err != nil {
 		return err
 	}
@@ -311,4 +315,155 @@ func (s *State) Trim() error {
 		return nil // the node stops, and the store may never answer again
 	}
 	return s.db.Trim()
+}
+
+// contents is a store and everything that the state keeps in memory about it. A restore replaces all of it.
+type contents struct {
+	db  *store.DB
+	mem *tables.Memtable
+
+	index         *index
+	nodes         map[uint32]*Node // by number, also removed ones
+	nodeIndex     nodeIndex
+	packs         map[string]*Pack           // by name
+	users         map[string]*User           // by name
+	schedules     map[string]*Schedule       // by name
+	scheduleList  []*Schedule                // the same, sorted by name
+	workflows     map[Key]*Workflow          // those that have not finished
+	workflowBytes int64                      // see listBytes; of those that have not finished
+	workflowsOf   map[string]*ownerWorkflows // the same by owner
+	limits        map[string]*TypeLimit      // by task type, "pack.*" or "*"
+	auth          authState
+	auditBytes    [auditClasses]int64 // size of each class
+	events        eventState
+	finished      finishedStats
+	uploads       *uploads
+	keyStats      idempotencyStats
+
+	applied     uint64
+	storedIndex uint64 // index of the last log entry that the store includes
+	now         int64  // the cluster's time, see Now
+	clockOffset int64  // see ClockOffset
+	lastOrder   uint64 // Task.Order of the newest task
+	newestKey   Key    // no task key in the store is higher
+}
+
+// load reads the parts of db that the state keeps in memory. It returns a function that switches
+// the state to db and these parts. Open calls that function at once, and a restore calls it with mu
+// held.
+func (s *State) load(db *store.DB) (use func(), err error) {
+	mem := tables.NewMemtable()
+	c := &contents{db: db, mem: mem, index: newIndex(ready.New(mem.Rates.Put)), uploads: newUploads()}
+	var level uint32
+	err = db.View(func(tx store.Tx) error {
+		m := tables.ReadMeta(tx)
+		c.applied, c.storedIndex, c.lastOrder = m.Applied, m.Applied, m.LastOrder
+		c.now, c.clockOffset, c.events.gone, level = m.Now, m.ClockOffset, m.EventsGone, m.Level
+		if err := checkLevel(level); err != nil {
+			return err
+		}
+		for _, load := range []func(store.Tx) error{
+			c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
+			c.loadRecords, c.loadAuth, c.loadAudits, c.loadEvents, c.loadKeys,
+		} {
+			if err := load(tx); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
+	}
+	return func() {
+		s.contents = *c
+		s.level.Store(level)
+	}, nil
+}
+
+// loadTasks adds the unfinished tasks to the index.
+func (c *contents) loadTasks(tx store.Tx) error {
+	for _, name := range [][]byte{tables.BucketLive, tables.BucketDone} {
+		if k, _ := tx.Bucket(name).Cursor().Last(); bytes.Compare(k, c.newestKey[:]) > 0 {
+			c.newestKey = Key(k)
+		}
+	}
+	err := tx.Bucket(tables.BucketLive).Each(func(_, v []byte) error {
+		t, err := tables.DecodeTask(v)
+		if err == nil {
+			c.index.set(t)
+			if len(t.After) > 0 {
+				c.index.addWaiter(t)
+			}
+			c.uploads.countTask(t, 1)
+			c.index.tasks[Key(t.Key)].inStore = true
+		}
+		return err
+	})
+	if err == nil {
+		c.index.countFailedParts(tx)
+	}
+	return err
+}
+
+// loadWorkflows reads the workflows that have unfinished steps.
+func (c *contents) loadWorkflows(tx store.Tx) error {
+	c.workflows, c.workflowsOf = map[Key]*Workflow{}, map[string]*ownerWorkflows{}
+	for k := range c.index.steps {
+		w, err := c.mem.Workflows.Read(tx, k)
+		if w == nil {
+			return cmp.Or(err, store.Damaged("workflow %s has unfinished steps, but no record", k))
+		}
+		c.workflows[k] = w
+		c.countWorkflow(w, 1)
+	}
+	return nil
+}
+
+// loadFinished counts the finished tasks and the uploads.
+func (c *contents) loadFinished(tx store.Tx) error {
+	files, err := loadFiles(tx, c.index.tasks, c.uploads)
+	if err != nil {
+		return err
+	}
+	return c.finished.load(tx, c.workflows, files)
+}
+
+// loadRecords reads the tables that are in memory completely.
+func (c *contents) loadRecords(tx store.Tx) error {
+	var errs [4]error
+	c.nodes, errs[0] = c.mem.Nodes.Load(tx, binary.BigEndian.Uint32)
+	c.packs, errs[1] = c.mem.Packs.Load(tx, tables.NameOf)
+	c.users, errs[2] = c.mem.Users.Load(tx, tables.NameOf)
+	c.schedules, errs[3] = c.mem.Schedules.Load(tx, tables.NameOf)
+	c.scheduleList = sortedByName(c.schedules)
+	if err := errors.Join(errs[:]...); err != nil {
+		return err
+	}
+	c.nodeIndex = newNodeIndex(c.nodes)
+	return nil
+}
+
+func sortedByName[R interface{ GetName() string }](records map[string]R) []R {
+	return slices.SortedFunc(maps.Values(records), func(a, b R) int { return cmp.Compare(a.GetName(), b.GetName()) })
+}
+
+// loadKeys counts the Idempotency-Keys.
+func (c *contents) loadKeys(tx store.Tx) error {
+	return tx.Bucket(tables.BucketKeys).Each(func(k, v []byte) error {
+		c.keyStats.add(string(k), len(v), 0)
+		return nil
+	})
+}
+
+// lookUp returns the latest record with a key. It reads the store of s only if it has to.
+func lookUp[K comparable, V any](s *State, t *tables.Table[K, V], k K) (v V, err error) {
+	if v, ok := t.Changed(k); ok {
+		return v, nil
+	}
+	err = s.view(func(tx store.Tx) (err error) {
+		v, err = t.Read(tx, k)
+		return err
+	})
+	return v, err
 }

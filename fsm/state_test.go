@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/fsm/internal/tables"
 )
 
 // TestReopen checks the content of a state after it was closed or killed.
@@ -206,11 +208,11 @@ func TestMemtableOverStore(t *testing.T) {
 	}
 	m.gives(Code_KEY_REUSED, keyed("once", "other", 1, task(9)))
 	m.mu.Lock()
-	if err := m.mem.write(m.db); err != nil {
+	if err := m.mem.Write(m.db); err != nil {
 		t.Fatal(err)
 	}
 	close(m.flushDone)
-	m.mem.written()
+	m.mem.Written()
 	m.mu.Unlock()
 	m.mustFlush()
 	m.is(Status_SUCCESS, 1, k(1))
@@ -249,7 +251,7 @@ func TestFlusher(t *testing.T) {
 			m.ok(submit(task(0)))
 			synctest.Wait() // the flusher waits for flushAge
 			var many []*NewTask
-			for i := 1; i <= flushSize; i++ {
+			for i := 1; i <= tables.FlushSize; i++ {
 				many = append(many, task(i))
 			}
 			m.ok(submit(many...))
@@ -265,9 +267,9 @@ func TestFlusher(t *testing.T) {
 func TestBehind(t *testing.T) {
 	m := newMachine(t)
 	still(m.State)
-	for first := 0; first < maxBehind*flushSize; first += flushSize {
+	for first := 0; first < maxBehind*tables.FlushSize; first += tables.FlushSize {
 		var many []*NewTask
-		for i := range flushSize {
+		for i := range tables.FlushSize {
 			many = append(many, task(first+i))
 		}
 		m.ok(submit(many...))
@@ -276,10 +278,10 @@ func TestBehind(t *testing.T) {
 		t.Fatalf("stored up to %d before the memtable is full", m.storedIndex)
 	}
 	m.ok(tick(1))
-	if got, want := m.storedIndex, m.index-1; got != want || m.mem.size() != 0 {
-		t.Errorf("stored up to %d with %d changes in memory, want %d and none", got, m.mem.size(), want)
+	if got, want := m.storedIndex, m.index-1; got != want || m.mem.Size() != 0 {
+		t.Errorf("stored up to %d with %d changes in memory, want %d and none", got, m.mem.Size(), want)
 	}
-	m.is(Status_PENDING, 0, k(0), k(maxBehind*flushSize-1))
+	m.is(Status_PENDING, 0, k(0), k(maxBehind*tables.FlushSize-1))
 }
 
 // TestBehindByBytes is TestBehind with few tasks and large arguments.
@@ -287,7 +289,7 @@ func TestBehindByBytes(t *testing.T) {
 	m := newMachine(t)
 	still(m.State)
 	large := strings.Repeat("x", 1<<20)
-	const most = maxBehind * flushBytes >> 20
+	const most = maxBehind * tables.FlushBytes >> 20
 	for i := range most {
 		m.ok(submit(task(i, args(large))))
 	}

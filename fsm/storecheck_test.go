@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -37,22 +38,22 @@ func checkStore(t failer, s *State, want *model) {
 			t.Fatalf("bucket %s has %q, want the keys of %q", bucket, got, want)
 		}
 	}
-	sameKeys(bucketLive, live)
-	sameKeys(bucketDone, done)
-	sameKeys(bucketFailed, failed)
-	sameKeys(bucketNames, names)
-	if got := got[string(bucketNames)]; !maps.Equal(got, names) {
+	sameKeys(tables.BucketLive, live)
+	sameKeys(tables.BucketDone, done)
+	sameKeys(tables.BucketFailed, failed)
+	sameKeys(tables.BucketNames, names)
+	if got := got[string(tables.BucketNames)]; !maps.Equal(got, names) {
 		t.Fatalf("names lead to %q, want %q", got, names)
 	}
 	deleted := map[string]int{} // entries of deleted tasks, which no longer count
 	entryOf := func(key Key, status Status, size int64) string { return fmt.Sprint(key, status, size) }
-	for _, val := range got[string(bucketDeleted)] {
+	for _, val := range got[string(tables.BucketDeleted)] {
 		_ = eachFinished([]byte(val), func(key Key, status Status, size int64) error {
 			deleted[entryOf(key, status, size)]++
 			return nil
 		})
 	}
-	for id, val := range got[string(bucketFinished)] {
+	for id, val := range got[string(tables.BucketFinished)] {
 		err := eachFinished([]byte(val), func(key Key, status Status, size int64) error {
 			if entry := entryOf(key, status, size); deleted[entry] > 0 {
 				if deleted[entry]--; deleted[entry] == 0 {
@@ -75,7 +76,7 @@ func checkStore(t failer, s *State, want *model) {
 	}
 	checkKeys(t, got, want)
 	kept := idempotencyStats{}
-	for key, val := range got[string(bucketKeys)] {
+	for key, val := range got[string(tables.BucketKeys)] {
 		kept.add(key, len(val), 0)
 	}
 	sameUsage := func(a, b *ownerKeys) bool { return a.keyUsage == b.keyUsage }
@@ -86,7 +87,7 @@ func checkStore(t failer, s *State, want *model) {
 	for name := range want.packs {
 		packs[name] = ""
 	}
-	sameKeys(bucketPacks, packs)
+	sameKeys(tables.BucketPacks, packs)
 	users := map[string]string{}
 	for name := range want.users {
 		users[name] = ""
@@ -94,22 +95,22 @@ func checkStore(t failer, s *State, want *model) {
 	for name := range want.removed {
 		users[name] = ""
 	}
-	sameKeys(bucketUsers, users)
+	sameKeys(tables.BucketUsers, users)
 	schedules := map[string]string{}
 	for name := range want.schedules {
 		schedules[name] = ""
 	}
-	sameKeys(bucketSchedules, schedules)
+	sameKeys(tables.BucketSchedules, schedules)
 	workflows := map[string]string{}
 	for key := range want.workflows {
 		workflows[string(key[:])] = ""
 	}
-	sameKeys(bucketWorkflows, workflows)
+	sameKeys(tables.BucketWorkflows, workflows)
 	outcomes := map[string]string{}
 	for call, key := range want.outcomes {
 		outcomes[call] = string(key[:])
 	}
-	if got := got[string(bucketCache)]; !maps.Equal(got, outcomes) {
+	if got := got[string(tables.BucketCache)]; !maps.Equal(got, outcomes) {
 		t.Fatalf("equal tasks can have the outcomes %q, want %q", got, outcomes)
 	}
 	audits := map[string]string{}
@@ -118,25 +119,25 @@ func checkStore(t failer, s *State, want *model) {
 			audits[string(auditKey(auditClass(class), index))] = ""
 		}
 	}
-	sameKeys(bucketAudit, audits)
+	sameKeys(tables.BucketAudit, audits)
 }
 
 // checkKeys checks that all valid Idempotency-Keys are there, and that each has an expiry.
 func checkKeys(t failer, got map[string]map[string]string, want *model) {
 	t.Helper()
 	until := map[string]string{}
-	for key, val := range got[string(bucketKeys)] {
+	for key, val := range got[string(tables.BucketKeys)] {
 		r := new(IdempotencyRecord)
 		if err := r.UnmarshalVT([]byte(val)); err != nil || !proto.Equal(r, want.keys[key]) {
 			t.Fatalf("key %q is %v, %v; want %v", key, r, err, want.keys[key])
 		}
-		until[string(expiryKey(r.ExpiresMs, key))] = ""
+		until[string(tables.ExpiryKey(r.ExpiresMs, key))] = ""
 	}
-	if got := got[string(bucketKeyExpiry)]; !maps.Equal(got, until) {
+	if got := got[string(tables.BucketKeyExpiry)]; !maps.Equal(got, until) {
 		t.Fatalf("keys are forgotten at %q, want %q", got, until)
 	}
 	for key, r := range want.keys {
-		if _, ok := got[string(bucketKeys)][key]; !ok && r.ExpiresMs > want.now {
+		if _, ok := got[string(tables.BucketKeys)][key]; !ok && r.ExpiresMs > want.now {
 			t.Fatalf("key %q is forgotten, it counts until %d", key, r.ExpiresMs)
 		}
 	}
@@ -155,7 +156,7 @@ func storeRecords(t failer, s *State) map[string]map[string]string {
 	defer snap.Release()
 	records := map[string]map[string]string{}
 	err = snap.View(func(tx store.Tx) error {
-		for _, name := range buckets {
+		for _, name := range tables.Buckets {
 			b := map[string]string{}
 			records[string(name)] = b
 			err := tx.Bucket(name).Each(func(k, v []byte) error {

@@ -2,17 +2,23 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/binary"
+	"math"
 	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
 
 	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
+	"pytasks/fsm/store"
 )
 
-// maxNameLen limits custom ids and Idempotency-Keys, in bytes. The API allows less. bbolt refuses
-// keys above 32 KiB, and that would stop all nodes.
-const maxNameLen = 1024
-
 func (a *applier) submit(c *Submit) (*Outcome, error) {
-	if len(c.IdempotencyKey) > maxNameLen {
+	if len(c.IdempotencyKey) > record.MaxNameLen {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	idempotencyKey, owner := a.scopedKey(c.IdempotencyKey), a.taskOwner()
@@ -23,7 +29,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 	tasks := make([]*Task, len(c.Tasks))
 	var names map[string]bool
 	for i, n := range c.Tasks {
-		if len(n.Key) != len(Key{}) || len(n.CustomId) > maxNameLen || !n.validInput() {
+		if len(n.Key) != len(Key{}) || len(n.CustomId) > record.MaxNameLen || !validInput(n) {
 			return &Outcome{Code: Code_INVALID}, nil
 		}
 		old, err := a.task(Key(n.Key))
@@ -42,7 +48,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 			}
 			names[n.CustomId] = true
 		}
-		if !n.validNeeds() {
+		if !validNeeds(n) {
 			return &Outcome{Code: Code_INVALID}, nil
 		}
 		if !a.releaseInstalled(n) {
@@ -56,7 +62,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		a.enqueue(nil, t)
 		if t.CustomId != "" {
 			k := Key(t.Key)
-			a.mem.names.put(t.CustomId, &k)
+			a.mem.Names.Put(t.CustomId, &k)
 		}
 	}
 	out := &Outcome{Ids: ids}
@@ -84,14 +90,14 @@ func (a *applier) rememberKey(key string, hash []byte, keepMs int64, ids []strin
 	if key == "" {
 		return nil
 	}
-	if old, err := a.mem.keys.get(a.State, key); err != nil {
+	if old, err := lookUp(a.State, a.mem.Keys, key); err != nil {
 		return err
 	} else if old != nil { // it has expired, and gets a new expiry time
-		a.mem.keyExpiries.delete(expiryKey(old.ExpiresMs, key))
+		a.mem.KeyExpiries.Delete(tables.ExpiryKey(old.ExpiresMs, key))
 		a.keyStats.remove(key, old.SizeVT())
 	}
 	r := &IdempotencyRecord{BodyHash: hash, Ids: ids, ExpiresMs: a.now + keepMs}
-	a.mem.keys.put(key, r)
+	a.mem.Keys.Put(key, r)
 	a.keyStats.add(key, r.SizeVT(), r.ExpiresMs)
 	return nil
 }
@@ -130,7 +136,7 @@ func (a *applier) storedAnswer(key string, hash []byte) (*Outcome, error) {
 	if key == "" {
 		return nil, nil
 	}
-	r, err := a.mem.keys.get(a.State, key)
+	r, err := lookUp(a.State, a.mem.Keys, key)
 	if err != nil || r == nil || r.ExpiresMs <= a.now {
 		return nil, err
 	}
@@ -162,7 +168,7 @@ func (a *applier) checkCustomID(c *Submit, n *NewTask, owner string, seen map[st
 	if err != nil || old == nil {
 		return nil, err
 	}
-	same := old.CustomId == n.CustomId && old.Owner == owner && old.Type == n.Type && old.wasSubmittedWith(n)
+	same := old.CustomId == n.CustomId && old.Owner == owner && old.Type == n.Type && wasSubmittedWith(old, n)
 	if len(c.Tasks) == 1 && same {
 		return a.existing([]string{n.CustomId})
 	}
@@ -193,7 +199,7 @@ func (a *applier) existing(ids []string) (*Outcome, error) {
 // without running.
 func (a *applier) assignAtOnce(t *Task, ty *ready.Type, b *NodeBoot) {
 	if a.canAssign(b) && !t.IsOver(a.now) && t.Limit == nil && !ty.Limited() && t.Cache == nil {
-		t.assign(a.clock(), b)
+		startAttempt(t, a.clock(), b)
 	}
 }
 
@@ -201,4 +207,257 @@ func (a *applier) assignAtOnce(t *Task, ty *ready.Type, b *NodeBoot) {
 func (a *applier) canAssign(b *NodeBoot) bool {
 	n := a.nodes[b.GetNode()]
 	return n != nil && n.Boot == b.Boot && n.AcceptsTasks()
+}
+
+// NewKey returns a new key: a UUIDv7 whose 12 bits after the milliseconds are their fraction (RFC
+// 9562, section 6.2, method 3).
+func NewKey(now time.Time) Key {
+	u := uuid.New()
+	ns := now.UnixNano()
+	ms, fraction := ns/1e6, ns%1e6<<12/1e6
+	binary.BigEndian.PutUint64(u[:8], uint64(ms)<<16|7<<12|uint64(fraction))
+	return Key(u)
+}
+
+// ParseKey parses the canonical text of a key.
+func ParseKey(s string) (Key, bool) {
+	if len(s) != 36 {
+		return Key{}, false
+	}
+	u, err := uuid.Parse(s)
+	return Key(u), err == nil
+}
+
+// retryNamespace is the UUID namespace for the ids of retries. It must never change: otherwise a
+// task that was retried before an upgrade could be retried again.
+var retryNamespace = uuid.MustParse("c5a9a3f1-2f0b-4d55-9d1e-3f6f0f5c2a77")
+
+// RetryID returns the id for the retry of the task with this id. It is always the same, so two
+// requests to retry a task queue it only once.
+func RetryID(id string) string { return uuid.NewSHA1(retryNamespace, []byte(id)).String() }
+
+// storedBytes returns the size of a finished task: its record and the blobs that it refers to.
+func storedBytes(t *Task) int64 { return int64(t.SizeVT()) + blobBytes(t) }
+
+// validInput reports whether the arguments of a new task are valid.
+func validInput(n *NewTask) bool {
+	return validBlob(n.ArgsBlob) && (n.ArgsBlob == nil || len(n.Args) == 0) && validFiles(n.Files) && validCache(n.Cache)
+}
+
+// validNeeds reports whether the labels, resources and limit of a new task are valid, and what links it to
+// other tasks.
+func validNeeds(n *NewTask) bool {
+	return validWhere(n.Where) && validResources(n.Resources) && validLimit(n.Limit) && validLostAfter(n.LostAfterMs) &&
+		len(n.Parent) <= record.MaxNameLen && record.TraceSize(n.Trace) <= MaxTrace && validHandler(n.OnAbort, n.Type) &&
+		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, record.KeyText(n.Key))))
+}
+
+// MinLostAfter and MaxLostAfter are the range of NewTask.LostAfterMs.
+const (
+	MinLostAfter = 15 * time.Second
+	MaxLostAfter = 24 * time.Hour
+)
+
+func validLostAfter(ms int64) bool {
+	return ms == 0 || ms >= MinLostAfter.Milliseconds() && ms <= MaxLostAfter.Milliseconds()
+}
+
+func validWhere(where string) bool {
+	if where == "" {
+		return true
+	}
+	_, ok := ParseWhere(where)
+	return ok
+}
+
+// validScheduled reports whether a schedule can queue the task. Such tasks have no custom id, and their
+// arguments contain no blobs or files.
+func validScheduled(n *NewTask) bool {
+	return len(n.Key) == len(Key{}) && n.CustomId == "" && n.ArgsBlob == nil && n.Files == nil && validCache(n.Cache) &&
+		validNeeds(n)
+}
+
+// newTask returns the record of a new task. The record shares no memory with the log entry:
+// otherwise the whole entry would stay in memory as long as the task.
+func (a *applier) newTask(n *NewTask, owner string) *Task {
+	ty := a.index.ready.Intern(n.Type, n.Release)
+	t := &Task{
+		Key: bytes.Clone(n.Key), CustomId: strings.Clone(n.CustomId),
+		Type: ty.Name, Release: ty.Release, Args: bytes.Clone(n.Args),
+		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,
+		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: record.Detach(n.ArgsBlob),
+		Owner: owner, Where: strings.Clone(n.Where), Resources: record.Detach(n.Resources), Files: cloneFiles(n.Files),
+		Limit: record.Detach(n.Limit), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
+		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
+		Parent: strings.Clone(n.Parent), Trace: record.Detach(n.Trace), Latest: n.Latest, After: record.CloneStrings(n.After),
+		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
+		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
+	}
+	if a.Level() >= Level2 {
+		t.OwnerEpoch = a.users[owner].GetEpoch()
+	}
+	if n.EtaMs == 0 && n.DelayMs > 0 {
+		t.DueMs = a.clock() + n.DelayMs
+	}
+	a.startTimers(t)
+	if t.DueMs > a.clock() || len(t.After) > 0 {
+		t.Status, t.DueMs, t.ClockOffsetMs = Status_SCHEDULED, max(t.DueMs, a.clock()), a.clockOffset
+	} else if !a.isBehind(t) {
+		a.assignAtOnce(t, ty, n.NodeBoot)
+	}
+	return t
+}
+
+// MaxTrace limits the texts of a Trace together, in bytes.
+const MaxTrace = 10 << 10
+
+// dueAt returns the due time of a task that is SCHEDULED or in RETRY, by the cluster's time.
+func dueAt(t *Task) int64 {
+	if t.WaitsForSteps() || t.Cache.GetWaiting() || t.Status == Status_STARTED && t.NodeBoot == nil {
+		return neverDue
+	}
+	return t.DueMs + t.ClockOffsetMs
+}
+
+// neverDue is the due time of a task that waits for others.
+const neverDue = math.MaxInt64
+
+// keyUsage is the number and size of some Idempotency-Keys.
+type keyUsage struct {
+	count int64
+	bytes int64 // in the store
+}
+
+// ownerKeys are the Idempotency-Keys of one user.
+type ownerKeys struct {
+	keyUsage
+	// sinceMs is where a purge starts to look for them: none expires earlier. It only saves time, and may
+	// differ between nodes.
+	sinceMs int64
+}
+
+// idempotencyStats are the number and size of the stored Idempotency-Keys.
+type idempotencyStats struct {
+	keyUsage
+	owners map[string]*ownerKeys
+}
+
+// ownerOfKey returns the user in the result of scopedKey.
+func ownerOfKey(key string) string {
+	if owner, _, ok := strings.Cut(key, "\x00"); ok {
+		return owner
+	}
+	return ""
+}
+
+// add counts a key whose record has the given size. If its expiry is not known, expiresMs is 0.
+func (r *idempotencyStats) add(key string, size int, expiresMs int64) {
+	o := r.owners[ownerOfKey(key)]
+	if o == nil {
+		if r.owners == nil {
+			r.owners = map[string]*ownerKeys{}
+		}
+		o = &ownerKeys{sinceMs: never}
+		r.owners[strings.Clone(ownerOfKey(key))] = o
+	}
+	o.sinceMs = min(o.sinceMs, expiresMs)
+	r.change(key, size, 1)
+	o.change(key, size, 1)
+}
+
+func (r *idempotencyStats) remove(key string, size int) {
+	o := r.owners[ownerOfKey(key)]
+	r.change(key, size, -1)
+	if o.change(key, size, -1); o.count == 0 {
+		delete(r.owners, ownerOfKey(key))
+	}
+}
+
+func (u *keyUsage) change(key string, size int, by int64) {
+	u.count += by
+	u.bytes += by * int64(2*len(key)+8+size) // the key is in two buckets
+}
+
+// keyLimits returns the limits of a Purge for Idempotency-Keys, and how much each user keeps of them.
+func (a *applier) keyLimits(c *Purge) *fairLimits[ownerKeys] {
+	l := &fairLimits[ownerKeys]{owners: a.keyStats.owners}
+	if c.MaxKeys > 0 {
+		l.add(&a.keyStats.count, c.MaxKeys, func(o *ownerKeys) int64 { return o.count })
+	}
+	if c.MaxKeyBytes > 0 {
+		l.add(&a.keyStats.bytes, c.MaxKeyBytes, func(o *ownerKeys) int64 { return o.bytes })
+	}
+	return l
+}
+
+// purgeKeys deletes the Idempotency-Keys that have expired, and more of them until the rest is within the
+// limits: below Level3 those that expire first, and from then on those of the users who have most.
+func (a *applier) purgeKeys(tx store.Tx, c *Purge) (deleted uint32, err error) {
+	limits := a.keyLimits(c)
+	cur := tx.Bucket(tables.BucketKeyExpiry).Cursor()
+	hasRoom := func() bool { return uint32(a.mem.KeyExpiries.Size()) < c.Limit }
+	k, _ := cur.First()
+	for ; k != nil && hasRoom(); k, _ = cur.Next() {
+		if int64(tables.ReadU64(k[:8])) > a.now && (a.byHolder || !limits.exceeded()) {
+			break
+		}
+		if err := a.purgeKey(tx, k); err != nil {
+			return deleted, err
+		}
+		deleted++
+	}
+	if k == nil || !hasRoom() || !a.byHolder {
+		return deleted, nil
+	}
+
+	limits = a.keyLimits(c)
+	over, atMs := limits.over(), int64(never)
+	for _, o := range over {
+		atMs = min(atMs, max(o.sinceMs, a.now+1))
+	}
+	for k, _ = cur.Seek(tables.U64(uint64(atMs))); k != nil && hasRoom() && limits.exceeded(); k, _ = cur.Next() {
+		atMs = int64(tables.ReadU64(k[:8]))
+		name := string(k[8:])
+		if _, changed := a.mem.Keys.Changed(name); changed || !limits.isOver(ownerOfKey(name)) {
+			continue
+		}
+		o := over[ownerOfKey(name)]
+		o.sinceMs = max(o.sinceMs, atMs)
+		if err := a.purgeKey(tx, k); err != nil {
+			return deleted, err
+		}
+		deleted++
+	}
+	for name, r := range a.mem.Keys.Changes { // the cursor has not seen the keys of this log entry
+		if o := over[ownerOfKey(name)]; o != nil && r != nil {
+			o.sinceMs = min(o.sinceMs, r.ExpiresMs)
+		}
+	}
+	return deleted, nil
+}
+
+// purgeKey deletes a record of tables.BucketKeyExpiry, and its Idempotency-Key unless that was replaced since.
+func (a *applier) purgeKey(tx store.Tx, expiry []byte) error {
+	a.mem.KeyExpiries.Delete(bytes.Clone(expiry))
+	name := string(expiry[8:])
+	if _, changed := a.mem.Keys.Changed(name); changed {
+		return nil
+	}
+	val, ok := tx.Bucket(tables.BucketKeys).Get(expiry[8:])
+	if !ok {
+		return store.Damaged("Idempotency-Key %q expires, but has no record", name)
+	}
+	r, err := a.mem.Keys.Parse(val)
+	if err == nil && r.ExpiresMs == int64(tables.ReadU64(expiry[:8])) {
+		a.mem.Keys.Put(name, nil)
+		a.keyStats.remove(name, len(val))
+	}
+	return err
+}
+
+// IdempotencyKeys returns how many Idempotency-Keys are stored, and how many bytes they take.
+func (s *State) IdempotencyKeys() (count int, bytes int64) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return int(s.keyStats.count), s.keyStats.bytes
 }

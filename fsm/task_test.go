@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+
+	"pytasks/fsm/internal/record"
 )
 
 // TestNewKey checks that keys are UUIDs of version 7 that sort by time, even within a millisecond.
@@ -87,7 +89,7 @@ func TestCloneCopiesEveryField(t *testing.T) {
 			fill(t, reflect.ValueOf(task).Elem().FieldByIndex(field.Index))
 		}
 	}
-	clone := reflect.ValueOf(task.clone()).Elem()
+	clone := reflect.ValueOf(record.CopyTask(task)).Elem()
 	for _, field := range fields {
 		stored := field.IsExported() && field.Name != "Progress" && field.Name != "Explanation" // which are never part of the state
 		if stored && clone.FieldByIndex(field.Index).IsZero() {

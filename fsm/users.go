@@ -1,9 +1,15 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/record"
 )
 
 // ScopeAdmin is the scope of administrators. It includes all permissions.
@@ -19,8 +25,8 @@ const (
 	maxScope   = 64     // bytes
 )
 
-// valid reports whether the fields are within the limits.
-func (c *UserPut) valid() bool {
+// validUser reports whether the fields are within the limits.
+func validUser(c *UserPut) bool {
 	return ValidUserName(c.Name) && len(c.PasswordHash) <= maxHash &&
 		validList(c.AllowedTasks, maxAllowed, maxPattern) && validList(c.Scopes, maxScopes, maxScope)
 }
@@ -31,7 +37,7 @@ func ValidUserName(name string) bool {
 		isAlphanumeric := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
 		return !isAlphanumeric && !strings.ContainsRune("._-@", r)
 	}
-	return name != "" && len(name) <= maxUserName && !strings.ContainsFunc(name, invalid)
+	return name != "" && len(name) <= record.MaxUserName && !strings.ContainsFunc(name, invalid)
 }
 
 // validList reports whether there are at most n strings, none of them empty or longer than size.
@@ -40,15 +46,15 @@ func validList(list []string, n, size int) bool {
 }
 
 // isAdmin reports whether a user is an administrator. nil is not.
-func (u *User) isAdmin() bool { return slices.Contains(u.GetScopes(), ScopeAdmin) }
+func isAdmin(u *User) bool { return slices.Contains(u.GetScopes(), ScopeAdmin) }
 
 // isLastAdmin reports whether u is the only administrator.
 func (a *applier) isLastAdmin(u *User) bool {
-	if !u.isAdmin() {
+	if !isAdmin(u) {
 		return false
 	}
 	for _, other := range a.users {
-		if other != u && other.isAdmin() {
+		if other != u && isAdmin(other) {
 			return false
 		}
 	}
@@ -65,7 +71,7 @@ func (a *applier) userPut(c *UserPut) (*Outcome, error) {
 	}
 	isFull := old == nil && !reserved && len(a.users) >= maxUsers
 	switch {
-	case !c.valid(), c.Create && c.PasswordHash == "", isFull && a.oldestRemovedUser() == nil:
+	case !validUser(c), c.Create && c.PasswordHash == "", isFull && a.oldestRemovedUser() == nil:
 		return &Outcome{Code: Code_INVALID}, nil
 	case old == nil && !c.Create && (c.PasswordHash == "" || c.KeepRights):
 		return &Outcome{Code: Code_NOT_FOUND}, nil // there is no password or permission to keep
@@ -73,11 +79,11 @@ func (a *applier) userPut(c *UserPut) (*Outcome, error) {
 		return &Outcome{Code: Code_NAME_RESERVED}, nil
 	}
 	u := a.updatedUser(old, c)
-	a.auditDetail = u.changesFrom(old)
+	a.auditDetail = changesFrom(u, old)
 	if reserved {
 		a.auditDetail = "restored"
 	}
-	if a.Level() >= Level2 && !u.sameRights(old) {
+	if a.Level() >= Level2 && !sameRights(u, old) {
 		a.auditDetail += ": " + cmp.Or(strings.Join(slices.Concat(u.Scopes, u.AllowedTasks), ", "), "none")
 	}
 	switch {
@@ -85,7 +91,7 @@ func (a *applier) userPut(c *UserPut) (*Outcome, error) {
 		return &Outcome{}, nil
 	case old != nil && c.Create:
 		return &Outcome{Code: Code_CONFLICT}, nil
-	case a.isLastAdmin(old) && !u.isAdmin():
+	case a.isLastAdmin(old) && !isAdmin(u):
 		return &Outcome{Code: Code_LAST_ADMIN}, nil
 	}
 	if isFull {
@@ -122,7 +128,7 @@ func (a *applier) updatedUser(old *User, c *UserPut) *User {
 		u.PasswordHash, u.Epoch = strings.Clone(c.PasswordHash), a.changes.Index
 	}
 	if !c.KeepRights {
-		u.AllowedTasks, u.Scopes = cloneStrings(c.AllowedTasks), cloneStrings(c.Scopes)
+		u.AllowedTasks, u.Scopes = record.CloneStrings(c.AllowedTasks), record.CloneStrings(c.Scopes)
 	}
 	if a.Level() >= Level4 && !(includes(u.Scopes, old.GetScopes()) && includes(u.AllowedTasks, old.GetAllowedTasks())) {
 		u.Narrowed = a.changes.Index
@@ -131,31 +137,23 @@ func (a *applier) updatedUser(old *User, c *UserPut) *User {
 }
 
 // changesFrom describes for the audit log how a record differs from the old one.
-func (u *User) changesFrom(old *User) string {
+func changesFrom(u *User, old *User) string {
 	switch {
 	case old == nil:
 		return "created"
-	case u.PasswordHash == old.PasswordHash && u.sameRights(old):
+	case u.PasswordHash == old.PasswordHash && sameRights(u, old):
 		return ""
 	case u.PasswordHash == old.PasswordHash:
 		return "rights"
-	case u.sameRights(old):
+	case sameRights(u, old):
 		return "password"
 	}
 	return "password, rights"
 }
 
 // sameRights reports whether two users have the same permissions. nil has none.
-func (u *User) sameRights(other *User) bool {
+func sameRights(u *User, other *User) bool {
 	return slices.Equal(u.AllowedTasks, other.GetAllowedTasks()) && slices.Equal(u.Scopes, other.GetScopes())
-}
-
-func cloneStrings(list []string) []string {
-	var out []string
-	for _, s := range list {
-		out = append(out, strings.Clone(s))
-	}
-	return out
 }
 
 func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
@@ -180,13 +178,13 @@ func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 // putUser stores the record of a user. nil deletes it.
 func (a *applier) putUser(name string, u *User) {
 	a.changes.Users = true
-	a.mem.users.put(name, u)
+	a.mem.Users.Put(name, u)
 	if u == nil {
 		delete(a.users, name)
 		return
 	}
 	a.users[name] = u
-	a.mem.bytes += u.SizeVT()
+	a.mem.Bytes += u.SizeVT()
 }
 
 // User returns the record of a user, nil if there is none.
@@ -204,4 +202,64 @@ func (s *State) Users() []*User {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.DeleteFunc(sortedByName(s.visible().users), (*User).GetRemoved)
+}
+
+// MaxAPIKeys is how many API keys a user can have. They are part of the user's record, and go with it.
+const MaxAPIKeys = 100
+
+// lacksKey reports whether id is that of an API key which the user does not have.
+func lacksKey(u *User, id uint64) bool {
+	return id != 0 && !slices.ContainsFunc(u.GetApiKeys(), func(k *ApiKey) bool { return k.ID() == id })
+}
+
+func (a *applier) apiKeyAdd(c *ApiKeyAdd) (*Outcome, error) {
+	u, k := a.users[c.User], c.Key
+	switch {
+	case k == nil || !ValidUserName(k.Name) || len(k.Hash) != sha256.Size ||
+		!validList(k.AllowedTasks, maxAllowed, maxPattern) || !validList(k.Scopes, maxScopes, maxScope):
+		return &Outcome{Code: Code_INVALID}, nil
+	case u == nil || u.Removed:
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	case u.KeyWithHash(k.Hash) != nil: // the command was applied before
+		return &Outcome{}, nil
+	case u.KeyNamed(k.Name) != nil:
+		return &Outcome{Code: Code_CONFLICT}, nil
+	case len(u.ApiKeys) >= MaxAPIKeys:
+		return &Outcome{Code: Code_INVALID}, nil
+	}
+	u = proto.CloneOf(u)
+	u.ApiKeys = append(u.ApiKeys, &ApiKey{
+		Name: strings.Clone(k.Name), Hash: bytes.Clone(k.Hash), Scopes: record.CloneStrings(k.Scopes),
+		AllowedTasks: record.CloneStrings(k.AllowedTasks), ExpiresMs: k.ExpiresMs, CreatedMs: a.clock(),
+		ReadOnly: k.ReadOnly,
+	})
+	a.putUser(u.Name, u)
+	return &Outcome{}, nil
+}
+
+func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
+	u := a.users[c.User]
+	if u.KeyWithHash(c.Hash) == nil {
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	}
+	id := u.KeyWithHash(c.Hash).ID()
+	a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == id })
+	u = proto.CloneOf(u)
+	u.ApiKeys = slices.DeleteFunc(u.ApiKeys, func(k *ApiKey) bool { return bytes.Equal(k.Hash, c.Hash) })
+	a.putUser(u.Name, u)
+	return &Outcome{}, nil
+}
+
+func (a *applier) apiKeyUse(c *ApiKeyUse) (*Outcome, error) {
+	u := a.users[c.User]
+	k := u.KeyWithHash(c.Hash)
+	if k == nil {
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	}
+	if k.UsedMs != c.UsedMs {
+		u = proto.CloneOf(u)
+		u.KeyWithHash(c.Hash).UsedMs = c.UsedMs
+		a.putUser(u.Name, u)
+	}
+	return &Outcome{}, nil
 }

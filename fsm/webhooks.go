@@ -2,9 +2,10 @@ package fsm
 
 import (
 	"bytes"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/record"
 )
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
@@ -21,11 +22,11 @@ const (
 	MaxWebhookText = 1024
 )
 
-// webhookPrefix begins the keys of webhooks in bucketAuth. The name follows.
+// webhookPrefix begins the keys of webhooks in tables.BucketAuth. The name follows.
 const webhookPrefix = "webhook/"
 
-func (c *WebhookPut) valid() bool {
-	return c.Name != "" && len(c.Name) <= maxNameLen && c.Url != "" && len(c.Url) <= MaxWebhookURL &&
+func validWebhook(c *WebhookPut) bool {
+	return c.Name != "" && len(c.Name) <= record.MaxNameLen && c.Url != "" && len(c.Url) <= MaxWebhookURL &&
 		len(c.Filter) <= MaxWebhookText && len(c.Sealed) <= maxEnvSealed && len(c.SealedBy) <= maxKeyText
 }
 
@@ -33,7 +34,7 @@ func (c *WebhookPut) valid() bool {
 // applied twice.
 func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	old := a.auth.webhooks[c.Name]
-	if !c.valid() || old == nil && (len(c.Sealed) == 0 || len(a.auth.webhooks) >= MaxWebhooks) {
+	if !validWebhook(c) || old == nil && (len(c.Sealed) == 0 || len(a.auth.webhooks) >= MaxWebhooks) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	next := &Webhook{
@@ -71,14 +72,6 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	return &Outcome{}, a.putWebhook(next)
 }
 
-// Clone returns a copy of p to change. The retries must be replaced, never changed.
-func (p *WebhookProgress) Clone() *WebhookProgress {
-	return &WebhookProgress{
-		Number: p.Number, Index: p.Index, Position: p.Position, Retries: slices.Clone(p.Retries), Accepted: p.Accepted,
-		Dropped: p.Dropped, AcceptedMs: p.AcceptedMs, FailingMs: p.FailingMs, Error: p.Error, Disabled: p.Disabled,
-	}
-}
-
 // putWebhook stores a copy of the record that shares no memory with the log entry.
 func (a *applier) putWebhook(w *Webhook) error {
 	a.changes.Webhooks = true
@@ -95,7 +88,7 @@ func (a *applier) webhookRemove(c *WebhookRemove) (*Outcome, error) {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
 	delete(a.auth.webhooks, c.Name)
-	a.mem.auth.put(webhookPrefix+c.Name, nil)
+	a.mem.Auth.Put(webhookPrefix+c.Name, nil)
 	a.changes.Webhooks = true
 	return &Outcome{}, nil
 }
@@ -151,8 +144,8 @@ const localUser = "admin"
 
 func isAbandoned(w *Webhook, users map[string]*User) bool {
 	u := users[w.ChangedBy] // nil if the token came from another program
-	return u != nil && !u.isAdmin() && (u.Name != localUser || u.ChangedMs >= w.ChangedMs) ||
-		u.lacksKey(w.Origin.GetApiKey())
+	return u != nil && !isAdmin(u) && (u.Name != localUser || u.ChangedMs >= w.ChangedMs) ||
+		lacksKey(u, w.Origin.GetApiKey())
 }
 
 // UncountedEvents returns the first log entry whose events the leader has not yet counted for every

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pytasks/fsm/internal/record"
 )
 
 // wf is the key of the workflow in these tests.
@@ -21,10 +23,12 @@ func newStep(name string, after ...uint32) *NewStep {
 }
 
 func workflow(steps ...*NewStep) *Command {
-	return &Command{Kind: &Command_WorkflowStart{&WorkflowStart{Key: wf[:], Steps: steps}}}
+	return &Command{Kind: &Command_WorkflowStart{WorkflowStart: &WorkflowStart{Key: wf[:], Steps: steps}}}
 }
 
-func runStep(key Key) *Command { return &Command{Kind: &Command_StepRun{&StepRun{Key: key[:]}}} }
+func runStep(key Key) *Command {
+	return &Command{Kind: &Command_StepRun{StepRun: &StepRun{Key: key[:]}}}
+}
 
 // runParts creates the parts from .. until-1, without those in omit.
 func runParts(step, first Key, total, from, until uint32, omit ...uint32) *Command {
@@ -34,19 +38,19 @@ func runParts(step, first Key, total, from, until uint32, omit ...uint32) *Comma
 			c.NewParts = append(c.NewParts, &NewPart{Part: i, Args: fmt.Appendf(nil, `{"x":%d}`, i)})
 		}
 	}
-	return &Command{Kind: &Command_StepRun{c}}
+	return &Command{Kind: &Command_StepRun{StepRun: c}}
 }
 
 func endStep(key Key, skipped bool) *Command {
-	return &Command{Kind: &Command_StepEnd{&StepEnd{Key: key[:], Skipped: skipped, Error: &Failure{Message: "because"}}}}
+	return &Command{Kind: &Command_StepEnd{StepEnd: &StepEnd{Key: key[:], Skipped: skipped, Error: &Failure{Message: "because"}}}}
 }
 
 func cancelWorkflow() *Command {
-	return &Command{Kind: &Command_WorkflowCancel{&WorkflowCancel{Key: wf[:]}}}
+	return &Command{Kind: &Command_WorkflowCancel{WorkflowCancel: &WorkflowCancel{Key: wf[:]}}}
 }
 
 func rerun(reruns uint32, steps ...*RerunStep) *Command {
-	return &Command{Kind: &Command_WorkflowRerun{&WorkflowRerun{Key: wf[:], Reruns: reruns, Steps: steps}}}
+	return &Command{Kind: &Command_WorkflowRerun{WorkflowRerun: &WorkflowRerun{Key: wf[:], Reruns: reruns, Steps: steps}}}
 }
 
 // workflowMachine returns a state at Level2 with a node.
@@ -200,7 +204,7 @@ func TestWorkflowParts(t *testing.T) {
 // makes them ready.
 func TestStepStartsAtOnce(t *testing.T) {
 	m := workflowMachine(t)
-	first, file := Key{0: 10}, &File{Blob: &Blob{Digest: bytes.Repeat([]byte{7}, digestLen), Size: 3}, Name: "f"}
+	first, file := Key{0: 10}, &File{Blob: &Blob{Digest: bytes.Repeat([]byte{7}, record.DigestLen), Size: 3}, Name: "f"}
 	m.ok(workflow(newStep("a"), newStep("b", 0), newStep("map", 1)))
 	run := func(step uint32) *Command {
 		c := runStep(stepTask(step))
@@ -221,7 +225,7 @@ func TestStepStartsAtOnce(t *testing.T) {
 	m.ok(finish(stepTask(1), 1, "1"), parts)
 	for i := range uint32(2) {
 		part := m.get(first.At(i).String())
-		if part.Status != started || !part.ArgsBlob.equal(&Blob{Digest: file.Blob.Digest, Size: 100}) || len(part.Files) != 1 {
+		if part.Status != started || !sameBlob(part.ArgsBlob, &Blob{Digest: file.Blob.Digest, Size: 100}) || len(part.Files) != 1 {
 			t.Errorf("part %d is %v, its args are %v with the files %v", i, part.Status, part.ArgsBlob, part.Files)
 		}
 	}

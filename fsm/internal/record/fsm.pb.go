@@ -13,7 +13,7 @@
 // 	protoc        v3.21.12
 // source: fsm/fsm.proto
 
-package fsm
+package record
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -10902,7 +10902,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"UNFINISHED\x10\x10\x12\x11\n" +
 	"\rNAME_RESERVED\x10\x11\x12\x11\n" +
 	"\rACTOR_REVOKED\x10\x12:5\n" +
-	"\x05level\x12\x1d.google.protobuf.FieldOptions\x18\xb8\xc1\x04 \x01(\rR\x05levelB\rZ\vpytasks/fsmb\x06proto3"
+	"\x05level\x12\x1d.google.protobuf.FieldOptions\x18\xb8\xc1\x04 \x01(\rR\x05levelB\x1dZ\x1bpytasks/fsm/internal/recordb\x06proto3"
 
 var (
 	file_fsm_fsm_proto_rawDescOnce sync.Once

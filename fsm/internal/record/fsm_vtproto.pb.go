@@ -2,7 +2,7 @@
 // protoc-gen-go-vtproto version: v0.6.0
 // source: fsm/fsm.proto
 
-package fsm
+package record
 
 import (
 	binary "encoding/binary"

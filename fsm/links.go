@@ -1,10 +1,14 @@
 package fsm
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
 
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
 
@@ -16,9 +20,6 @@ import (
 
 // MaxAfter is for how many ids a task can wait. Apply uses it, so it must be the same on all nodes.
 const MaxAfter = 100_000
-
-// awaitCost is about the memory that waiting for an id takes in addition to the id, in bytes.
-const awaitCost = 128
 
 // ownedID is the id of a task that belongs to a certain user.
 type ownedID struct{ owner, id string }
@@ -42,30 +43,19 @@ type waiter struct {
 	task   *unfinishedTask
 	awaits []await
 	open   int   // how many of them are not finished
-	dueMs  int64 // Task.dueAt, which applies once open is 0
+	dueMs  int64 // dueAt, which applies once open is 0
 }
 
 // validAfter reports whether the task with the id own can wait for these ids.
 func validAfter(after []string, own string) bool {
 	return len(after) <= MaxAfter &&
-		!slices.ContainsFunc(after, func(id string) bool { return id == "" || len(id) > maxNameLen || id == own })
+		!slices.ContainsFunc(after, func(id string) bool { return id == "" || len(id) > record.MaxNameLen || id == own })
 }
-
-func afterBytes(after []string) int {
-	n := len(after) * awaitCost
-	for _, id := range after {
-		n += len(id)
-	}
-	return n
-}
-
-// ExtraBytes returns what a new task counts against the size of the queue in addition to its arguments.
-func (n *NewTask) ExtraBytes() int { return afterBytes(n.After) + n.Trace.size() }
 
 // addWaiter adds an unfinished task with After. It returns the ids that no task has waited for so far.
 // The caller must find out which of them are finished.
 func (x *index) addWaiter(t *Task) (added []*awaitedID) {
-	w := &waiter{task: x.tasks[Key(t.Key)], awaits: make([]await, len(t.After)), dueMs: t.dueAt()}
+	w := &waiter{task: x.tasks[Key(t.Key)], awaits: make([]await, len(t.After)), dueMs: dueAt(t)}
 	x.waiters[Key(t.Key)] = w
 	for i, id := range t.After {
 		awaited := x.awaited[ownedID{t.Owner, id}]
@@ -146,7 +136,7 @@ func (x *index) awaitedID(t *Task) *awaitedID {
 func (a *applier) updateWaiter(old, t *Task) error {
 	w := a.index.waiters[Key(t.Key)]
 	if w != nil && !t.Status.Final() && slices.Equal(old.After, t.After) {
-		w.dueMs = t.dueAt()
+		w.dueMs = dueAt(t)
 		a.index.updateDue(w)
 		return nil
 	}
@@ -177,7 +167,7 @@ func (a *applier) updateWaiter(old, t *Task) error {
 // eachFinishedWith calls f for the finished tasks with these ids.
 func (c *contents) eachFinishedWith(tx store.Tx, ids []*awaitedID, f func(*awaitedID, *Task)) error {
 	for _, id := range ids {
-		named, err := c.mem.names.read(tx, id.id)
+		named, err := c.mem.Names.Read(tx, id.id)
 		if err != nil {
 			return err
 		}
@@ -207,10 +197,10 @@ func (c *contents) finishedTask(tx store.Tx, k Key) (*Task, error) {
 	if c.index.tasks[k] != nil {
 		return nil, nil
 	}
-	if change, ok := c.mem.tasks.changed(k); ok {
+	if change, ok := c.mem.Tasks.Changed(k); ok {
 		return change.Task, nil
 	}
-	val, ok := tx.Bucket(bucketDone).Get(k[:])
+	val, ok := tx.Bucket(tables.BucketDone).Get(k[:])
 	if !ok {
 		return nil, nil
 	}
@@ -286,4 +276,168 @@ func (s *State) ExplainAfter(t *Task) *Explanation {
 		e.Reason = fmt.Sprintf("waits for %d of %d tasks: %s", w.open, len(w.awaits), strings.Join(names, ", "))
 	}
 	return e
+}
+
+// maxAgainDelayMs limits Again.DelayMs, so that adding it to a time cannot overflow.
+const maxAgainDelayMs = 100 * 365 * 24 * 3600_000
+
+func replacesArgs(c *Again) bool { return len(c.Args) > 0 || c.ArgsBlob != nil }
+
+// problemOfAgain says why t cannot run again like this, "" if it can. These texts are part of the replicated state, so
+// changing one needs a higher cluster level.
+func problemOfAgain(c *Again, t *Task) string {
+	switch {
+	case slices.Contains(c.After, t.ID()):
+		return "a task cannot wait for itself"
+	case !validAfter(c.After, t.ID()):
+		return fmt.Sprintf("after must have at most %d valid ids", MaxAfter)
+	case replacesArgs(c) && t.Step != nil:
+		return "a step of a workflow cannot change its arguments"
+	case !validBlob(c.ArgsBlob) || c.ArgsBlob != nil && len(c.Args) > 0:
+		return "its new arguments are invalid"
+	case c.DelayMs < 0 || c.DelayMs > maxAgainDelayMs || c.TimeoutMs < 0:
+		return "its delay or timeout is out of range"
+	case c.Priority > MaxPriority:
+		return fmt.Sprintf("its priority must be from 0 to %d", MaxPriority)
+	case !validWhere(c.Where):
+		return "its labels are invalid"
+	}
+	return ""
+}
+
+// runAgain ends an attempt whose code has asked for another one. That does not count as a failure. If the
+// request is invalid, the task fails: refusing the command would leave it running for ever.
+func (a *applier) runAgain(t *Task, f *Finish) {
+	c := f.Again
+	if problem := problemOfAgain(c, t); problem != "" {
+		t.Failures++
+		t.Error = withReason(f.Error, "the task cannot run again: "+problem)
+		endTask(t, a.clock(), Status_FAILURE, ReasonInput)
+		return
+	}
+	if a.retryLater(t, f.Error, ReasonAgain, c.DelayMs); t.Status.Final() {
+		return
+	}
+	t.Error = record.Detach(f.Error) // until the next outcome, so that callers can see why it runs again
+	if replacesArgs(c) || c.SetPriority || c.SetWhere || len(c.After) > 0 {
+		a.leaveCache(t) // it is no longer equal to the tasks that wait for it
+	}
+	if replacesArgs(c) {
+		if t.FirstArgs == nil && t.CustomId != "" {
+			t.FirstArgs = argsDigest(t.Args, t.ArgsBlob)
+		}
+		if !bytes.Equal(argsDigest(t.Args, t.ArgsBlob), argsDigest(c.Args, c.ArgsBlob)) {
+			t.Saved = nil // it belongs to another call
+		}
+		t.Args, t.ArgsBlob = bytes.Clone(c.Args), record.Detach(c.ArgsBlob)
+	}
+	if len(c.After) > 0 {
+		t.After = record.CloneStrings(c.After)
+	}
+	if c.SetPriority {
+		t.Priority = c.Priority
+	}
+	if c.SetWhere {
+		t.Where = strings.Clone(c.Where)
+	}
+	if c.TimeoutMs > 0 {
+		t.TimeoutMs = c.TimeoutMs
+	}
+}
+
+// retryLater ends the current attempt, and lets the next one start after a delay. The task ends instead if it
+// was cancelled, or if the delay would pass its deadline.
+func (a *applier) retryLater(t *Task, failure *Failure, reason string, delayMs int64) {
+	switch {
+	case t.Cancelled:
+		endTask(t, a.clock(), Status_REVOKED, ReasonCancelled)
+	case t.Deadline != nil && a.now+delayMs >= t.Deadline.TimerMs:
+		t.Error = withReason(failure, "the deadline leaves no time for another attempt")
+		endTask(t, a.clock(), Status_FAILURE, ReasonDeadline)
+	default:
+		t.Error = nil
+		endAttempt(t, a.clock(), reason, failure.Message)
+		if a.Level() >= Level2 {
+			past := t.PastAttempts[len(t.PastAttempts)-1]
+			past.Log = bytes.Clone(t.Log[max(0, len(t.Log)-MaxPastLog):])
+		}
+		t.Status, t.DueMs, t.ClockOffsetMs = Status_RETRY, a.clock()+delayMs, a.clockOffset
+		t.Log = bytes.Clone(t.Log) // see newTask
+	}
+}
+
+func argsDigest(args []byte, blob *Blob) []byte {
+	if blob != nil {
+		return blob.Digest
+	}
+	sum := sha256.Sum256(args)
+	return sum[:]
+}
+
+// wasSubmittedWith reports whether t had the arguments of n when it was submitted.
+func wasSubmittedWith(t *Task, n *NewTask) bool {
+	if t.FirstArgs != nil {
+		return bytes.Equal(t.FirstArgs, argsDigest(n.Args, n.ArgsBlob))
+	}
+	return bytes.Equal(t.Args, n.Args) && sameBlob(t.ArgsBlob, n.ArgsBlob)
+}
+
+// A task is aborted if it fails or is revoked without its code having reported that. If it has OnAbort, the same
+// command then queues its handler. A task finishes only once, so it gets one handler at most.
+
+// validHandler reports whether h can be the handler of a task of this type. nil is valid.
+func validHandler(h *OnAbort, taskType string) bool {
+	return h == nil || len(h.Type) <= record.MaxNameLen && PackOf(h.Type) == PackOf(taskType) &&
+		validWhere(h.Where) && validResources(h.Resources) && validLostAfter(h.LostAfterMs)
+}
+
+// isAborted reports whether the current command aborts t, which has just finished.
+func (a *applier) isAborted(t *Task) bool {
+	reported := t.Reason == ReasonError || t.Reason == ReasonPanic
+	return t.Status != Status_SUCCESS && (!reported || a.command.GetFinish().GetAborted())
+}
+
+// queueHandlers queues the handlers of the tasks that the current command has aborted. It runs after the
+// command, when it is clear which releases remain. A handler takes the room of its parent, so the limits of the
+// queue do not apply.
+func (a *applier) queueHandlers() {
+	aborted := a.aborted
+	a.aborted = nil
+	for _, parent := range aborted {
+		release, ok := a.handlerRelease(parent)
+		if !ok {
+			continue
+		}
+		h, key := parent.OnAbort, a.handlerKey(parent)
+		ty := a.index.ready.Intern(h.Type, release)
+		a.enqueue(nil, &Task{
+			Key: key[:], Type: ty.Name, Release: ty.Release, Latest: parent.Latest, Status: Status_PENDING,
+			TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: h.Where, Resources: h.Resources, LostAfterMs: h.LostAfterMs,
+			Args: parent.Args, ArgsBlob: parent.ArgsBlob, Files: parent.Files, Tagged: parent.Tagged,
+			Owner: parent.Owner, OwnerEpoch: parent.OwnerEpoch, Priority: parent.Priority, CreatedMs: a.clock(),
+			Trace: parent.Trace, Parent: parent.ID(), RunsCode: h.RunsCode || parent.RunsCode, Protected: h.Protected,
+			After: []string{parent.ID()}, // keeps the parent's record, which the handler reads
+		})
+	}
+}
+
+// handlerRelease returns the release for the handler of a task: its own, or else the current one. ok is false if
+// the pack is being removed, so that no code is left to run.
+func (a *applier) handlerRelease(t *Task) (release string, ok bool) {
+	p := a.packs[PackOf(t.Type)]
+	if r := findRelease(p, t.Release); t.Release == "" || r != nil && !r.Removing {
+		return t.Release, true
+	}
+	release = releaseToFollow(p)
+	return release, release != ""
+}
+
+// handlerKey returns a UUIDv7 with the current time, on which lists rely. Apply has no random numbers, so the
+// rest is a hash.
+func (a *applier) handlerKey(parent *Task) Key {
+	sum := sha256.Sum256(append(tables.U64(a.lastOrder), parent.Key...))
+	key := firstKey(a.clock())
+	copy(key[6:], sum[:])
+	key[6], key[8] = key[6]&0x0f|0x70, key[8]&0x3f|0x80 // version and variant
+	return key
 }

@@ -1,9 +1,11 @@
-package fsm
+package record
 
 import "strings"
 
 // Error is an error with a stable code, for example "not_found". Nodes send the code to each other,
 // and errors.Is compares it.
+//
+//fsm:export
 type Error struct {
 	code, message string
 }
@@ -23,6 +25,8 @@ func (e *Error) Is(target error) bool {
 }
 
 // Errors of commands that were refused.
+//
+//fsm:export
 var (
 	ErrNotFound   = &Error{"not_found", "there is no such task"}
 	ErrStale      = &Error{"stale", "this is no longer the task's current attempt"}
