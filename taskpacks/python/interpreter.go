@@ -34,6 +34,10 @@ const maxOutput = 4 << 10
 // names of all modules that a pack may have.
 const runnerPackage = "_pytasks_runner"
 
+// sharedBytecode is the environment variable that names a folder in which nodes share the compiled runner. It
+// is for the tests: compiling takes over a second, and they start hundreds of nodes.
+const sharedBytecode = "PREBUILT_PYTASKS_BYTECODE"
+
 // interpreter is a Python that can run packs.
 type interpreter struct {
 	Executable string   // an absolute path
@@ -45,13 +49,15 @@ type interpreter struct {
 
 // probe prints what type interpreter contains, and compiles the runner and the package pytasks. Their
 // folder is argv[1]. Otherwise, every interpreter would parse them first and take a quarter longer to
-// start. sys.executable may differ from the program that was started, because that can be a script.
+// start. If argv[2] is not empty, it copies the modules that another node has compiled from there, and
+// leaves its own there. sys.executable may differ from the program that was started, because that can be
+// a script.
 const probe = `
 import json, sys
 if sys.version_info < (3, 8):
     sys.exit("Python %d.%d is too old" % sys.version_info[:2])
 import importlib.util, os, sysconfig
-folder = sys.argv[1]
+folder, shared = sys.argv[1:]
 runner = os.path.join(folder, "runner.%s.pyc" % sys.implementation.cache_tag)
 paths = [os.path.join(parent, name) for parent, _, names in os.walk(folder) for name in names if name.endswith(".py")]
 files = {path: importlib.util.cache_from_source(path) for path in paths if not path.endswith("__main__.py")}
@@ -59,9 +65,18 @@ files[os.path.join(folder, "` + runnerPackage + `", "__main__.py")] = runner  # 
 for source, compiled in files.items():
     if os.path.exists(compiled):
         continue
-    import py_compile
+    import py_compile, shutil
     new = "%s.%d" % (compiled, os.getpid())
-    py_compile.compile(source, new, doraise=True)
+    copy = os.path.join(shared, importlib.util.MAGIC_NUMBER.hex(), os.path.relpath(compiled, os.path.dirname(folder)))
+    is_shared = shared and compiled != runner  # an import corrects the path in the code, but running it does not
+    if is_shared and os.access(copy, os.R_OK):
+        os.makedirs(os.path.dirname(new), exist_ok=True)
+        shutil.copyfile(copy, new)
+    else:  # the name of the folder has a hash of the sources, so imports need not check them
+        py_compile.compile(source, new, doraise=True, invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH)
+        if is_shared and os.access(shared, os.W_OK):
+            os.makedirs(os.path.dirname(copy), exist_ok=True)
+            os.replace(shutil.copyfile(new, copy + os.urandom(8).hex()), copy)
     try:
         os.link(new, compiled)  # never replaces the file, because tasks may already have access to it
     except FileExistsError:
@@ -136,7 +151,7 @@ func changeTimes(a, b string) (times [2]time.Time) {
 // probeInterpreter starts the interpreter at a path to find out what it is. It compiles the runner in
 // folder.
 func probeInterpreter(ctx context.Context, path, folder string, env []string) (interpreter, error) {
-	cmd := exec.CommandContext(ctx, path, "-I", "-B", "-c", probe, folder)
+	cmd := exec.CommandContext(ctx, path, "-I", "-B", "-c", probe, folder, os.Getenv(sharedBytecode))
 	cmd.Env = slices.Concat(installerEnv(os.Environ()), []string{"HOME=" + os.Getenv("HOME")}, env)
 	cmd.WaitDelay = killGrace // for the output of a child, if the interpreter is a script
 	var stdout, stderr bytes.Buffer

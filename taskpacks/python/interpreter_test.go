@@ -1,0 +1,37 @@
+package python
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// A node that gets the compiled runner from another node runs it under its own paths.
+func TestSharedBytecode(t *testing.T) {
+	needPython(t)
+	shared := t.TempDir()
+	t.Setenv(sharedBytecode, shared)
+	first := t.TempDir()
+	_, err := new(Interpreters).find(t.Context(), python3(), first)
+	must(t, err, os.RemoveAll(first))
+
+	// The second node must copy this file instead of compiling it.
+	versions, err := filepath.Glob(shared + "/*/runner-*/pytasks/__pycache__/_version.*.pyc")
+	if err != nil || len(versions) != 1 {
+		t.Fatalf("the first node left %q, want one file; %v", versions, err)
+	}
+	code, err := os.ReadFile(versions[0])
+	must(t, err, os.WriteFile(versions[0], []byte(strings.Replace(string(code), "EARLIER", "CHANGED", 1)), 0o644))
+
+	second, err := new(Interpreters).find(t.Context(), python3(), t.TempDir())
+	must(t, err)
+	folder := filepath.Dir(second.Runner)
+	const program = "import sys; sys.path.insert(0, sys.argv[1]); import pytasks._version as v; " +
+		"print(hasattr(v, 'CHANGED'), v.__loader__.get_code(v.__name__).co_filename, end='')"
+	got, err := exec.Command(python3(), "-I", "-B", "-c", program, folder).CombinedOutput()
+	if want := "True " + folder + "/pytasks/_version.py"; err != nil || string(got) != want {
+		t.Errorf("got %s, %v; want %s", got, err, want)
+	}
+}
