@@ -11,15 +11,19 @@ PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.
 
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 
+# Everything is compiled as a release is, so that the program, the tests and the linters share the build cache.
+export CGO_ENABLED := 0
+export GOFLAGS += -trimpath
+
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-rest test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist test test-all test-variants test-long test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
 build: ## build the static binary ./pytasks
-	CGO_ENABLED=0 go build -trimpath -ldflags '$(LDFLAGS)' -o pytasks .
+	go build -ldflags '$(LDFLAGS)' -o pytasks .
 
 install: build ## build the binary and copy it to PREFIX=/usr/local, below DESTDIR if that is set
 	install -d "$(DESTDIR)$(PREFIX)/bin"
@@ -34,24 +38,30 @@ dist: ## build the wheels, archives, .deb and .rpm packages of a release
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-test: test-deps check lint-scripts ## check the code and run the tests, in about seven minutes
-	@.ci/test -short -timeout 20m
-	@python3 -B .ci/pythons.py ends
+# With SHORT= every test runs in full, except for the searches of test-long.
+SHORT ?= -short
+test: test-deps check lint-scripts ## check the code and run the tests, in about five minutes
+	@.ci/test $(SHORT) -timeout 20m
 
-test-all: test test-rest ## run everything: make test, then make test-rest
+test-all: test ## run everything: make test, what CI runs, and make test-long
+	@.ci/run
+	@$(MAKE) test-long
 
 # These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and
 # cut_off expects a last line where a light node closes the connection, so that its clients resume.
 LIGHT_TESTS := ClientInTasks|Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
-test-rest: lint vuln ## after make test: the tests that it skipped or shortened, linters, fuzz tests
-	@.ci/install all
-	@rest=$$(python3 .ci/results.py rest build/test.json) && RESULTS=build/test-rest.json .ci/test -timeout 60m -run "$$rest"
+test-variants: ## repeat some tests on light nodes, and on the oldest and the newest Python
 	@LIGHT_NODES=1 RESULTS=build/test-light-api.json \
 		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
 		.ci/test -short -skip TestWaitTasksEnds/cut_off
 	@LIGHT_NODES=1 RESULTS=build/test-light.json PACKAGES='./node/test/tasks ./node/test/packs ./node/test/security' \
 		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' \
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
+	@python3 -B .ci/pythons.py ends
+
+test-long: ## what runs each night: long searches, each Python, the newest libraries, fuzzing
+	@.ci/install all
+	@SEARCH=long RESULTS=build/test-long.json PACKAGES='./fsm/... ./node/test/sim' .ci/test -timeout 60m
 	@python3 -B .ci/pythons.py quick
 	@python3 -B .ci/pythons.py libraries
 	@.ci/fuzz 2s
@@ -69,6 +79,7 @@ test-vm: ## install the .deb in Debian 12 and 13 under qemu, and test it there; 
 	@.ci/install vm
 	go test ./node/test/vm -run 'TestGuests/$(GUESTS)' -vm -count 1 -timeout 0 -v
 
+race: CGO_ENABLED := 1
 race: ## run all tests with the race detector
 	go test -race ./fsm -rapid.checks=5
 	go test -race $$(go list ./... | grep -v '/fsm$$')

@@ -1,8 +1,8 @@
 """Runs the tests of the Python client and the runner on each Python from 3.8 on.
 
     list       prints the Pythons
-    ends       runs a selection of the tests on the oldest and the newest release
-    quick      runs that selection on each, and calls between the oldest and the newest
+    ends       runs a selection of the tests on the oldest and the newest release, and calls between the two
+    quick      also runs that selection on the others
     all        runs all tests of the client and the runner on each
     libraries  runs tests with the newest Celery, Django, pandas and other libraries that Debian has: see libraries.py
 
@@ -30,9 +30,11 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pyta
 RUNNER, CLIENT = str(ROOT / "taskpacks/python"), str(ROOT / "taskpacks/python/client")
 GO_TEST = ["go", "test", "-vet", "off", "-count", "1", "-timeout", "20m"]
 UNITTEST = ["env", "PYTHONPATH=%s:%s/tests" % (CLIENT, CLIENT), "python3", "-B", "-m", "unittest"]
+COMPILE = ["python3", "-m", "compileall", "-q", CLIENT + "/pytasks"]  # or each program of the tests would do it
 
 # The tests whose subject differs most between versions: annotations, syntax trees and exceptions.
 QUICK = [
+    COMPILE,
     [*GO_TEST, RUNNER, "-run", "^Test(Annotations|Arguments|Signatures)"],
     [*UNITTEST, "test_annotations", "test_code", "test_exceptions", "test_scripts"],
 ]
@@ -133,7 +135,7 @@ def main(arguments: List[str]) -> int:
                 print(python.version, python.path)
             else:
                 runs.append(pool.submit(run, "Python " + python.version, python, ALL if command == "all" else QUICK))
-        if command in ("quick", "all") and len(released) > 1:
+        if command != "list" and len(released) > 1:
             for caller, node in (released[0], released[-1]), (released[-1], released[0]):
                 title = "Python %s calls a node with %s" % (caller.version, node.version)
                 runs.append(pool.submit(run, title, node, [MIXED], caller))
