@@ -58,6 +58,7 @@ func Program(t *testing.T) string {
 // Unlike "go build", "go run" keeps what it has linked in the build cache, so that only the first
 // of many test packages links the program. That is why Build lets "go run" start cp instead of it.
 func Build(pkg, path string) error {
+	_ = os.Getenv("PREBUILT_PYTASKS") // keeps the result of this test out of Go's cache; see .ci/test
 	args := []string{"run", "-exec", "cp"}
 	if RaceEnabled() {
 		args = append(args, "-race")
