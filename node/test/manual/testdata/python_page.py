@@ -47,9 +47,8 @@ NOTES = {
     "task": "[Task options](task-options.md) lists what `task` and `options` take.",
     "cluster": "The `Cluster` that runs your tasks. `connect` and `local` change it.",
     "TaskFailed": """\
-A timeout is a `TimeoutError`. Besides built-in classes such as `ExceptionGroup`, most classes of the standard library
-work, such as `json.JSONDecodeError`. Your own classes, those of other libraries and `StopIteration` do not. Until an
-upgrade from an earlier release is complete, only the exception's own class counts.
+A timeout is a `TimeoutError`. You can catch your own classes, those of libraries such as `json.JSONDecodeError`, and
+built-in ones such as `ExceptionGroup`. After a `StopIteration`, the error is only a `TaskFailed`.
 
 Attributes such as `errno` are there if they are plain data and fit in 16 KiB. `id`, `url`, `type` and `reason` stay
 those of the task, except for the `reason` of a `UnicodeError`. From Python 3.11 on, an uncaught error ends with the
