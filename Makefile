@@ -96,7 +96,7 @@ lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
 	@.ci/lint-scripts
 
 lint: check ## run gofmt, go vet and staticcheck
-	go -C deploy/compare/nats vet .
+	go -C deploy/bench/nats vet .
 	go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies
@@ -135,28 +135,28 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== idle, wait at a follower";       ./pytasks bench --local 3 --tasks 2000 --connections 1 --wait --at follower
 	@echo "== reads, 64 connections";          ./pytasks bench --local 3 --tasks 100000 --connections 64 --get
 	@echo "== one node, single tasks";         ./pytasks bench --local 1 --tasks 50000 --connections 64
-	@echo "== packs of each kind, one node";   ./deploy/bench-packs.sh
-	@echo "== workflows on three nodes";       ./deploy/bench-workflows.py
-	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench-values.py
-	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench-celery.py
+	@echo "== packs of each kind, one node";   ./deploy/bench/bench-packs.sh
+	@echo "== workflows on three nodes";       ./deploy/bench/bench-workflows.py
+	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench/bench-values.py
+	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench/bench-celery.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
-	@echo "== memory and lost leaders"; ./deploy/bench.sh
+	@echo "== memory and lost leaders"; ./deploy/bench/bench.sh
 
-# To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/compare/compare.py --help.
+# To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/bench/compare.py --help.
 compare: build ## compare with NATS, a process pool, Celery, Dask and the previous release
 	@.ci/install compare
-	$(BENCH_PYTHON) deploy/compare/compare.py --out $(BUILD) $(COMPARE_FLAGS)
+	$(BENCH_PYTHON) deploy/bench/compare.py --out $(BUILD) $(COMPARE_FLAGS)
 
 growth: build ## measure how cost grows with the number of tasks, users, schedules and streams
-	$(BENCH_PYTHON) deploy/growth.py --out $(BUILD) $(GROWTH_FLAGS)
+	$(BENCH_PYTHON) deploy/bench/growth.py --out $(BUILD) $(GROWTH_FLAGS)
 
 scale: scale-real scale-sim ## measure and plot how cost and latency grow with the number of nodes
 
-# For SCALE_FLAGS, such as a second binary to compare with, see deploy/scale.py --help.
+# For SCALE_FLAGS, such as a second binary to compare with, see deploy/bench/scale.py --help.
 NODES ?= 3 10 25 50 100
 scale-real: build ## the first part of make scale: NODES="3 10 25 50 100" processes
-	$(BENCH_PYTHON) deploy/scale.py --nodes $(NODES) --out $(BUILD) $(SCALE_FLAGS)
+	$(BENCH_PYTHON) deploy/bench/scale.py --nodes $(NODES) --out $(BUILD) $(SCALE_FLAGS)
 
 SIM_NODES ?= 3 50 200
 scale-sim: ## the second part of make scale: SIM_NODES="3 50 200" simulated nodes

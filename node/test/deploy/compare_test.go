@@ -16,7 +16,7 @@ func TestCompare(t *testing.T) {
 		t.Skip("make compare needs Linux")
 	}
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-m", "unittest", "discover", "tests")
-	cmd.Dir = filepath.Join(harness.Repository(t), "deploy", "compare")
+	cmd.Dir = filepath.Join(harness.Repository(t), "deploy", "bench")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

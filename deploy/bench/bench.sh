@@ -3,7 +3,7 @@
 # machine. Linux only. Takes about three minutes. For long queues and large states, see growth.py.
 set -euo pipefail
 
-pytasks=${PYTASKS:-$(cd "$(dirname "$0")/.." && pwd)/pytasks}
+pytasks=${PYTASKS:-$(cd "$(dirname "$0")/../.." && pwd)/pytasks}
 base=${BENCH_PORT:-19080} # HTTP ports are base, base+1, base+2; the others 100 and 200 above
 kills=${BENCH_KILLS:-20}
 dir=$(mktemp -d)

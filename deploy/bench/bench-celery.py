@@ -25,7 +25,7 @@ import time
 from pathlib import Path
 from typing import Iterator, NamedTuple
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = os.environ.get("PYTASKS") or str(ROOT / "pytasks")
 PORT = int(os.environ.get("BENCH_PORT", "19260"))  # and the two ports after it
 ADDRESS = "127.0.0.1:%d" % PORT

@@ -24,7 +24,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 120  # seconds for one step
 SETTLE = 15  # seconds until gossip about new nodes has ended, and the links of GET /cluster are closed
 ROLES = ("leader", "voter", "nonvoter", "light")

@@ -3,7 +3,7 @@
 # nothing. Takes two minutes. Skips kinds whose tools are not installed.
 set -euo pipefail
 
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 pytasks=${PYTASKS:-$root/pytasks}
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

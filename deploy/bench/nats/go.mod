@@ -1,4 +1,4 @@
-module pytasks/deploy/compare/nats
+module pytasks/deploy/bench/nats
 
 go 1.26.0
 

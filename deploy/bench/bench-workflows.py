@@ -16,7 +16,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-PROGRAM = os.environ.get("PYTASKS") or str(Path(__file__).resolve().parent.parent / "pytasks")
+PROGRAM = os.environ.get("PYTASKS") or str(Path(__file__).resolve().parents[2] / "pytasks")
 PORT = int(os.environ.get("BENCH_PORT", "19220"))  # and two more for each node
 NODES = int(sys.argv[1]) if len(sys.argv) > 1 else 3
 ROUNDS = int(sys.argv[2]) if len(sys.argv) > 2 else 5

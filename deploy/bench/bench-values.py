@@ -30,7 +30,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any, Callable, Iterator
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = os.environ.get("PYTASKS") or str(ROOT / "pytasks")
 PORT = int(os.environ.get("BENCH_PORT", "19220"))  # and the 20 ports after it
 CPUS = len(os.sched_getaffinity(0))
