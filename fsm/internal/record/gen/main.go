@@ -7,6 +7,7 @@ import (
 	"go/format"
 	"go/parser"
 	"go/token"
+	"io/fs"
 	"log"
 	"os"
 	"path/filepath"
@@ -20,7 +21,7 @@ var copied = []string{"Task", "Node", "Schedule", "PackRelease", "Webhook"}
 func main() {
 	var aliases, copies strings.Builder
 	imports := map[string]bool{}
-	for _, path := range must(filepath.Glob("internal/*/*.go")) {
+	for _, path := range must(fs.Glob(os.DirFS("."), "internal/*/*.go")) {
 		file := must(parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments))
 		for _, decl := range file.Decls {
 			if d, ok := decl.(*ast.GenDecl); ok && (filepath.Base(path) == "fsm.pb.go" || isMarked(d)) {
