@@ -48,6 +48,10 @@ var (
 	urlHost      = regexp.MustCompile(`\bhttps?://(?:[^/\s@]*@)?([^/\s'",;)]+)`)
 	pagePort     = regexp.MustCompile(`(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000)\b`)
 	statusLine   = regexp.MustCompile(`(?m)^HTTP/\S+ (\d{3})`)
+
+	// slowCommand matches commands that can take minutes on a busy machine: Go's build cache may be empty,
+	// and a page that installs packages may create a virtual environment on each node.
+	slowCommand = regexp.MustCompile(`go work|wasm|pip install`)
 )
 
 // reader does what one page says.
@@ -166,8 +170,8 @@ func (r *reader) run(script string) error {
 	}
 
 	limit := 2 * time.Minute // for a page that waits for something in vain
-	if strings.Contains(script, "go work") || strings.Contains(script, "wasm") {
-		limit = 10 * time.Minute // Go's build cache may be empty
+	if slowCommand.MatchString(script) {
+		limit = 10 * time.Minute
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
@@ -184,6 +188,9 @@ func (r *reader) run(script string) error {
 	must(t, cmd.Start())
 	err = cmd.Wait()
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // what is left of its process group
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("the page took longer than %s", limit)
+	}
 	if err != nil {
 		text, _ := os.ReadFile(messages.Name())
 		return fmt.Errorf("%w %s", err, text)
