@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -336,3 +337,74 @@ func (a *assigner) isLimited(taskType string, limit *fsm.Limit) bool {
 }
 
 func (a *assigner) addWaiting(queue fsm.QueueKey) { a.pending[queue]++ }
+
+const (
+	// bunchWork is how much work may wait for each CPU of a node before tiny tasks go to the next one. Waking a
+	// node and committing its report takes about as long, so spreading less than that gains nothing.
+	bunchWork = 2 * time.Millisecond
+	// minBunch is how many tasks must fit into bunchWork for them to count as tiny.
+	minBunch = 4
+	// maxBunch allows for what a node spends on a task besides its code.
+	maxBunch = 64
+	// fewWorkers is the number of nodes up to which each gets several tasks of a busy log entry anyway.
+	fewWorkers = 7
+)
+
+// bunchOf returns pace.bunch for tasks that usually take some seconds.
+func bunchOf(seconds float64) int64 {
+	if size := int64(bunchWork.Seconds() / max(seconds, 1e-6)); size >= minBunch {
+		return min(size, maxBunch)
+	}
+	return 0
+}
+
+// pickForBunch returns the first worker with less than a bunch of tiny tasks, so that the others can sleep. It
+// returns nil if the task should go to the least loaded worker instead.
+func pickForBunch(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
+	if len(workers) <= fewWorkers || p.bunch == 0 || queue.Group.Size > 0 {
+		return nil
+	}
+	for _, w := range workers {
+		full := w.Used.CPU-w.Slow.CPU >= p.bunch*(w.Capacity.CPU-w.Slow.CPU)
+		if !full && w.Number != avoid && w.Capacity.GPUs == 0 && w.hasRoom(queue, p) {
+			return w
+		}
+	}
+	return nil
+}
+
+// mayOvertake reports whether a task may go in front of less urgent ones that were assigned ahead. The node then
+// gives it the next CPUs that become free. It must not wait for long tasks there, nor for as urgent ones.
+func (w *Worker) mayOvertake(queue fsm.QueueKey, free fsm.Amounts, priority uint8) bool {
+	if !w.hasLessUrgent(priority) || w.Stuck || queue.Group.Size > 0 {
+		return false
+	}
+	inTheWay := fsm.Load{}
+	for work, count := range w.load {
+		p := w.paceOf(work.Type)
+		if work.Priority >= priority || work.Group.Size > 0 || p.ahead == 0 && !p.wasShort {
+			inTheWay[work] = count
+		}
+	}
+	free.CPU = w.Capacity.CPU - inTheWay.Used().CPU
+	return queue.Needs.FitsIn(free)
+}
+
+// hasLessUrgent reports whether tasks wait at the node, and some of its tasks have a lower priority.
+func (w *Worker) hasLessUrgent(priority uint8) bool { return w.hasBacklog && w.leastUrgent < priority }
+
+// findBacklog sets hasBacklog and leastUrgent from the load.
+func (w *Worker) findBacklog() {
+	w.hasBacklog, w.leastUrgent = w.Used.CPU > w.total().CPU, math.MaxUint8
+	for work := range w.load {
+		w.leastUrgent = min(w.leastUrgent, work.Priority)
+	}
+}
+
+// loadByPriority returns the tasks of each node. ok is false if the State does not tell their priorities.
+func (t *term) loadByPriority() (load map[uint32]fsm.Load, ok bool) {
+	if load := t.state.LoadByPriority(); load != nil {
+		return load, true
+	}
+	return t.state.Load(), false
+}

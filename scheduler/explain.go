@@ -377,3 +377,69 @@ func formatDuration(d time.Duration) string {
 	}
 	return d.Round(time.Second).String()
 }
+
+// explainLimits says which limit holds a task back, nil if none does.
+func (t *term) explainLimits(limits []fsm.LimitUse) *fsm.Explanation {
+	for _, l := range limits {
+		if l.Free > 0 {
+			continue
+		}
+		tasks := "tasks with the key " + l.Key
+		switch {
+		case l.Type == "*":
+			tasks = "tasks"
+		case l.Type != "":
+			tasks = "tasks of " + strings.TrimSuffix(l.Type, ".*")
+		}
+		switch {
+		case l.Paused:
+			return &fsm.Explanation{
+				Reason: tasks + " are paused",
+				Advice: "To start them again, use `pytasks limit resume " + quoteType(l.Type) + "`.",
+			}
+		case l.OpensMs > 0 && (l.Limit == 0 || l.Running < int(l.Limit)):
+			left := time.Duration(max(0, l.OpensMs-t.clock.now())) * time.Millisecond
+			return &fsm.Explanation{Reason: fmt.Sprintf(
+				"waits for its turn: at most %s %s start, and the next one can in %s",
+				l.Rate.Text(), tasks, formatDuration(left))}
+		}
+		return &fsm.Explanation{Reason: fmt.Sprintf(
+			"waits for its turn: %d of %d %s are running", l.Running, l.Limit, tasks)}
+	}
+	return nil
+}
+
+// quoteType quotes a task type for a shell if it has a *.
+func quoteType(taskType string) string {
+	if strings.Contains(taskType, "*") {
+		return "'" + taskType + "'"
+	}
+	return taskType
+}
+
+// explainDelayed explains a task that waits for other tasks or for a time.
+func (t *term) explainDelayed(task *fsm.Task) *fsm.Explanation {
+	if e := t.state.ExplainAfter(task); e != nil {
+		return e
+	}
+	left := formatDuration(time.Duration(max(0, task.DueMs+task.ClockOffsetMs-t.clock.now())) * time.Millisecond)
+	past := task.PastAttempts
+	switch {
+	case task.Status != fsm.Status_RETRY:
+		return &fsm.Explanation{Reason: "starts in " + left}
+	case len(past) > 0 && past[len(past)-1].Reason == fsm.ReasonAgain:
+		return &fsm.Explanation{Reason: "runs again in " + left}
+	}
+	return &fsm.Explanation{Reason: fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempts(), left)}
+}
+
+// explainEqual explains a task that waits for the result of an equal one.
+func (t *term) explainEqual(task *fsm.Task) *fsm.Explanation {
+	equal, _ := t.state.EqualTask(task) // without it, the explanation is only less exact
+	if equal == nil || equal.Status == fsm.Status_STARTED {
+		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
+	}
+	e := t.explainWait(equal)
+	e.Reason = "gets the result of the equal task " + equal.ID() + ", which waits: " + e.Reason
+	return e
+}

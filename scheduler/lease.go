@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -10,10 +11,16 @@ import (
 )
 
 // This file moves the tasks of silent nodes, each when its lease has ended; see fsm.Task.Lease. A node is down
-// once it has none left.
+// once it has none left, or as soon as its process is known to be gone.
 
-// probeSilentEvery is how often the leader checks whether the process of a silent node has ended.
-const probeSilentEvery = 3 * time.Second
+const (
+	// probeSilentEvery is how often the leader checks whether the process of a silent node has ended.
+	probeSilentEvery = 3 * time.Second
+	// probeTimeout is how long the leader asks a suspected node, once every probePause, whether its
+	// process is running.
+	probeTimeout = 2 * time.Second
+	probePause   = 50 * time.Millisecond
+)
 
 // Suspended returns how long this machine has been suspended since it was started, or 0 if the system does
 // not tell.
@@ -143,4 +150,70 @@ func (t *term) explainSilence(task *fsm.Task) *fsm.Explanation {
 		e.Advice = "If the machine is gone for good, `pytasks node rm --force " + name + "` ends the wait."
 	}
 	return e
+}
+
+// suspect checks whether a node's process is still running. Only one check of each node runs at a
+// time.
+func (t *term) suspect(id string) {
+	n := t.workers.byID(id)
+	if n == nil {
+		return
+	}
+	t.probingMu.Lock()
+	defer t.probingMu.Unlock()
+	if t.probing[id] {
+		return
+	}
+	t.probing[id] = true
+	go func() {
+		defer func() {
+			t.probingMu.Lock()
+			defer t.probingMu.Unlock()
+			delete(t.probing, id)
+		}()
+		if t.confirmGone(id, n.Boot) {
+			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+			defer cancel()
+			reason := fsm.ReasonWorkerLost
+			if t.state.Node(n.Number).GetDraining() { // it was shutting down, and some tasks did not stop in time
+				reason = fsm.ReasonDrain
+			}
+			t.declareDown(ctx, n, "its process is gone", reason)
+		}
+	}()
+}
+
+// confirmGone asks a node for its boot until the node answers or it is certain that the boot has
+// ended. A process that is just ending does not answer, but its port is still open.
+func (t *term) confirmGone(id string, boot uint64) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	for {
+		found, err := t.cfg.Cluster.Probe(ctx, id)
+		if err == nil {
+			return found > boot
+		}
+		if errors.Is(err, ErrNotRunning) {
+			return true
+		}
+		select {
+		case <-time.After(probePause):
+		case <-ctx.Done():
+			return false
+		case <-t.ended:
+			return false
+		}
+	}
+}
+
+// declareDown records that a boot of a node has ended, so that its tasks run elsewhere.
+func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string) {
+	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.state.Running(n.Number))
+	_ = t.cfg.Fault.At("scheduler.giveup.before")
+	_, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{
+		NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason,
+	}}}})
+	if err != nil { // upkeep tries again when the node's lease has expired
+		t.log.Log(ctx, lossLevel(n), "could not declare the node down yet", "node", n.Name, "err", err)
+	}
 }

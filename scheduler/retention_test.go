@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -80,5 +81,126 @@ func TestFloodOfResults(t *testing.T) {
 		time.Sleep(time.Second)
 		upkeep()
 		d.is(fsm.Status_STARTED, fsm.Key(next.Key))
+	})
+}
+
+// TestTermPurgesAudit checks that the audit log is limited by age and by the size of its larger
+// class.
+func TestTermPurgesAudit(t *testing.T) {
+	for name, c := range map[string]struct {
+		cfg         Config
+		admin, jobs int // number of records that should be kept
+	}{
+		"by age":       {Config{KeepAudit: time.Minute}, 0, 0},
+		"by bytes":     {Config{MaxAuditBytes: 200}, 1, 3},
+		"not yet":      {Config{KeepAudit: time.Hour, MaxAuditBytes: 1 << 20}, 1, 10},
+		"never at all": {Config{}, 1, 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			serve(t, c.cfg, []uint32{1}, func(t *testing.T, r *reign) {
+				ask := func(cmd *fsm.Command) {
+					cmd.Actor = &fsm.Actor{User: "ann", Addr: "10.0.0.1"}
+					r.do(cmd)
+				}
+				ask(&fsm.Command{Kind: &fsm.Command_UserPut{UserPut: &fsm.UserPut{Name: "bob", PasswordHash: "x"}}})
+				for range 10 {
+					ask(&fsm.Command{Kind: &fsm.Command_Cancel{Cancel: &fsm.Cancel{Id: "a task of which nobody knows"}}})
+				}
+				r.beatFor(70*time.Second, 1)
+				admin, jobs := 0, 0
+				err := r.state.EachAudit(0, func(a fsm.AuditRecord) error {
+					if a.Action == 5 {
+						jobs++
+					} else {
+						admin++
+					}
+					return nil
+				})
+				if err != nil || admin != c.admin || jobs != c.jobs {
+					t.Errorf("%d and %d records are kept, %v; want %d and %d", admin, jobs, err, c.admin, c.jobs)
+				}
+				before := r.cluster.count(isPurge)
+				if (before > 0) != (c.jobs < 10) {
+					t.Errorf("%d purges", before)
+				}
+				r.beatFor(time.Minute, 1)
+				if got := r.cluster.count(isPurge); got != before {
+					t.Errorf("%d more purges with nothing to forget", got-before)
+				}
+			})
+		})
+	}
+}
+
+// TestTermPurgesAllAtOnce checks that everything beyond the limits is purged at once, however much
+// it is.
+func TestTermPurgesAllAtOnce(t *testing.T) {
+	const kept, finished = 100, 15*purgeLimit + 200
+	serve(t, Config{MaxFinished: kept}, []uint32{1}, func(t *testing.T, r *reign) {
+		for from := 0; from < finished; from += 1000 {
+			var tasks []*fsm.NewTask
+			var ends []*fsm.Command
+			for i := from; i < min(from+1000, finished); i++ {
+				key := fsm.Key{12: byte(i >> 16), 13: byte(i >> 8), 14: byte(i), 15: 1}
+				tasks = append(tasks, &fsm.NewTask{Key: key[:], Type: "p.f", Args: []byte(`{}`)})
+				ends = append(ends, &fsm.Command{Kind: &fsm.Command_Cancel{Cancel: &fsm.Cancel{Id: key.String()}}})
+			}
+			r.apply(append([]*fsm.Command{submit(tasks...)}, ends...)...)
+		}
+		time.Sleep(upkeepEvery)
+		synctest.Wait()
+		if got := r.state.Counts().Finished; got > kept { // tasks that finished in one entry are purged together
+			t.Errorf("%d finished tasks are kept, want at most %d", got, kept)
+		}
+		purges := r.cluster.count(isPurge)
+		r.beatFor(5*time.Second, 1)
+		if got := r.cluster.count(isPurge); got > purges+1 {
+			t.Errorf("%d more purges with nothing to forget", got-purges)
+		}
+	})
+}
+
+// TestTermBoundsKeys checks that Idempotency-Keys are limited by number and size, once all nodes
+// support that.
+func TestTermBoundsKeys(t *testing.T) {
+	for name, c := range map[string]struct {
+		cfg   Config
+		level uint32
+		want  int
+	}{
+		"by number":             {Config{MaxKeys: 3}, fsm.Level2, 3},
+		"by bytes":              {Config{MaxKeyBytes: 1}, fsm.Level2, 0},
+		"within":                {Config{}, fsm.Level2, 10},
+		"beside an older build": {Config{MaxKeys: 3}, fsm.Level1, 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			serve(t, c.cfg, []uint32{1}, func(t *testing.T, r *reign) {
+				r.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: c.level}}})
+				for i := range 10 {
+					cmd := submit(r.task("p.f"))
+					cmd.GetSubmit().IdempotencyKey, cmd.GetSubmit().KeepKeyMs = fmt.Sprint(i), time.Hour.Milliseconds()
+					r.do(cmd)
+				}
+				r.beatFor(2*time.Second, 1)
+				if got, _ := r.state.IdempotencyKeys(); got != c.want {
+					t.Errorf("%d keys are kept, want %d", got, c.want)
+				}
+			})
+		})
+	}
+}
+
+// TestTermBoundsEvents checks that events are deleted once they take too much space, even if no task has
+// finished.
+func TestTermBoundsEvents(t *testing.T) {
+	serve(t, Config{MaxEventBytes: 100}, []uint32{1}, func(t *testing.T, r *reign) {
+		r.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}})
+		for range 20 {
+			r.do(submit(r.task("p.f")))
+		}
+		r.beatFor(2*time.Second, 1)
+		if got := r.state.EventUsage(); got == 0 || got > 100 {
+			t.Errorf("%d bytes of events are kept, want at most 100", got)
+		}
 	})
 }

@@ -2,8 +2,8 @@ package scheduler
 
 import (
 	"context"
-	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,10 +23,6 @@ const (
 	upkeepEvery = 500 * time.Millisecond
 	// clockReportWait is how long a new leader waits for the clocks of other nodes.
 	clockReportWait = 300 * time.Millisecond
-	// probeTimeout is how long the leader asks a suspected node, once every probePause, whether its
-	// process is running.
-	probeTimeout = 2 * time.Second
-	probePause   = 50 * time.Millisecond
 )
 
 // term is one period in which this node leads. It has everything that the leader knows and that is
@@ -340,68 +336,155 @@ func (t *term) observeOutcomes(e *entry, outs []*fsm.Outcome) {
 	}
 }
 
-// suspect checks whether a node's process is still running. Only one check of each node runs at a
-// time.
-func (t *term) suspect(id string) {
-	n := t.workers.byID(id)
-	if n == nil {
-		return
+const (
+	// entriesInFlight is how many log entries the leader proposes at once. While they are on their
+	// way, more commands gather for the next entry. Each entry costs every node a write to disk. So
+	// if fewInFlight are on their way, the leader proposes another one only if it is large, with a
+	// weight of at least largeEntry.
+	entriesInFlight = 4
+	fewInFlight     = 2
+	largeEntry      = 256
+	// busyEntry is the number of requests from which an entry is followed by a pause of at most maxGatherPause.
+	busyEntry      = 8
+	maxGatherPause = 20 * time.Millisecond
+	// minPatience and maxPatience are the range in which results wait for those of other nodes.
+	minPatience, maxPatience = 5 * time.Millisecond, 50 * time.Millisecond
+)
+
+// mayPropose reports whether the leader may propose one more entry now. If not, run is notified
+// when an entry is done.
+func (t *term) mayPropose() bool {
+	n := t.entriesOut.Load()
+	few := int32(fewInFlight)
+	if t.workers.count() > fewWorkers {
+		few = 1 // seven disks write each entry, and requests from many nodes arrive one by one
 	}
-	t.probingMu.Lock()
-	defer t.probingMu.Unlock()
-	if t.probing[id] {
-		return
+	return n < few || n < entriesInFlight && t.waitingWeight.Load() >= largeEntry
+}
+
+// gatherPause returns how long commands gather after an entry was committed, unless they fill a large one. In a
+// busy cluster of many nodes, that is as long as the commit took: the callers that were just answered then share
+// the next entry with those that wait, which halves the writes.
+func (t *term) gatherPause(requests int, took time.Duration) time.Duration {
+	if requests < busyEntry || t.workers.count() <= fewWorkers {
+		return 0
 	}
-	t.probing[id] = true
-	go func() {
-		defer func() {
-			t.probingMu.Lock()
-			defer t.probingMu.Unlock()
-			delete(t.probing, id)
-		}()
-		if t.confirmGone(id, n.Boot) {
-			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
-			defer cancel()
-			reason := fsm.ReasonWorkerLost
-			if t.state.Node(n.Number).GetDraining() { // it was shutting down, and some tasks did not stop in time
-				reason = fsm.ReasonDrain
+	return min(took, maxGatherPause)
+}
+
+// patience returns how long commands may wait for an entry that is written anyway. That is 0, except for several
+// results from a node that has work for at least twice as long. So busy nodes share their entries.
+func (t *term) patience(cmds []*fsm.Command) time.Duration {
+	if len(cmds) < 2 {
+		return 0
+	}
+	var took time.Duration
+	for _, c := range cmds {
+		f := c.GetFinish()
+		if len(f.GetKey()) != len(fsm.Key{}) || f.Error != nil {
+			return 0
+		}
+		took += time.Duration(f.RunUs) * time.Microsecond
+	}
+	each := took / time.Duration(len(cmds))
+	a, _, _ := t.state.CurrentAttempt(fsm.Key(cmds[0].GetFinish().Key))
+	node := t.state.Node(a.NodeBoot.GetNode())
+	running := t.state.Running(node.GetNumber())
+	if node == nil || running == 0 || each > maxShortTask || each*time.Duration(running-len(cmds)) < 2*minPatience {
+		return 0
+	}
+	// The needs of its tasks, as a multiple of its CPUs, say how many rounds of them it has.
+	rounds := t.state.Load()[node.Number].Used().CPU / max(1, node.Capacity().CPU)
+	waiting := int(rounds)*(running-len(cmds))/running - 1
+	if wait := each * time.Duration(waiting) / 2; wait >= minPatience {
+		return min(wait, maxPatience)
+	}
+	return 0
+}
+
+// notifyNodes tells the nodes at once which tasks the entry assigned to them. It leaves out tasks
+// that the state does not show as assigned: only the log decides.
+func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
+	var notices map[string]*fsm.AssignmentNotice
+	for _, a := range e.assignments {
+		if a.nodeID == t.cfg.Self {
+			continue // its executor observes its own state
+		}
+		task, err := t.state.TaskByKey(a.Key)
+		if err != nil || task.GetStatus() != fsm.Status_STARTED ||
+			!task.NodeBoot.Is(a.NodeBoot) || task.Attempt != a.Attempt {
+			continue
+		}
+		if notices == nil {
+			notices = map[string]*fsm.AssignmentNotice{}
+		}
+		n := notices[a.nodeID]
+		if n == nil {
+			n = &fsm.AssignmentNotice{Index: index}
+			notices[a.nodeID] = n
+		}
+		task = forNode(task)
+		if task.Step != nil {
+			t.addResults(ctx, task)
+		}
+		n.Tasks = append(n.Tasks, task)
+	}
+	for id, n := range notices {
+		t.cfg.Cluster.NotifyAssigned(id, n)
+	}
+}
+
+// forNode returns the part of a task's record that the node needs to run it.
+func forNode(t *fsm.Task) *fsm.Task {
+	if t.Attempt == 1 && t.Step == nil && len(t.After)+len(t.Tags) == 0 {
+		return t // it has little else
+	}
+	return &fsm.Task{
+		Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release,
+		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
+		TimeoutMs: t.TimeoutMs, Resources: t.Resources, Attempt: t.Attempt, NodeBoot: t.NodeBoot, Priority: t.Priority,
+		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
+		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
+		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs, Limit: t.Limit,
+		GivenBack: t.GivenBack,
+	}
+}
+
+// upkeep does the periodic work: it moves the tasks of silent nodes, reserves nodes for tasks that have
+// waited long, ends deadlocks, and purges old records. It also completes removals of packs whose
+// callers have gone, and retries failed updates of schedules.
+func (t *term) upkeep(ctx context.Context) {
+	if t.packsFailed.Swap(false) {
+		t.packsChanged.Store(true)
+	}
+	t.agenda.Retry()
+	t.reserveNodes()
+	t.breakDeadlock(ctx)
+	t.workflows.LookForRoom()
+	t.checkLeases(ctx)
+	maps.DeleteFunc(t.tooLong, func(_ *fsm.Line, p passedOver) bool { return time.Now().After(p.until) })
+	t.startPurges(ctx)
+	if r := t.unfinishedRemoval(); r != nil && t.removing.CompareAndSwap(false, true) {
+		t.wg.Go(func() {
+			defer t.removing.Store(false)
+			if _, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_PackRemove{PackRemove: r}}}); err != nil {
+				t.log.Debug("could not continue the removal of a pack", "pack", r.Name, "err", err)
 			}
-			t.declareDown(ctx, n, "its process is gone", reason)
-		}
-	}()
-}
-
-// confirmGone asks a node for its boot until the node answers or it is certain that the boot has
-// ended. A process that is just ending does not answer, but its port is still open.
-func (t *term) confirmGone(id string, boot uint64) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
-	defer cancel()
-	for {
-		found, err := t.cfg.Cluster.Probe(ctx, id)
-		if err == nil {
-			return found > boot
-		}
-		if errors.Is(err, ErrNotRunning) {
-			return true
-		}
-		select {
-		case <-time.After(probePause):
-		case <-ctx.Done():
-			return false
-		case <-t.ended:
-			return false
-		}
+		})
 	}
 }
 
-// declareDown records that a boot of a node has ended, so that its tasks run elsewhere.
-func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string) {
-	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.state.Running(n.Number))
-	_ = t.cfg.Fault.At("scheduler.giveup.before")
-	_, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{
-		NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason,
-	}}}})
-	if err != nil { // upkeep tries again when the node's lease has expired
-		t.log.Log(ctx, lossLevel(n), "could not declare the node down yet", "node", n.Name, "err", err)
+// unfinishedRemoval returns the next command for a pack whose removal is not complete, nil if there
+// is none. The caller that began the removal may be gone.
+func (t *term) unfinishedRemoval() *fsm.PackRemove {
+	for _, p := range t.state.Packs() {
+		for _, r := range p.Releases {
+			if r.Removing {
+				return &fsm.PackRemove{
+					Name: p.Name, Release: r.Release, Force: true, Limit: fsm.RemoveLimit, Resume: true,
+				}
+			}
+		}
 	}
+	return nil
 }
