@@ -54,79 +54,87 @@ func answers(t *testing.T, term *term, want string, cmds ...*fsm.Command) []*fsm
 
 // TestShareOfFullQueue: one user may fill the queue, and the others still get their share.
 func TestShareOfFullQueue(t *testing.T) {
-	d, term := lead(t, Config{MaxQueued: 40}, 1)
-	defer d.close()
-	outs := answers(t, term, "too large, ok, wait",
-		sentBy("bob", batchOf(41, "")), sentBy("bob", batchOf(40, "")), sentBy("bob", batchOf(1, "")))
-	if want := "40 of at most 40 tasks (--max-queued), and 40 are yours"; !strings.Contains(outs[2].Message, want) {
-		t.Errorf("the message is %q, want %q in it", outs[2].Message, want)
-	}
-	answers(t, term, "too large, ok, ok, wait, wait", sentBy("ann", batchOf(11, "")), sentBy("ann", batchOf(6, "")),
-		sentBy("ann", batchOf(4, "")), sentBy("ann", batchOf(1, "")), sentBy("bob", batchOf(1, "")))
-	for owner, want := range map[string]int{"bob": 0, "eve": 6} {
-		if got := term.maxPartsAhead(&fsm.Task{Owner: owner}); got != want {
-			t.Errorf("a step of %s may have %d parts ahead, want %d", owner, got, want)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 40}, 1)
+		defer d.close()
+		outs := answers(t, term, "too large, ok, wait",
+			sentBy("bob", batchOf(41, "")), sentBy("bob", batchOf(40, "")), sentBy("bob", batchOf(1, "")))
+		if want := "40 of at most 40 tasks (--max-queued), and 40 are yours"; !strings.Contains(outs[2].Message, want) {
+			t.Errorf("the message is %q, want %q in it", outs[2].Message, want)
 		}
-	}
+		answers(t, term, "too large, ok, ok, wait, wait", sentBy("ann", batchOf(11, "")), sentBy("ann", batchOf(6, "")),
+			sentBy("ann", batchOf(4, "")), sentBy("ann", batchOf(1, "")), sentBy("bob", batchOf(1, "")))
+		for owner, want := range map[string]int{"bob": 0, "eve": 6} {
+			if got := term.maxPartsAhead(&fsm.Task{Owner: owner}); got != want {
+				t.Errorf("a step of %s may have %d parts ahead, want %d", owner, got, want)
+			}
+		}
+	})
 }
 
 // TestShareOfQueuedBytes is TestShareOfFullQueue for the size of the arguments.
 func TestShareOfQueuedBytes(t *testing.T) {
-	d, term := lead(t, Config{MaxQueuedBytes: 1000}, 1)
-	defer d.close()
-	sized := func(user string, size int) *fsm.Command {
-		return sentBy(user, submit(d.task("p.f", argsOf(strings.Repeat("x", size)))))
-	}
-	answers(t, term, "too large, ok", sized("bob", 1001), sized("bob", 1000))
-	answers(t, term, "wait, wait, ok", sized("bob", 1), sized("ann", 251), sized("ann", 250))
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueuedBytes: 1000}, 1)
+		defer d.close()
+		sized := func(user string, size int) *fsm.Command {
+			return sentBy(user, submit(d.task("p.f", argsOf(strings.Repeat("x", size)))))
+		}
+		answers(t, term, "too large, ok", sized("bob", 1001), sized("bob", 1000))
+		answers(t, term, "wait, wait, ok", sized("bob", 1), sized("ann", 251), sized("ann", 250))
+	})
 }
 
 // TestShareOfNeeds: tasks with many different needs leave room for the needs of other users.
 func TestShareOfNeeds(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	defer d.close()
-	answers(t, term, "too large, ok", sentBy("bob", batchOf(maxQueues+1, "a")), sentBy("bob", batchOf(maxQueues, "a")))
-	outs := answers(t, term, "wait, too large, ok",
-		sentBy("bob", batchOf(1, "b")), sentBy("ann", batchOf(251, "c")), sentBy("ann", batchOf(250, "c")))
-	if want := "combinations of where, cpu, memory and gpu"; !strings.Contains(outs[0].Message, want) {
-		t.Errorf("the message is %q, want %q in it", outs[0].Message, want)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		defer d.close()
+		answers(t, term, "too large, ok", sentBy("bob", batchOf(maxQueues+1, "a")), sentBy("bob", batchOf(maxQueues, "a")))
+		outs := answers(t, term, "wait, too large, ok",
+			sentBy("bob", batchOf(1, "b")), sentBy("ann", batchOf(251, "c")), sentBy("ann", batchOf(250, "c")))
+		if want := "combinations of where, cpu, memory and gpu"; !strings.Contains(outs[0].Message, want) {
+			t.Errorf("the message is %q, want %q in it", outs[0].Message, want)
+		}
+	})
 }
 
 // TestPinnedResults: a user whose unfinished workflows keep too many results starts no more of them, and only
 // the newest one creates parts. Nothing else is refused or purged.
 func TestPinnedResults(t *testing.T) {
-	d, term := lead(t, Config{MaxFinished: 2}, 4)
-	defer d.close()
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}})
-	start := func(user string, number byte) *fsm.Command {
-		c, key := startWorkflow(2), fsm.Key{0: number}
-		c.GetWorkflowStart().Key, c.GetWorkflowStart().Steps[0].Step.Each = key[:], []byte("[1,2,3]")
-		return sentBy(user, c)
-	}
-	older, newer, parts := fsm.Key{0: 1}.At(1), fsm.Key{0: 2}.At(1), fsm.Key{0: 9}
-	answers(t, term, "ok, ok", start("bob", 1), start("bob", 2))
-	term.commit(asked(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: &fsm.StepRun{
-		Key: newer[:], FirstKey: parts[:], Total: 4, Until: 3, NewParts: []*fsm.NewPart{{Part: 0}, {Part: 1}, {Part: 2}},
-	}}}))
-	term.commit()
-	for i := range uint32(3) {
-		answers(t, term, "ok", finish(parts.At(i), 1, time.Second))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxFinished: 2}, 4)
+		defer d.close()
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}})
+		start := func(user string, number byte) *fsm.Command {
+			c, key := startWorkflow(2), fsm.Key{0: number}
+			c.GetWorkflowStart().Key, c.GetWorkflowStart().Steps[0].Step.Each = key[:], []byte("[1,2,3]")
+			return sentBy(user, c)
+		}
+		older, newer, parts := fsm.Key{0: 1}.At(1), fsm.Key{0: 2}.At(1), fsm.Key{0: 9}
+		answers(t, term, "ok, ok", start("bob", 1), start("bob", 2))
+		term.commit(asked(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: &fsm.StepRun{
+			Key: newer[:], FirstKey: parts[:], Total: 4, Until: 3, NewParts: []*fsm.NewPart{{Part: 0}, {Part: 1}, {Part: 2}},
+		}}}))
+		term.commit()
+		for i := range uint32(3) {
+			answers(t, term, "ok", finish(parts.At(i), 1, time.Second))
+		}
 
-	if p := term.nextPurge(); p != nil {
-		t.Errorf("the leader purges %v, want nothing", p)
-	}
-	if held, runs := term.maxPartsAhead(d.record(older)), term.maxPartsAhead(d.record(newer)); held != 0 || runs == 0 {
-		t.Errorf("the older workflow may have %d parts ahead, the newer one %d; want only the newer one", held, runs)
-	}
-	e := d.Explain(d.record(older))
-	if !strings.Contains(e.Reason, "keep 3 finished tasks") || !strings.Contains(e.Advice, fsm.Key{0: 2}.String()) {
-		t.Errorf("the explanation is %v, want the number of results and the newer workflow", e)
-	}
-	child := start("bob", 5)
-	child.Actor.Addr = "task 7"
-	answers(t, term, "wait, ok, ok, ok", start("bob", 3), start("ann", 4), child, sentBy("bob", batchOf(1, "")))
+		if p := term.nextPurge(); p != nil {
+			t.Errorf("the leader purges %v, want nothing", p)
+		}
+		if held, runs := term.maxPartsAhead(d.record(older)), term.maxPartsAhead(d.record(newer)); held != 0 || runs == 0 {
+			t.Errorf("the older workflow may have %d parts ahead, the newer one %d; want only the newer one", held, runs)
+		}
+		e := d.Explain(d.record(older))
+		if !strings.Contains(e.Reason, "keep 3 finished tasks") || !strings.Contains(e.Advice, fsm.Key{0: 2}.String()) {
+			t.Errorf("the explanation is %v, want the number of results and the newer workflow", e)
+		}
+		child := start("bob", 5)
+		child.Actor.Addr = "task 7"
+		answers(t, term, "wait, ok, ok, ok", start("bob", 3), start("ann", 4), child, sentBy("bob", batchOf(1, "")))
+	})
 }
 
 // TestBuildDiskFull checks that new tasks are refused while a voter is short of disk space, and

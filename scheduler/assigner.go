@@ -34,7 +34,7 @@ type Worker struct {
 	load     fsm.Load              // its tasks, including those of entries in flight
 	groups   map[groupKey]groupUse // see groups.go
 	held     map[groupKey]int      // processes of groups according to its last heartbeat, if they have several
-	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see yield.go
+	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see groups.go
 	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
 	hasBacklog  bool  // tasks wait at the node

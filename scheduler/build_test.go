@@ -47,253 +47,277 @@ func (e *entry) places() map[byte]uint32 {
 // TestBuildAssignsAtOnce checks that one entry queues a task and assigns it if a slot is free, and
 // that the node is notified.
 func TestBuildAssignsAtOnce(t *testing.T) {
-	d, term := lead(t, Config{}, 1, 1)
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}},
-		&fsm.Command{Kind: &fsm.Command_UserPut{UserPut: &fsm.UserPut{Name: "ann", PasswordHash: "x"}}})
-	epoch := d.state.User("ann").Epoch
-	tasks := []*fsm.NewTask{d.task("p.f"), d.task("p.f"), d.task("p.f")}
-	r := asked(submit(tasks[0]), submit(tasks[1], tasks[2]))
-	for _, c := range r.cmds {
-		c.Actor = &fsm.Actor{User: "ann"}
-	}
-	e := term.commit(r)
-	if len(e.cmds) != 2 || len(e.assignments) != 2 || r.err != nil || len(r.outs[1].Ids) != 2 {
-		t.Fatalf("got %d commands, %d placed, %v %v", len(e.cmds), len(e.assignments), r.outs, r.err)
-	}
-	d.is(fsm.Status_STARTED, keysOf(tasks[:2]...)...)
-	d.is(fsm.Status_PENDING, keysOf(tasks[2])...)
-	if d.record(fsm.Key(tasks[0].Key)).NodeBoot.Node == d.record(fsm.Key(tasks[1].Key)).NodeBoot.Node {
-		t.Error("both went to one node of one slot")
-	}
-	for _, id := range []string{"id1", "id2"} {
-		n := d.cluster.nudges[id]
-		if len(n) != 1 || len(n[0].Tasks) != 1 || n[0].Index != d.state.Applied() {
-			t.Errorf("%s was told %v, want its task at index %d", id, n, d.state.Applied())
-			continue
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1, 1)
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}},
+			&fsm.Command{Kind: &fsm.Command_UserPut{UserPut: &fsm.UserPut{Name: "ann", PasswordHash: "x"}}})
+		epoch := d.state.User("ann").Epoch
+		tasks := []*fsm.NewTask{d.task("p.f"), d.task("p.f"), d.task("p.f")}
+		r := asked(submit(tasks[0]), submit(tasks[1], tasks[2]))
+		for _, c := range r.cmds {
+			c.Actor = &fsm.Actor{User: "ann"}
 		}
-		told := n[0].Tasks[0]
-		got := d.record(fsm.Key(told.Key))
-		if told.Attempt != 1 || told.Type != "p.f" || string(told.Args) != "{}" ||
-			told.NodeBoot.Boot != 1 || told.NodeBoot.Node != got.NodeBoot.Node ||
-			told.Owner != "ann" || told.OwnerEpoch != epoch || got.OwnerEpoch != epoch {
-			t.Errorf("%s was told %v of the task %v", id, told, got)
+		e := term.commit(r)
+		if len(e.cmds) != 2 || len(e.assignments) != 2 || r.err != nil || len(r.outs[1].Ids) != 2 {
+			t.Fatalf("got %d commands, %d placed, %v %v", len(e.cmds), len(e.assignments), r.outs, r.err)
 		}
-	}
+		d.is(fsm.Status_STARTED, keysOf(tasks[:2]...)...)
+		d.is(fsm.Status_PENDING, keysOf(tasks[2])...)
+		if d.record(fsm.Key(tasks[0].Key)).NodeBoot.Node == d.record(fsm.Key(tasks[1].Key)).NodeBoot.Node {
+			t.Error("both went to one node of one slot")
+		}
+		for _, id := range []string{"id1", "id2"} {
+			n := d.cluster.nudges[id]
+			if len(n) != 1 || len(n[0].Tasks) != 1 || n[0].Index != d.state.Applied() {
+				t.Errorf("%s was told %v, want its task at index %d", id, n, d.state.Applied())
+				continue
+			}
+			told := n[0].Tasks[0]
+			got := d.record(fsm.Key(told.Key))
+			if told.Attempt != 1 || told.Type != "p.f" || string(told.Args) != "{}" ||
+				told.NodeBoot.Boot != 1 || told.NodeBoot.Node != got.NodeBoot.Node ||
+				told.Owner != "ann" || told.OwnerEpoch != epoch || got.OwnerEpoch != epoch {
+				t.Errorf("%s was told %v of the task %v", id, told, got)
+			}
+		}
+	})
 }
 
 // TestBuildFirstInFirstOut checks that a new task waits behind those that need the same pack, but
 // not behind others.
 func TestBuildFirstInFirstOut(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	waiting := d.queue(d.task("p.f"))
-	late, other := d.task("p.g"), d.task("q.f")
-	e := term.build([]*request{asked(submit(late))})
-	if got := e.places(); len(got) != 1 || got[waiting[0][15]] != 1 {
-		t.Errorf("placed %v, want the one that waited", got)
-	}
-	term.flight.remove(e)
-	d.apply(assign(waiting[0], 1, 1))
-	d.apply(finish(waiting[0], 1, time.Second))
-	e = term.build([]*request{asked(submit(other))})
-	if got := e.places(); len(got) != 1 || got[other.Key[15]] != 1 {
-		t.Errorf("placed %v, want the one of the other pack", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		waiting := d.queue(d.task("p.f"))
+		late, other := d.task("p.g"), d.task("q.f")
+		e := term.build([]*request{asked(submit(late))})
+		if got := e.places(); len(got) != 1 || got[waiting[0][15]] != 1 {
+			t.Errorf("placed %v, want the one that waited", got)
+		}
+		term.flight.remove(e)
+		d.apply(assign(waiting[0], 1, 1))
+		d.apply(finish(waiting[0], 1, time.Second))
+		e = term.build([]*request{asked(submit(other))})
+		if got := e.places(); len(got) != 1 || got[other.Key[15]] != 1 {
+			t.Errorf("placed %v, want the one of the other pack", got)
+		}
+	})
 }
 
 // TestBuildIgnoresCallersNode checks that the leader chooses the node itself, even if a command already
 // names one. That can happen if the command was first sent to an earlier leader.
 func TestBuildIgnoresCallersNode(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	task := d.task("p.f", placed(99))
-	late := d.task("p.f", placed(99), delayed(time.Hour))
-	term.build([]*request{asked(submit(task), submit(late))})
-	if task.NodeBoot.GetNode() != 1 || late.NodeBoot != nil {
-		t.Errorf("the places are %v and %v, want node 1 and none", task.NodeBoot, late.NodeBoot)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		task := d.task("p.f", placed(99))
+		late := d.task("p.f", placed(99), delayed(time.Hour))
+		term.build([]*request{asked(submit(task), submit(late))})
+		if task.NodeBoot.GetNode() != 1 || late.NodeBoot != nil {
+			t.Errorf("the places are %v and %v, want node 1 and none", task.NodeBoot, late.NodeBoot)
+		}
+	})
 }
 
 // TestBuildAssignsPending checks that free slots go to pending tasks by priority, then by age. A task
 // that was handed back gets a new attempt number.
 func TestBuildAssignsPending(t *testing.T) {
-	d, term := lead(t, Config{}, 2, 1)
-	keys := d.queue(d.task("p.f", prio(1)), d.task("p.f"), d.task("q.f", prio(9)), d.task("p.f"), d.task("p.f"))
-	e := term.commit()
-	var order []byte
-	for _, c := range e.cmds {
-		order = append(order, c.GetAssign().Key[15])
-	}
-	if want := []byte{3, 2, 4}; !slices.Equal(order, want) {
-		t.Errorf("assigned %v, want %v", order, want)
-	}
-	d.is(fsm.Status_STARTED, keys[1], keys[2], keys[3])
-	d.is(fsm.Status_PENDING, keys[0], keys[4])
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 2, 1)
+		keys := d.queue(d.task("p.f", prio(1)), d.task("p.f"), d.task("q.f", prio(9)), d.task("p.f"), d.task("p.f"))
+		e := term.commit()
+		var order []byte
+		for _, c := range e.cmds {
+			order = append(order, c.GetAssign().Key[15])
+		}
+		if want := []byte{3, 2, 4}; !slices.Equal(order, want) {
+			t.Errorf("assigned %v, want %v", order, want)
+		}
+		d.is(fsm.Status_STARTED, keys[1], keys[2], keys[3])
+		d.is(fsm.Status_PENDING, keys[0], keys[4])
 
-	d.apply(finish(keys[1], 1, time.Second))
-	d.apply(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: keys[2][:], Attempt: 1, Reason: fsm.ReasonNotStarted}}})
-	term.commit()
-	if got := d.record(keys[2]); got.Status != fsm.Status_STARTED || got.Attempt != 2 {
-		t.Errorf("the one handed back is %v in attempt %d, want STARTED in attempt 2", got.Status, got.Attempt)
-	}
-	d.is(fsm.Status_STARTED, keys[4])
-	d.is(fsm.Status_PENDING, keys[0])
+		d.apply(finish(keys[1], 1, time.Second))
+		d.apply(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: keys[2][:], Attempt: 1, Reason: fsm.ReasonNotStarted}}})
+		term.commit()
+		if got := d.record(keys[2]); got.Status != fsm.Status_STARTED || got.Attempt != 2 {
+			t.Errorf("the one handed back is %v in attempt %d, want STARTED in attempt 2", got.Status, got.Attempt)
+		}
+		d.is(fsm.Status_STARTED, keys[4])
+		d.is(fsm.Status_PENDING, keys[0])
+	})
 }
 
 // TestBuildOldestNowAndThen checks that every 16th assignment goes to the oldest task, whatever its
 // priority.
 func TestBuildOldestNowAndThen(t *testing.T) {
-	d, term := lead(t, Config{}, 40)
-	low := d.queue(d.task("p.f", prio(0)), d.task("p.f", prio(0)), d.task("p.f", prio(0)))
-	for range 60 {
-		d.queue(d.task("p.f", prio(9)))
-	}
-	e := term.build(nil)
-	var at []int
-	for i, c := range e.cmds {
-		if slices.Contains(low, fsm.Key(c.GetAssign().Key)) {
-			at = append(at, i+1)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 40)
+		low := d.queue(d.task("p.f", prio(0)), d.task("p.f", prio(0)), d.task("p.f", prio(0)))
+		for range 60 {
+			d.queue(d.task("p.f", prio(9)))
 		}
-	}
-	if want := []int{16, 32}; len(e.cmds) != 40 || !slices.Equal(at, want) {
-		t.Errorf("of %d assignments those numbered %v went to low priorities, want of 40 the numbers %v", len(e.cmds), at, want)
-	}
+		e := term.build(nil)
+		var at []int
+		for i, c := range e.cmds {
+			if slices.Contains(low, fsm.Key(c.GetAssign().Key)) {
+				at = append(at, i+1)
+			}
+		}
+		if want := []int{16, 32}; len(e.cmds) != 40 || !slices.Equal(at, want) {
+			t.Errorf("of %d assignments those numbered %v went to low priorities, want of 40 the numbers %v", len(e.cmds), at, want)
+		}
+	})
 }
 
 // TestBuildEligibility checks that tasks wait for a node that has their pack, is alive and accepts
 // tasks. They do not delay tasks for other packs.
 func TestBuildEligibility(t *testing.T) {
-	d, term := lead(t, Config{}, 4, 4)
-	lost := d.queue(d.task("r.f"))
-	d.apply(&fsm.Command{Kind: &fsm.Command_NodeDrain{NodeDrain: &fsm.NodeDrain{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}, Draining: true}}})
-	keys := d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"))
-	term.commit()
-	d.is(fsm.Status_PENDING, lost[0])
-	for _, k := range keys {
-		if got := d.record(k).NodeBoot.GetNode(); got != 1 {
-			t.Errorf("task %d went to node %d, want 1: the other one drains", k[15], got)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 4, 4)
+		lost := d.queue(d.task("r.f"))
+		d.apply(&fsm.Command{Kind: &fsm.Command_NodeDrain{NodeDrain: &fsm.NodeDrain{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}, Draining: true}}})
+		keys := d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"))
+		term.commit()
+		d.is(fsm.Status_PENDING, lost[0])
+		for _, k := range keys {
+			if got := d.record(k).NodeBoot.GetNode(); got != 1 {
+				t.Errorf("task %d went to node %d, want 1: the other one drains", k[15], got)
+			}
 		}
-	}
+	})
 }
 
 // TestBuildRetriesElsewhere checks that a retry avoids the node where the task failed.
 func TestBuildRetriesElsewhere(t *testing.T) {
-	d, term := lead(t, Config{}, 8, 8)
-	keys := d.queue(d.task("p.f", retries(&fsm.Retry{MaxAttempts: 3}), placed(2)))
-	d.apply(submit(d.task("p.f", placed(1)), d.task("p.f", placed(1)))) // node 1 has the higher load
-	d.apply(fail(keys[0], 1))
-	term.commit() // the tick makes the task pending
-	term.commit()
-	if got := d.record(keys[0]); got.Status != fsm.Status_STARTED || got.NodeBoot.Node != 1 || got.Attempt != 2 {
-		t.Errorf("it is %v in attempt %d on node %d, want STARTED in attempt 2 on node 1", got.Status, got.Attempt, got.NodeBoot.Node)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 8, 8)
+		keys := d.queue(d.task("p.f", retries(&fsm.Retry{MaxAttempts: 3}), placed(2)))
+		d.apply(submit(d.task("p.f", placed(1)), d.task("p.f", placed(1)))) // node 1 has the higher load
+		d.apply(fail(keys[0], 1))
+		term.commit() // the tick makes the task pending
+		term.commit()
+		if got := d.record(keys[0]); got.Status != fsm.Status_STARTED || got.NodeBoot.Node != 1 || got.Attempt != 2 {
+			t.Errorf("it is %v in attempt %d on node %d, want STARTED in attempt 2 on node 1", got.Status, got.Attempt, got.NodeBoot.Node)
+		}
+	})
 }
 
 // TestBuildCountsInFlight checks that the leader does not assign tasks and slots again while an earlier
 // entry that uses them is on its way to the log. If that entry fails, they are free again.
 func TestBuildCountsInFlight(t *testing.T) {
-	d, term := lead(t, Config{}, 2)
-	keys := d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"))
-	placed := d.task("q.f")
-	first := term.build(nil)
-	second := term.build([]*request{asked(submit(placed))})
-	if len(first.cmds) != 2 || len(second.assignments) != 0 {
-		t.Fatalf("%d were assigned, then %v, want 2 and none", len(first.cmds), second.places())
-	}
-	d.apply(nodeUp(2, 8))
-	d.beat(2)
-	third := term.build(nil)
-	if got := third.places(); len(got) != 1 || got[keys[2][15]] != 2 {
-		t.Fatalf("with more slots %v were assigned, want the third task alone to node 2", got)
-	}
-	d.apply(&fsm.Command{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}}}})
-	for _, e := range []*entry{third, second, first} { // as if they had failed
-		term.flight.remove(e)
-	}
-	again := term.build(nil)
-	if got := again.places(); len(got) != 2 || got[keys[0][15]] == 0 || got[keys[1][15]] == 0 {
-		t.Errorf("then %v were assigned, want the first two again", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 2)
+		keys := d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"))
+		placed := d.task("q.f")
+		first := term.build(nil)
+		second := term.build([]*request{asked(submit(placed))})
+		if len(first.cmds) != 2 || len(second.assignments) != 0 {
+			t.Fatalf("%d were assigned, then %v, want 2 and none", len(first.cmds), second.places())
+		}
+		d.apply(nodeUp(2, 8))
+		d.beat(2)
+		third := term.build(nil)
+		if got := third.places(); len(got) != 1 || got[keys[2][15]] != 2 {
+			t.Fatalf("with more slots %v were assigned, want the third task alone to node 2", got)
+		}
+		d.apply(&fsm.Command{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}}}})
+		for _, e := range []*entry{third, second, first} { // as if they had failed
+			term.flight.remove(e)
+		}
+		again := term.build(nil)
+		if got := again.places(); len(got) != 2 || got[keys[0][15]] == 0 || got[keys[1][15]] == 0 {
+			t.Errorf("then %v were assigned, want the first two again", got)
+		}
+	})
 }
 
 // TestBuildAhead checks that short tasks may wait at a node for a slot, but long ones may not.
 // Entries in flight count in both cases.
 func TestBuildAhead(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	term.durations.record("p.short", time.Millisecond)
-	var short []*fsm.NewTask
-	for range 160 {
-		short = append(short, d.task("p.short"))
-	}
-	e := term.build([]*request{asked(submit(short...), submit(d.task("p.long")))})
-	if got := len(e.assignments); got != 151 {
-		t.Errorf("%d tasks of 1 ms were given to one slot, want 151: one and 150 ms ahead", got)
-	}
-	term.flight.remove(e)
-	e = term.build([]*request{asked(submit(d.task("p.long"), d.task("p.short")))})
-	if len(e.assignments) != 1 || e.assignments[0].Type != "p.long" {
-		t.Errorf("%v were given to one slot, want the long task alone", e.places())
-	}
-	term.flight.remove(e)
-	d.queue(d.task("p.long", placed(1)))
-	if e := term.build([]*request{asked(submit(d.task("p.short")))}); len(e.assignments) != 0 {
-		t.Errorf("%v went behind a long task, want none", e.places())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		term.durations.record("p.short", time.Millisecond)
+		var short []*fsm.NewTask
+		for range 160 {
+			short = append(short, d.task("p.short"))
+		}
+		e := term.build([]*request{asked(submit(short...), submit(d.task("p.long")))})
+		if got := len(e.assignments); got != 151 {
+			t.Errorf("%d tasks of 1 ms were given to one slot, want 151: one and 150 ms ahead", got)
+		}
+		term.flight.remove(e)
+		e = term.build([]*request{asked(submit(d.task("p.long"), d.task("p.short")))})
+		if len(e.assignments) != 1 || e.assignments[0].Type != "p.long" {
+			t.Errorf("%v were given to one slot, want the long task alone", e.places())
+		}
+		term.flight.remove(e)
+		d.queue(d.task("p.long", placed(1)))
+		if e := term.build([]*request{asked(submit(d.task("p.short")))}); len(e.assignments) != 0 {
+			t.Errorf("%v went behind a long task, want none", e.places())
+		}
+	})
 }
 
 // TestBuildNothingAheadOfStuckSlots: a node hands back waiting tasks if its slots stay busy for longer
 // than expected. Until one of its attempts ends, the leader must not send it more tasks than it has
 // slots. Otherwise the same tasks would be assigned and handed back as fast as the log can write.
 func TestBuildNothingAheadOfStuckSlots(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	term.durations.record("p.short", time.Millisecond)
-	var tasks []*fsm.NewTask
-	for range 10 {
-		tasks = append(tasks, d.task("p.short"))
-	}
-	term.commit(asked(submit(tasks...)))
-	keys := keysOf(tasks...)
-	d.is(fsm.Status_STARTED, keys...)
-	for _, k := range keys[1:] {
-		d.apply(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: k[:], Attempt: 1, Reason: fsm.ReasonNotStarted}}})
-	}
-	if e := term.commit(); len(e.assignments) != 0 {
-		t.Errorf("%v were given again to the node that had no slot for them, want none", e.places())
-	}
-	d.apply(finish(keys[0], 1, time.Second))
-	term.commit()
-	d.is(fsm.Status_STARTED, keys[1:]...)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		term.durations.record("p.short", time.Millisecond)
+		var tasks []*fsm.NewTask
+		for range 10 {
+			tasks = append(tasks, d.task("p.short"))
+		}
+		term.commit(asked(submit(tasks...)))
+		keys := keysOf(tasks...)
+		d.is(fsm.Status_STARTED, keys...)
+		for _, k := range keys[1:] {
+			d.apply(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: k[:], Attempt: 1, Reason: fsm.ReasonNotStarted}}})
+		}
+		if e := term.commit(); len(e.assignments) != 0 {
+			t.Errorf("%v were given again to the node that had no slot for them, want none", e.places())
+		}
+		d.apply(finish(keys[0], 1, time.Second))
+		term.commit()
+		d.is(fsm.Status_STARTED, keys[1:]...)
+	})
 }
 
 // TestBuildNeedsHeartbeat checks that a new leader assigns no tasks to nodes before their first
 // heartbeat.
 func TestBuildNeedsHeartbeat(t *testing.T) {
-	d, _ := lead(t, Config{}, 1)
-	term := newTerm(d.Scheduler, 2)
-	keys := d.queue(d.task("p.f"))
-	if e := term.build(nil); len(e.assignments) != 0 {
-		t.Errorf("%v were given to a node that may be dead", e.places())
-	}
-	d.Scheduler.term.Store(term)
-	d.beat(1)
-	term.commit()
-	d.is(fsm.Status_STARTED, keys...)
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := lead(t, Config{}, 1)
+		term := newTerm(d.Scheduler, 2)
+		keys := d.queue(d.task("p.f"))
+		if e := term.build(nil); len(e.assignments) != 0 {
+			t.Errorf("%v were given to a node that may be dead", e.places())
+		}
+		d.Scheduler.term.Store(term)
+		d.beat(1)
+		term.commit()
+		d.is(fsm.Status_STARTED, keys...)
+	})
 }
 
 // TestBuildQueueFullInFlight checks that tasks on their way to the log count toward the limit of the
 // queue.
 func TestBuildQueueFullInFlight(t *testing.T) {
-	d, term := lead(t, Config{MaxQueued: 3}, 1)
-	first := term.build([]*request{asked(submit(d.task("p.f"), d.task("p.f")))})
-	r := asked(submit(d.task("p.f"), d.task("p.f")))
-	term.commit(r)
-	if got := r.outs[0].Code; got != fsm.Code_QUEUE_FULL {
-		t.Errorf("got %v, want QUEUE_FULL: two of three are on their way", got)
-	}
-	term.flight.remove(first) // the entry failed
-	r = asked(submit(d.task("p.f"), d.task("p.f")))
-	term.commit(r)
-	if got := r.outs[0].Code; got != fsm.Code_OK {
-		t.Errorf("got %v, want OK", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 3}, 1)
+		first := term.build([]*request{asked(submit(d.task("p.f"), d.task("p.f")))})
+		r := asked(submit(d.task("p.f"), d.task("p.f")))
+		term.commit(r)
+		if got := r.outs[0].Code; got != fsm.Code_QUEUE_FULL {
+			t.Errorf("got %v, want QUEUE_FULL: two of three are on their way", got)
+		}
+		term.flight.remove(first) // the entry failed
+		r = asked(submit(d.task("p.f"), d.task("p.f")))
+		term.commit(r)
+		if got := r.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("got %v, want OK", got)
+		}
+	})
 }
 
 // sentAgain returns a copy of a command, as if a client repeated it.
@@ -369,7 +393,7 @@ func TestBuildRepeatsPassLimits(t *testing.T) {
 		},
 	} {
 		for limit, apply := range map[string]func(*desk){"queue full": queueFull, "disk full": diskFull} {
-			t.Run(name+"/"+limit, func(t *testing.T) {
+			runWithFakeTime(t, name+"/"+limit, func(t *testing.T) {
 				d, old := lead(t, Config{}, 1)
 				first, again := calls(d)
 				other := submit(d.task("p.f"))
@@ -387,7 +411,7 @@ func TestBuildRepeatsPassLimits(t *testing.T) {
 					t.Errorf("a new task got %v, want a refusal", got)
 				}
 			})
-			t.Run(name+"/"+limit+", in flight", func(t *testing.T) {
+			runWithFakeTime(t, name+"/"+limit+", in flight", func(t *testing.T) {
 				d, term := lead(t, Config{}, 1)
 				first, again := calls(d)
 				d.queue(d.task("p.f"))
@@ -408,49 +432,53 @@ func TestBuildRepeatsPassLimits(t *testing.T) {
 }
 
 func TestBuildQueueFull(t *testing.T) {
-	d, term := lead(t, Config{MaxQueued: 5, MaxQueuedBytes: 1000}, 1)
-	two := func() *fsm.Command { return submit(d.task("p.f"), d.task("p.f")) }
-	large := submit(d.task("p.f", argsOf(`{"x":"`+strings.Repeat("x", 1000)+`"}`)))
-	r := asked(two(), two(), two(), submit(d.task("p.f")), large)
-	e := term.commit(r)
-	for i, want := range []fsm.Code{fsm.Code_OK, fsm.Code_OK, fsm.Code_QUEUE_FULL, fsm.Code_OK, fsm.Code_QUEUE_FULL} {
-		if got := r.outs[i].Code; got != want {
-			t.Errorf("command %d of 2, 2, 2, 1 tasks and a large one: got %v, want %v", i+1, got, want)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 5, MaxQueuedBytes: 1000}, 1)
+		two := func() *fsm.Command { return submit(d.task("p.f"), d.task("p.f")) }
+		large := submit(d.task("p.f", argsOf(`{"x":"`+strings.Repeat("x", 1000)+`"}`)))
+		r := asked(two(), two(), two(), submit(d.task("p.f")), large)
+		e := term.commit(r)
+		for i, want := range []fsm.Code{fsm.Code_OK, fsm.Code_OK, fsm.Code_QUEUE_FULL, fsm.Code_OK, fsm.Code_QUEUE_FULL} {
+			if got := r.outs[i].Code; got != want {
+				t.Errorf("command %d of 2, 2, 2, 1 tasks and a large one: got %v, want %v", i+1, got, want)
+			}
 		}
-	}
-	if got := len(e.cmds); got != 3 {
-		t.Errorf("the entry has %d commands, want the 3 accepted", got)
-	}
-	// Results are accepted although the queue is full, because they make room.
-	done := asked(finish(fsm.Key(e.cmds[0].GetSubmit().Tasks[0].Key), 1, time.Second))
-	term.commit(done)
-	if got := done.outs[0].Code; got != fsm.Code_OK {
-		t.Errorf("an outcome: got %v, want OK", got)
-	}
-	again := asked(submit(d.task("p.f")))
-	term.commit(again)
-	if got := again.outs[0].Code; got != fsm.Code_OK {
-		t.Errorf("after one has finished: got %v, want OK", got)
-	}
+		if got := len(e.cmds); got != 3 {
+			t.Errorf("the entry has %d commands, want the 3 accepted", got)
+		}
+		// Results are accepted although the queue is full, because they make room.
+		done := asked(finish(fsm.Key(e.cmds[0].GetSubmit().Tasks[0].Key), 1, time.Second))
+		term.commit(done)
+		if got := done.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("an outcome: got %v, want OK", got)
+		}
+		again := asked(submit(d.task("p.f")))
+		term.commit(again)
+		if got := again.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("after one has finished: got %v, want OK", got)
+		}
+	})
 }
 
 // TestBuildFullEntries checks that an entry has a limited number of assignments, and that the next
 // entry has the rest.
 func TestBuildFullEntries(t *testing.T) {
-	d, term := lead(t, Config{}, 4000)
-	var tasks []*fsm.NewTask
-	for i := range 2700 {
-		n := d.task("p.f")
-		n.Key[12], n.Key[13] = 1, byte(i/256)
-		tasks = append(tasks, n)
-	}
-	d.apply(submit(tasks...))
-	if got := len(term.commit().cmds); got != maxEntryCommands {
-		t.Errorf("the first entry has %d commands, want %d", got, maxEntryCommands)
-	}
-	if got := len(term.commit().cmds); got != 2700-maxEntryCommands {
-		t.Errorf("the second entry has %d commands, want %d", got, 2700-maxEntryCommands)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 4000)
+		var tasks []*fsm.NewTask
+		for i := range 2700 {
+			n := d.task("p.f")
+			n.Key[12], n.Key[13] = 1, byte(i/256)
+			tasks = append(tasks, n)
+		}
+		d.apply(submit(tasks...))
+		if got := len(term.commit().cmds); got != maxEntryCommands {
+			t.Errorf("the first entry has %d commands, want %d", got, maxEntryCommands)
+		}
+		if got := len(term.commit().cmds); got != 2700-maxEntryCommands {
+			t.Errorf("the second entry has %d commands, want %d", got, 2700-maxEntryCommands)
+		}
+	})
 }
 
 func assign(k fsm.Key, attempt, node uint32) *fsm.Command {
@@ -533,13 +561,15 @@ func testBuildRetriesAsAsked(t *testing.T) {
 // TestBuildDrawsRetriesInFlight checks the delay if a node applies an entry before the leader does,
 // and the task fails at once.
 func TestBuildDrawsRetriesInFlight(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	task := d.task("p.f", retries(&fsm.Retry{MaxAttempts: 3, InitialMs: 500, Factor: 2}))
-	term.build([]*request{asked(submit(task))})
-	e := term.build([]*request{asked(fail(fsm.Key(task.Key), 1))})
-	if got := e.cmds[len(e.cmds)-1].GetFinish().GetRetryInMs(); got != 500 {
-		t.Errorf("the retry waits %d ms, want 500", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		task := d.task("p.f", retries(&fsm.Retry{MaxAttempts: 3, InitialMs: 500, Factor: 2}))
+		term.build([]*request{asked(submit(task))})
+		e := term.build([]*request{asked(fail(fsm.Key(task.Key), 1))})
+		if got := e.cmds[len(e.cmds)-1].GetFinish().GetRetryInMs(); got != 500 {
+			t.Errorf("the retry waits %d ms, want 500", got)
+		}
+	})
 }
 
 func TestBackoff(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -148,8 +149,12 @@ func (d *desk) close() {
 	}
 }
 
-// term returns a leader that does not run its loop: the test calls its methods.
+// term returns a leader that does not run its loop: the test calls its methods. The test needs fake
+// time, or on a busy machine the cluster's time would advance and heartbeats would get too old.
 func (d *desk) term() *term {
+	if _, isTest := d.t.(*testing.T); isTest && time.Now().Year() > 2000 {
+		d.t.Fatal("this test reads the real clock; use synctest.Test or runWithFakeTime")
+	}
 	t := newTerm(d.Scheduler, 1)
 	d.Scheduler.term.Store(t)
 	for _, n := range d.state.Nodes() {
@@ -279,4 +284,10 @@ func isPurge(c *fsm.Command) bool    { return c.GetPurge() != nil }
 func (d *desk) leadWith(s State) *term {
 	d.Scheduler.state = fullStateOf(s)
 	return d.term()
+}
+
+// runWithFakeTime is t.Run in a bubble of package synctest.
+func runWithFakeTime(t *testing.T, name string, test func(*testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }

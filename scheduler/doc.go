@@ -4,7 +4,7 @@
 // does nothing.
 //
 // Start with term.go, which has the main loop. build.go builds log entries, and assigner.go chooses
-// nodes for tasks. groups.go and yield.go add the rules for calls that share a process.
+// nodes for tasks. groups.go adds the rules for calls that share a process.
 //
 //	Do ──▶ request ──▶ build entry ──▶ Propose ──▶ outcomes, notices to nodes
 //	                     ▲

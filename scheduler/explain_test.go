@@ -94,7 +94,7 @@ func TestExplain(t *testing.T) {
 			want: "starts in a moment", node: "has room",
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runWithFakeTime(t, name, func(t *testing.T) {
 			now := time.Now()
 			d := newDesk(t, Config{Now: func() time.Time { return now }})
 			defer d.close()

@@ -33,29 +33,31 @@ func (s *countingState) Schedules() []*fsm.Schedule {
 
 // TestManyUsers checks that an assignment reads the tasks of few users, and that all get their turns.
 func TestManyUsers(t *testing.T) {
-	const users, each = 500, 2
-	d, _ := lead(t, Config{}, 1)
-	d.apply(raise())
-	for i := range users * each {
-		key := fsm.NewKey(time.Now())
-		d.queueFor(fmt.Sprint("user", i%users), &fsm.NewTask{Key: key[:], Type: "p.f"})
-	}
-	state := &countingState{State: d.state}
-	term := d.leadWith(state)
-	for i := range users * each {
-		task := term.commit().pending[0]
-		if want := fmt.Sprint("user", i%users); task.Owner != want {
-			t.Fatalf("turn %d went to %s, want %s", i, task.Owner, want)
+	synctest.Test(t, func(t *testing.T) {
+		const users, each = 500, 2
+		d, _ := lead(t, Config{}, 1)
+		d.apply(raise())
+		for i := range users * each {
+			key := fsm.NewKey(time.Now())
+			d.queueFor(fmt.Sprint("user", i%users), &fsm.NewTask{Key: key[:], Type: "p.f"})
 		}
-		d.apply(finish(task.Key, 1, time.Second))
-		d.beat(1)
-	}
-	if most := 3 * users * each; state.reads > most {
-		t.Errorf("%d reads of lines, want at most %d", state.reads, most)
-	}
-	if term.commit(); len(term.turns.users) > 0 {
-		t.Errorf("the leader remembers %d users of an empty queue", len(term.turns.users))
-	}
+		state := &countingState{State: d.state}
+		term := d.leadWith(state)
+		for i := range users * each {
+			task := term.commit().pending[0]
+			if want := fmt.Sprint("user", i%users); task.Owner != want {
+				t.Fatalf("turn %d went to %s, want %s", i, task.Owner, want)
+			}
+			d.apply(finish(task.Key, 1, time.Second))
+			d.beat(1)
+		}
+		if most := 3 * users * each; state.reads > most {
+			t.Errorf("%d reads of lines, want at most %d", state.reads, most)
+		}
+		if term.commit(); len(term.turns.users) > 0 {
+			t.Errorf("the leader remembers %d users of an empty queue", len(term.turns.users))
+		}
+	})
 }
 
 // TestManySchedules checks that a tick reads no other schedules.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pytasks/fsm"
@@ -57,7 +58,7 @@ func TestTurns(t *testing.T) {
 			ann: []func(*fsm.NewTask){needing(fsm.Amounts{CPU: 600})}, bob: []func(*fsm.NewTask){needing(fsm.Amounts{CPU: 700})},
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runWithFakeTime(t, name, func(t *testing.T) {
 			d, term := lead(t, Config{}, 1)
 			d.apply(raise())
 			var want []byte
@@ -82,125 +83,135 @@ func TestTurns(t *testing.T) {
 // TestTurnsOfScarceRoom checks that a user who keeps starting small tasks still gets a turn on the only
 // GPU.
 func TestTurnsOfScarceRoom(t *testing.T) {
-	d, term := lead(t, Config{})
-	d.apply(raise(), bigNode(1, amounts(2, 64, 1)))
-	d.beat(1)
-	gpu := needing(amounts(1, 0, 1))
-	running := d.queueFor("carl", d.task("p.gpu", gpu))
-	term.commit()
-	owners := map[fsm.Key]string{}
-	for range 6 {
-		for _, user := range []string{"ann", "bob"} {
-			owners[d.queueFor(user, d.task("p.gpu", gpu))] = user
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{})
+		d.apply(raise(), bigNode(1, amounts(2, 64, 1)))
+		d.beat(1)
+		gpu := needing(amounts(1, 0, 1))
+		running := d.queueFor("carl", d.task("p.gpu", gpu))
+		term.commit()
+		owners := map[fsm.Key]string{}
+		for range 6 {
+			for _, user := range []string{"ann", "bob"} {
+				owners[d.queueFor(user, d.task("p.gpu", gpu))] = user
+			}
 		}
-	}
-	var got []string
-	for len(owners) > 0 {
-		for _, user := range []string{"ann", "dave"} { // on the other CPU
-			small := d.queueFor(user, d.task("p.small"))
-			term.commit()
-			d.apply(finish(small, 1, time.Second))
+		var got []string
+		for len(owners) > 0 {
+			for _, user := range []string{"ann", "dave"} { // on the other CPU
+				small := d.queueFor(user, d.task("p.small"))
+				term.commit()
+				d.apply(finish(small, 1, time.Second))
+			}
+			d.apply(finish(running, 1, time.Second))
+			for _, a := range term.commit().assignments {
+				running = a.Key
+				got = append(got, owners[running])
+				delete(owners, running)
+			}
 		}
-		d.apply(finish(running, 1, time.Second))
-		for _, a := range term.commit().assignments {
-			running = a.Key
-			got = append(got, owners[running])
-			delete(owners, running)
+		if ann := slices.Index(got, "ann"); len(got) != 12 || ann > 1 || strings.Contains(strings.Join(got[:8], " "), "bob bob bob") {
+			t.Errorf("the GPU went to %v, want turns", got)
 		}
-	}
-	if ann := slices.Index(got, "ann"); len(got) != 12 || ann > 1 || strings.Contains(strings.Join(got[:8], " "), "bob bob bob") {
-		t.Errorf("the GPU went to %v, want turns", got)
-	}
+	})
 }
 
 // TestLimitKey checks that no more tasks with a key run than its limit allows, even with several entries
 // on their way to the log. Tasks that wait for the limit must not delay others.
 func TestLimitKey(t *testing.T) {
-	d, term := lead(t, Config{}, 8)
-	d.apply(raise())
-	var keys []fsm.Key
-	for range 6 {
-		keys = append(keys, d.queue(d.task("p.f", limited("a", 3)))...)
-	}
-	other := d.queue(d.task("p.f"), d.task("p.f", limited("b", 1)), d.task("p.f", limited("b", 1)))
-	first, second := term.build(nil), term.build(nil)
-	if len(first.assignments) != 5 || len(second.assignments) != 0 {
-		t.Fatalf("assigned %v, then %v; want five tasks, then none", first.places(), second.places())
-	}
-	term.propose(t.Context(), second)
-	term.propose(t.Context(), first)
-	d.is(fsm.Status_STARTED, keys[0], keys[1], keys[2], other[0], other[1])
-	d.apply(finish(keys[1], 1, time.Second))
-	term.commit()
-	d.is(fsm.Status_STARTED, keys[3])
-	d.is(fsm.Status_PENDING, keys[4], keys[5], other[2])
-	if out := d.apply(assign(keys[4], 1, 1))[0]; out.Code != fsm.Code_INVALID {
-		t.Errorf("a fourth task could start: %v", out)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 8)
+		d.apply(raise())
+		var keys []fsm.Key
+		for range 6 {
+			keys = append(keys, d.queue(d.task("p.f", limited("a", 3)))...)
+		}
+		other := d.queue(d.task("p.f"), d.task("p.f", limited("b", 1)), d.task("p.f", limited("b", 1)))
+		first, second := term.build(nil), term.build(nil)
+		if len(first.assignments) != 5 || len(second.assignments) != 0 {
+			t.Fatalf("assigned %v, then %v; want five tasks, then none", first.places(), second.places())
+		}
+		term.propose(t.Context(), second)
+		term.propose(t.Context(), first)
+		d.is(fsm.Status_STARTED, keys[0], keys[1], keys[2], other[0], other[1])
+		d.apply(finish(keys[1], 1, time.Second))
+		term.commit()
+		d.is(fsm.Status_STARTED, keys[3])
+		d.is(fsm.Status_PENDING, keys[4], keys[5], other[2])
+		if out := d.apply(assign(keys[4], 1, 1))[0]; out.Code != fsm.Code_INVALID {
+			t.Errorf("a fourth task could start: %v", out)
+		}
+	})
 }
 
 // TestLimitType checks that tasks beyond the limit of their type wait, and that no tasks of a paused
 // type start.
 func TestLimitType(t *testing.T) {
-	d, term := lead(t, Config{}, 8)
-	d.apply(raise(), limitPut(&fsm.LimitPut{Type: "p.*", Running: 2}))
-	pausePay := &fsm.LimitPut{Type: "q.pay", Paused: true}
-	d.apply(limitPut(pausePay))
-	var tasks []*fsm.NewTask
-	for _, taskType := range []string{"p.f", "p.g", "p.f", "p.g", "q.pay", "q.f"} {
-		tasks = append(tasks, d.task(taskType))
-	}
-	term.commit(asked(submit(tasks...)))
-	term.commit()
-	keys := keysOf(tasks...)
-	d.is(fsm.Status_STARTED, keys[0], keys[1], keys[5])
-	d.is(fsm.Status_PENDING, keys[2], keys[3], keys[4])
-	pausePay.Paused = false
-	d.apply(limitPut(pausePay), finish(keys[0], 1, time.Second))
-	term.commit()
-	d.is(fsm.Status_STARTED, keys[2], keys[4])
-	d.is(fsm.Status_PENDING, keys[3])
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 8)
+		d.apply(raise(), limitPut(&fsm.LimitPut{Type: "p.*", Running: 2}))
+		pausePay := &fsm.LimitPut{Type: "q.pay", Paused: true}
+		d.apply(limitPut(pausePay))
+		var tasks []*fsm.NewTask
+		for _, taskType := range []string{"p.f", "p.g", "p.f", "p.g", "q.pay", "q.f"} {
+			tasks = append(tasks, d.task(taskType))
+		}
+		term.commit(asked(submit(tasks...)))
+		term.commit()
+		keys := keysOf(tasks...)
+		d.is(fsm.Status_STARTED, keys[0], keys[1], keys[5])
+		d.is(fsm.Status_PENDING, keys[2], keys[3], keys[4])
+		pausePay.Paused = false
+		d.apply(limitPut(pausePay), finish(keys[0], 1, time.Second))
+		term.commit()
+		d.is(fsm.Status_STARTED, keys[2], keys[4])
+		d.is(fsm.Status_PENDING, keys[3])
+	})
 }
 
 // TestLimitRate checks that the leader starts the next task as soon as the rate allows, and not earlier.
 func TestLimitRate(t *testing.T) {
-	d, term := lead(t, Config{}, 8)
-	d.apply(raise())
-	rate := &fsm.Rate{Tasks: 2, PerMs: 60_000}
-	var keys []fsm.Key
-	for range 3 {
-		keys = append(keys, d.queue(d.task("p.f", func(n *fsm.NewTask) { n.Limit = &fsm.Limit{Key: "a", Rate: rate} }))...)
-	}
-	term.commit()
-	d.is(fsm.Status_STARTED, keys[0])
-	d.is(fsm.Status_PENDING, keys[1], keys[2])
-	due, ok := d.state.NextDue()
-	if in := due - d.state.Now(); !ok || in < 29_000 || in > 30_100 {
-		t.Errorf("the next task can start in %d ms, want about 30 s", in)
-	}
-	if e := term.Explain(d.record(keys[1])); !strings.HasPrefix(e.GetReason(), "waits for its turn: at most 2/m tasks with the key a start, and the next one can in 30s") {
-		t.Errorf("got %v", e)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 8)
+		d.apply(raise())
+		rate := &fsm.Rate{Tasks: 2, PerMs: 60_000}
+		var keys []fsm.Key
+		for range 3 {
+			keys = append(keys, d.queue(d.task("p.f", func(n *fsm.NewTask) { n.Limit = &fsm.Limit{Key: "a", Rate: rate} }))...)
+		}
+		term.commit()
+		d.is(fsm.Status_STARTED, keys[0])
+		d.is(fsm.Status_PENDING, keys[1], keys[2])
+		due, ok := d.state.NextDue()
+		if in := due - d.state.Now(); !ok || in < 29_000 || in > 30_100 {
+			t.Errorf("the next task can start in %d ms, want about 30 s", in)
+		}
+		if e := term.Explain(d.record(keys[1])); !strings.HasPrefix(e.GetReason(), "waits for its turn: at most 2/m tasks with the key a start, and the next one can in 30s") {
+			t.Errorf("got %v", e)
+		}
+	})
 }
 
 // TestExplainLimits checks what users are told about a task that waits because of a limit.
 func TestExplainLimits(t *testing.T) {
-	d, term := lead(t, Config{}, 8)
-	d.apply(raise(), limitPut(&fsm.LimitPut{Type: "q.*", Paused: true}), limitPut(&fsm.LimitPut{Type: "p.g", Running: 1}))
-	keys := d.queue(d.task("p.f", limited("customer-42", 1)), d.task("p.f", limited("customer-42", 1)), d.task("q.f"), d.task("p.g"), d.task("p.g"))
-	term.commit()
-	for i, want := range map[int]string{
-		1: "waits for its turn: 1 of 1 tasks with the key customer-42 are running",
-		2: "tasks of q are paused: To start them again, use `pytasks limit resume 'q.*'`.",
-		4: "waits for its turn: 1 of 1 tasks of p.g are running",
-	} {
-		e := term.Explain(d.record(keys[i]))
-		got := e.GetReason()
-		if e.GetAdvice() != "" {
-			got += ": " + e.Advice
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 8)
+		d.apply(raise(), limitPut(&fsm.LimitPut{Type: "q.*", Paused: true}), limitPut(&fsm.LimitPut{Type: "p.g", Running: 1}))
+		keys := d.queue(d.task("p.f", limited("customer-42", 1)), d.task("p.f", limited("customer-42", 1)), d.task("q.f"), d.task("p.g"), d.task("p.g"))
+		term.commit()
+		for i, want := range map[int]string{
+			1: "waits for its turn: 1 of 1 tasks with the key customer-42 are running",
+			2: "tasks of q are paused: To start them again, use `pytasks limit resume 'q.*'`.",
+			4: "waits for its turn: 1 of 1 tasks of p.g are running",
+		} {
+			e := term.Explain(d.record(keys[i]))
+			got := e.GetReason()
+			if e.GetAdvice() != "" {
+				got += ": " + e.Advice
+			}
+			if got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
 		}
-		if got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
-	}
+	})
 }

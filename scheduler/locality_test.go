@@ -3,6 +3,7 @@ package scheduler
 import (
 	"bytes"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pytasks/fsm"
@@ -26,7 +27,7 @@ func TestTasksPreferTheirFiles(t *testing.T) {
 		"all nodes are voters": {80 << 20, nil, false},
 		"one node is a voter":  {80 << 20, []string{"id1", "id3"}, true},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runWithFakeTime(t, name, func(t *testing.T) {
 			d, term := leadWorkflows(t, Config{}, 3, 3, 3)
 			defer d.close()
 			d.cluster.nonvoters = c.nonvoters
@@ -50,40 +51,44 @@ func TestTasksPreferTheirFiles(t *testing.T) {
 // TestTasksFollowResults: a pending task and a step run where their input was made, although it is another
 // node's turn.
 func TestTasksFollowResults(t *testing.T) {
-	d, term := leadWorkflows(t, Config{}, 1, 1, 1)
-	defer d.close()
-	d.cluster.nonvoters = []string{"id1", "id2", "id3"}
-	term.commit(asked(startWorkflow(2)))
-	first := d.record(workflowKey.At(1)).NodeBoot.Node
-	done := finish(workflowKey.At(1), 1, time.Second)
-	done.GetFinish().Files = []*fsm.File{fileOf(1, 1<<20)}
-	term.commit(asked(done))
-	if got := d.record(workflowKey.At(2)).NodeBoot.GetNode(); got != first {
-		t.Errorf("the second step runs on node %d, want %d", got, first)
-	}
-	term.commit(asked(finish(workflowKey.At(2), 1, time.Second)))
-	keys := d.queue(d.task("p.f", taking(fileOf(1, 1<<20))))
-	term.commit()
-	if got := d.record(keys[0]).NodeBoot.GetNode(); got != first {
-		t.Errorf("the pending task runs on node %d, want %d", got, first)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{}, 1, 1, 1)
+		defer d.close()
+		d.cluster.nonvoters = []string{"id1", "id2", "id3"}
+		term.commit(asked(startWorkflow(2)))
+		first := d.record(workflowKey.At(1)).NodeBoot.Node
+		done := finish(workflowKey.At(1), 1, time.Second)
+		done.GetFinish().Files = []*fsm.File{fileOf(1, 1<<20)}
+		term.commit(asked(done))
+		if got := d.record(workflowKey.At(2)).NodeBoot.GetNode(); got != first {
+			t.Errorf("the second step runs on node %d, want %d", got, first)
+		}
+		term.commit(asked(finish(workflowKey.At(2), 1, time.Second)))
+		keys := d.queue(d.task("p.f", taking(fileOf(1, 1<<20))))
+		term.commit()
+		if got := d.record(keys[0]).NodeBoot.GetNode(); got != first {
+			t.Errorf("the pending task runs on node %d, want %d", got, first)
+		}
+	})
 }
 
 // TestTasksFollowUploads: among voters, the node that has received a file runs its task, unless it is busy.
 func TestTasksFollowUploads(t *testing.T) {
-	d, term := leadWorkflows(t, Config{}, 2, 2, 2)
-	defer d.close()
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}})
-	for id := range byte(2) {
-		file := fileOf(id, 8<<20)
-		put := &fsm.FilePut{Blob: file.Blob, KeepMs: 1000, NodeId: "id3"}
-		term.commit(asked(&fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}}))
-		n := d.task("p.f", taking(file))
-		term.commit(asked(submit(n)))
-		if got := d.record(fsm.Key(n.Key)).NodeBoot.GetNode(); (got == 3) != (id == 0) {
-			t.Errorf("task %d runs on node %d; want only the first on node 3", id, got)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{}, 2, 2, 2)
+		defer d.close()
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}})
+		for id := range byte(2) {
+			file := fileOf(id, 8<<20)
+			put := &fsm.FilePut{Blob: file.Blob, KeepMs: 1000, NodeId: "id3"}
+			term.commit(asked(&fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}}))
+			n := d.task("p.f", taking(file))
+			term.commit(asked(submit(n)))
+			if got := d.record(fsm.Key(n.Key)).NodeBoot.GetNode(); (got == 3) != (id == 0) {
+				t.Errorf("task %d runs on node %d; want only the first on node 3", id, got)
+			}
 		}
-	}
+	})
 }
 
 func TestFilesDoNotTakeGPUs(t *testing.T) {

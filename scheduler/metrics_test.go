@@ -91,58 +91,60 @@ func TestQueueGauges(t *testing.T) {
 // TestTypesBounded checks that the series of a task type are deleted with its pack, and that their
 // number is limited.
 func TestTypesBounded(t *testing.T) {
-	registry := prometheus.NewRegistry()
-	d := newDesk(t, Config{Registry: registry}, 1)
-	defer d.close()
-	empty := slices.Collect(maps.Keys(series(t, registry)))
-	term := d.term()
-	run := func(opts ...func(*fsm.NewTask)) {
-		t.Helper()
-		keys := d.queue(d.task("p.f", opts...))
-		term.commit()
-		d.apply(finish(keys[0], 1, time.Second))
-	}
-	d.apply(packPut("p", "1"), nodePacks(1, "p,p@1"))
-	run(released("1"))
-	for _, name := range []string{"pytasks_tasks_enqueued_total p.f", "pytasks_tasks_finished_total SUCCESS p.f", "pytasks_task_wait_seconds p.f",
-		"pytasks_task_run_seconds p.f", "pytasks_task_total_seconds p.f"} {
-		if got := series(t, registry)[name]; got != 1 {
-			t.Errorf("%s is %v, want 1", name, got)
+	synctest.Test(t, func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		d := newDesk(t, Config{Registry: registry}, 1)
+		defer d.close()
+		empty := slices.Collect(maps.Keys(series(t, registry)))
+		term := d.term()
+		run := func(opts ...func(*fsm.NewTask)) {
+			t.Helper()
+			keys := d.queue(d.task("p.f", opts...))
+			term.commit()
+			d.apply(finish(keys[0], 1, time.Second))
 		}
-	}
-	d.apply(packPut("q", "1"))
-	if got := series(t, registry)["pytasks_tasks_enqueued_total p.f"]; got != 1 {
-		t.Errorf("another pack was installed, and the count of p.f is %v, want 1", got)
-	}
-	d.Scheduler.term.Store(nil) // followers delete series too
-	d.apply(packRemove("p"))
-	term = d.term()
-	for name := range series(t, registry) {
-		if strings.HasSuffix(name, " p.f") {
-			t.Errorf("its pack is removed, and %s is left", name)
+		d.apply(packPut("p", "1"), nodePacks(1, "p,p@1"))
+		run(released("1"))
+		for _, name := range []string{"pytasks_tasks_enqueued_total p.f", "pytasks_tasks_finished_total SUCCESS p.f", "pytasks_task_wait_seconds p.f",
+			"pytasks_task_run_seconds p.f", "pytasks_task_total_seconds p.f"} {
+			if got := series(t, registry)[name]; got != 1 {
+				t.Errorf("%s is %v, want 1", name, got)
+			}
 		}
-	}
-	run() // this pack is compiled in, so its series stay
-	d.apply(packRemove("q"))
-	if got := series(t, registry)["pytasks_tasks_enqueued_total p.f"]; got != 1 {
-		t.Errorf("of a type that is compiled in %v are counted after a removal, want 1", got)
-	}
+		d.apply(packPut("q", "1"))
+		if got := series(t, registry)["pytasks_tasks_enqueued_total p.f"]; got != 1 {
+			t.Errorf("another pack was installed, and the count of p.f is %v, want 1", got)
+		}
+		d.Scheduler.term.Store(nil) // followers delete series too
+		d.apply(packRemove("p"))
+		term = d.term()
+		for name := range series(t, registry) {
+			if strings.HasSuffix(name, " p.f") {
+				t.Errorf("its pack is removed, and %s is left", name)
+			}
+		}
+		run() // this pack is compiled in, so its series stay
+		d.apply(packRemove("q"))
+		if got := series(t, registry)["pytasks_tasks_enqueued_total p.f"]; got != 1 {
+			t.Errorf("of a type that is compiled in %v are counted after a removal, want 1", got)
+		}
 
-	for i := range 3 * maxTypes {
-		d.metrics.observe(fsm.Change{New: &fsm.Task{Type: fmt.Sprintf("many.%d", i), Release: "1"}})
-	}
-	got := series(t, registry)
-	if of := (len(got) - len(empty)) / (maxTypes + 1); of > 20 {
-		t.Errorf("%d series for %d types", len(got), maxTypes)
-	}
-	if got, want := got["pytasks_tasks_enqueued_total "+otherType], float64(2*maxTypes+1); got != want { // p.f is one of those with their own
-		t.Errorf("%v of the types beyond the bound are counted, want %v", got, want)
-	}
-	d.metrics.forget(nil)
-	d.Scheduler.term.Store(nil) // empty was read without a leader, too
-	if got, want := series(t, registry), len(empty)+20; len(got) > want {
-		t.Errorf("after all packs were removed there are %d series, want at most %d", len(got), want)
-	}
+		for i := range 3 * maxTypes {
+			d.metrics.observe(fsm.Change{New: &fsm.Task{Type: fmt.Sprintf("many.%d", i), Release: "1"}})
+		}
+		got := series(t, registry)
+		if of := (len(got) - len(empty)) / (maxTypes + 1); of > 20 {
+			t.Errorf("%d series for %d types", len(got), maxTypes)
+		}
+		if got, want := got["pytasks_tasks_enqueued_total "+otherType], float64(2*maxTypes+1); got != want { // p.f is one of those with their own
+			t.Errorf("%v of the types beyond the bound are counted, want %v", got, want)
+		}
+		d.metrics.forget(nil)
+		d.Scheduler.term.Store(nil) // empty was read without a leader, too
+		if got, want := series(t, registry), len(empty)+20; len(got) > want {
+			t.Errorf("after all packs were removed there are %d series, want at most %d", len(got), want)
+		}
+	})
 }
 
 func TestCachedTasks(t *testing.T) {
@@ -172,64 +174,70 @@ func TestRequeueReasons(t *testing.T) {
 
 // TestResourceGauges checks what the leader reports about resources, and what pending tasks wait for.
 func TestResourceGauges(t *testing.T) {
-	registry := prometheus.NewRegistry()
-	d, term := lead(t, Config{Registry: registry})
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}},
-		bigNode(1, amounts(4, 8, 1)), bigNode(2, amounts(2, 8, 0)))
-	d.beat(1)
-	d.beat(2)
-	large := needing(amounts(4, 6, 0))
-	term.commit(asked(submit(d.task("p.f", large), d.task("p.f", large), d.task("p.f", needing(amounts(8, 0, 0))))))
-	got := series(t, registry)
-	for name, want := range map[string]float64{
-		"pytasks_tasks_pending room": 1, "pytasks_tasks_pending node": 1, "pytasks_tasks_pending limit": 0,
-		"pytasks_resource_capacity cpus": 6, "pytasks_resource_capacity memory_bytes": 16e9, "pytasks_resource_capacity gpus": 1,
-		"pytasks_resource_used cpus": 4, "pytasks_resource_used memory_bytes": 6e9, "pytasks_resource_used gpus": 0,
-	} {
-		if got[name] != want {
-			t.Errorf("%s is %v, want %v", name, got[name], want)
+	synctest.Test(t, func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		d, term := lead(t, Config{Registry: registry})
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}},
+			bigNode(1, amounts(4, 8, 1)), bigNode(2, amounts(2, 8, 0)))
+		d.beat(1)
+		d.beat(2)
+		large := needing(amounts(4, 6, 0))
+		term.commit(asked(submit(d.task("p.f", large), d.task("p.f", large), d.task("p.f", needing(amounts(8, 0, 0))))))
+		got := series(t, registry)
+		for name, want := range map[string]float64{
+			"pytasks_tasks_pending room": 1, "pytasks_tasks_pending node": 1, "pytasks_tasks_pending limit": 0,
+			"pytasks_resource_capacity cpus": 6, "pytasks_resource_capacity memory_bytes": 16e9, "pytasks_resource_capacity gpus": 1,
+			"pytasks_resource_used cpus": 4, "pytasks_resource_used memory_bytes": 6e9, "pytasks_resource_used gpus": 0,
+		} {
+			if got[name] != want {
+				t.Errorf("%s is %v, want %v", name, got[name], want)
+			}
 		}
-	}
+	})
 }
 
 func TestDemand(t *testing.T) {
-	registry := prometheus.NewRegistry()
-	d, term := lead(t, Config{Registry: registry})
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}},
-		bigNode(1, amounts(4, 8, 0)))
-	d.beat(1)
-	large := needing(amounts(4, 6, 0))
-	tasks := []*fsm.NewTask{
-		d.task("p.f", large), d.task("p.f", large), // the first one starts
-		d.task("p.f", large, func(n *fsm.NewTask) { n.DelayMs = 3_600_000 }),
-	}
-	for range 25 { // in three processes
-		tasks = append(tasks, d.task("p.f", func(n *fsm.NewTask) {
-			n.Resources = &fsm.Resources{CpuMilli: 500, Gpus: 1, Concurrency: 10}
-		}))
-	}
-	term.commit(asked(submit(tasks...)))
-	got := series(t, registry)
-	for labels, want := range map[string]float64{
-		"cpus room": 4, "memory_bytes room": 6e9, "gpus room": 0, "cpus node": 1.5, "memory_bytes node": 0, "gpus node": 3,
-	} {
-		if value, ok := got["pytasks_resource_demand "+labels]; !ok || value != want {
-			t.Errorf("the demand for %s is %v (exported: %v), want %v", labels, value, ok, want)
+	synctest.Test(t, func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		d, term := lead(t, Config{Registry: registry})
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}},
+			bigNode(1, amounts(4, 8, 0)))
+		d.beat(1)
+		large := needing(amounts(4, 6, 0))
+		tasks := []*fsm.NewTask{
+			d.task("p.f", large), d.task("p.f", large), // the first one starts
+			d.task("p.f", large, func(n *fsm.NewTask) { n.DelayMs = 3_600_000 }),
 		}
-	}
+		for range 25 { // in three processes
+			tasks = append(tasks, d.task("p.f", func(n *fsm.NewTask) {
+				n.Resources = &fsm.Resources{CpuMilli: 500, Gpus: 1, Concurrency: 10}
+			}))
+		}
+		term.commit(asked(submit(tasks...)))
+		got := series(t, registry)
+		for labels, want := range map[string]float64{
+			"cpus room": 4, "memory_bytes room": 6e9, "gpus room": 0, "cpus node": 1.5, "memory_bytes node": 0, "gpus node": 3,
+		} {
+			if value, ok := got["pytasks_resource_demand "+labels]; !ok || value != want {
+				t.Errorf("the demand for %s is %v (exported: %v), want %v", labels, value, ok, want)
+			}
+		}
+	})
 }
 
 func TestDemandBeyondTimeLimit(t *testing.T) {
-	registry := prometheus.NewRegistry()
-	d, term := lead(t, Config{Registry: registry})
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}},
-		bigNode(1, amounts(4, 8, 0)))
-	if err := term.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, TimeLeftMs: 60_000}); err != nil {
-		t.Fatal(err)
-	}
-	term.commit(asked(submit(d.task("p.f", func(n *fsm.NewTask) { n.TimeoutMs = 3_600_000 }))))
-	got := series(t, registry)
-	if room, node := got["pytasks_resource_demand cpus room"], got["pytasks_resource_demand cpus node"]; room != 0 || node != 1 {
-		t.Errorf("got %v CPUs that wait for room and %v for a node, want 0 and 1", room, node)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		d, term := lead(t, Config{Registry: registry})
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level3}}},
+			bigNode(1, amounts(4, 8, 0)))
+		if err := term.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, TimeLeftMs: 60_000}); err != nil {
+			t.Fatal(err)
+		}
+		term.commit(asked(submit(d.task("p.f", func(n *fsm.NewTask) { n.TimeoutMs = 3_600_000 }))))
+		got := series(t, registry)
+		if room, node := got["pytasks_resource_demand cpus room"], got["pytasks_resource_demand cpus node"]; room != 0 || node != 1 {
+			t.Errorf("got %v CPUs that wait for room and %v for a node, want 0 and 1", room, node)
+		}
+	})
 }

@@ -21,7 +21,7 @@ func TestUrgentTasksOvertake(t *testing.T) {
 		"a lower priority":     {100, 10 * time.Second, 1, 0},
 		"the only task is run": {1, 10 * time.Second, 9, 0},
 	} {
-		t.Run(name, func(t *testing.T) {
+		runWithFakeTime(t, name, func(t *testing.T) {
 			d, term := lead(t, Config{}, 1)
 			term.durations.record("p.short", time.Millisecond)
 			var backlog, urgent []*fsm.NewTask

@@ -28,35 +28,37 @@ func nodePacks(node uint32, packs string) *fsm.Command {
 // TestReleasesApart checks that the tasks of each release go to nodes that have it. If there is no
 // such node, they wait and do not delay other tasks.
 func TestReleasesApart(t *testing.T) {
-	d, term := lead(t, Config{}, 4, 4)
-	d.apply(packPut("p", "1"), packPut("p", "2"), nodePacks(1, "p,p@1"), nodePacks(2, "p@2"))
-	waiting := d.task("p.f", released("1"))
-	queued := d.queue(waiting, d.task("p.f", released("2")), d.task("p.f"))
-	fresh := []*fsm.NewTask{d.task("p.f", released("2")), d.task("p.f", released("1")), d.task("p.f")}
-	term.commit()
-	term.commit(asked(submit(fresh...)))
-	want := map[fsm.Key]uint32{
-		queued[0]: 1, queued[1]: 2, queued[2]: 1, fsm.Key(fresh[0].Key): 2, fsm.Key(fresh[1].Key): 1, fsm.Key(fresh[2].Key): 1,
-	}
-	for k, node := range want {
-		if got := d.record(k); got.Status != fsm.Status_STARTED || got.NodeBoot.Node != node {
-			t.Errorf("task %d of release %q is %v on node %d, want it on node %d", k[15], got.Release, got.Status, got.NodeBoot.GetNode(), node)
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 4, 4)
+		d.apply(packPut("p", "1"), packPut("p", "2"), nodePacks(1, "p,p@1"), nodePacks(2, "p@2"))
+		waiting := d.task("p.f", released("1"))
+		queued := d.queue(waiting, d.task("p.f", released("2")), d.task("p.f"))
+		fresh := []*fsm.NewTask{d.task("p.f", released("2")), d.task("p.f", released("1")), d.task("p.f")}
+		term.commit()
+		term.commit(asked(submit(fresh...)))
+		want := map[fsm.Key]uint32{
+			queued[0]: 1, queued[1]: 2, queued[2]: 1, fsm.Key(fresh[0].Key): 2, fsm.Key(fresh[1].Key): 1, fsm.Key(fresh[2].Key): 1,
 		}
-	}
-	told := 0
-	for id, nudges := range d.cluster.nudges {
-		for _, n := range nudges {
-			for _, task := range n.Tasks {
-				told++
-				if rec := d.record(fsm.Key(task.Key)); task.Release != rec.Release {
-					t.Errorf("%s was told release %q of a task of %q", id, task.Release, rec.Release)
+		for k, node := range want {
+			if got := d.record(k); got.Status != fsm.Status_STARTED || got.NodeBoot.Node != node {
+				t.Errorf("task %d of release %q is %v on node %d, want it on node %d", k[15], got.Release, got.Status, got.NodeBoot.GetNode(), node)
+			}
+		}
+		told := 0
+		for id, nudges := range d.cluster.nudges {
+			for _, n := range nudges {
+				for _, task := range n.Tasks {
+					told++
+					if rec := d.record(fsm.Key(task.Key)); task.Release != rec.Release {
+						t.Errorf("%s was told release %q of a task of %q", id, task.Release, rec.Release)
+					}
 				}
 			}
 		}
-	}
-	if told != len(want) {
-		t.Errorf("the nodes were told of %d tasks, want %d", told, len(want))
-	}
+		if told != len(want) {
+			t.Errorf("the nodes were told of %d tasks, want %d", told, len(want))
+		}
+	})
 }
 
 // TestReleaseWaits checks that tasks of a release wait, in order, until a node reports that it has
@@ -80,19 +82,21 @@ func TestReleaseWaits(t *testing.T) {
 // TestReleasesBehind checks that a new task waits behind those that need the same release, but not
 // behind others.
 func TestReleasesBehind(t *testing.T) {
-	d, term := lead(t, Config{}, 1)
-	d.apply(packPut("p", "1"), packPut("p", "2"), nodePacks(1, "p@1,p@2"))
-	waiting := d.queue(d.task("p.f", released("1")))
-	late, other := d.task("p.f", released("1")), d.task("p.f", released("2"))
-	e := term.build([]*request{asked(submit(late))})
-	if got := e.places(); len(got) != 1 || got[waiting[0][15]] != 1 {
-		t.Errorf("placed %v, want the one that waited", got)
-	}
-	term.flight.remove(e)
-	e = term.build([]*request{asked(submit(other))})
-	if got := e.places(); len(got) != 1 || got[other.Key[15]] != 1 {
-		t.Errorf("placed %v, want the one of the other release", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		d.apply(packPut("p", "1"), packPut("p", "2"), nodePacks(1, "p@1,p@2"))
+		waiting := d.queue(d.task("p.f", released("1")))
+		late, other := d.task("p.f", released("1")), d.task("p.f", released("2"))
+		e := term.build([]*request{asked(submit(late))})
+		if got := e.places(); len(got) != 1 || got[waiting[0][15]] != 1 {
+			t.Errorf("placed %v, want the one that waited", got)
+		}
+		term.flight.remove(e)
+		e = term.build([]*request{asked(submit(other))})
+		if got := e.places(); len(got) != 1 || got[other.Key[15]] != 1 {
+			t.Errorf("placed %v, want the one of the other release", got)
+		}
+	})
 }
 
 // TestPackKeys checks that the cached keys are those of package fsm, and that their number is

@@ -30,7 +30,7 @@ const (
 type reservations struct {
 	mu     sync.Mutex
 	byNode map[uint32]fsm.QueueKey    // guarded by mu
-	yields map[uint32]fsm.QueueKey    // the queues to which the groups on nodes yield, see yield.go; guarded by mu
+	yields map[uint32]fsm.QueueKey    // the queues to which the groups on nodes yield, see groups.go; guarded by mu
 	served map[fsm.QueueKey]time.Time // when a queue with a reservation last got a node; guarded by mu
 }
 

@@ -420,17 +420,19 @@ func (s *Scheduler) Workers() []Worker {
 
 // TestEmptyEntriesAreNotKept checks entries that are never proposed. They refer to the requests that they refused.
 func TestEmptyEntriesAreNotKept(t *testing.T) {
-	d, term := lead(t, Config{MaxQueued: 1}, 1)
-	term.proposeNext(t.Context())
-	r := asked(submit(d.task("p.f"), d.task("p.f")))
-	term.newWork <- r
-	term.proposeNext(t.Context())
-	if got := r.outs[0].GetCode(); got != fsm.Code_QUEUE_FULL {
-		t.Fatalf("got %v, want QUEUE_FULL", got)
-	}
-	if got := len(term.flight.entries); got != 0 {
-		t.Errorf("got %d entries in flight, want 0", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 1}, 1)
+		term.proposeNext(t.Context())
+		r := asked(submit(d.task("p.f"), d.task("p.f")))
+		term.newWork <- r
+		term.proposeNext(t.Context())
+		if got := r.outs[0].GetCode(); got != fsm.Code_QUEUE_FULL {
+			t.Fatalf("got %v, want QUEUE_FULL", got)
+		}
+		if got := len(term.flight.entries); got != 0 {
+			t.Errorf("got %d entries in flight, want 0", got)
+		}
+	})
 }
 
 func expires(d time.Duration) func(*fsm.NewTask) {
@@ -482,20 +484,22 @@ func TestTimerOfOverdueTasks(t *testing.T) {
 // TestDeadlineReachesTheNode checks that a node learns the deadline of a task, whether the task was
 // assigned at once or had to wait.
 func TestDeadlineReachesTheNode(t *testing.T) {
-	now := time.Unix(1000, 0)
-	d, term := lead(t, Config{Now: func() time.Time { return now }}, 2)
-	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}})
-	d.queue(d.task("p.f", deadline(time.Minute)))
-	now = now.Add(time.Second)
-	term.commit(asked(submit(d.task("q.f", deadline(time.Hour)))))
-	for _, n := range d.cluster.nudges["id1"] {
-		for _, task := range n.Tasks {
-			if want := d.record(fsm.Key(task.Key)).Deadline; !proto.Equal(task.Deadline, want) || want == nil {
-				t.Errorf("the node learns that the deadline of %s is %v, want %v", task.Type, task.Deadline, want)
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Unix(1000, 0)
+		d, term := lead(t, Config{Now: func() time.Time { return now }}, 2)
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}})
+		d.queue(d.task("p.f", deadline(time.Minute)))
+		now = now.Add(time.Second)
+		term.commit(asked(submit(d.task("q.f", deadline(time.Hour)))))
+		for _, n := range d.cluster.nudges["id1"] {
+			for _, task := range n.Tasks {
+				if want := d.record(fsm.Key(task.Key)).Deadline; !proto.Equal(task.Deadline, want) || want == nil {
+					t.Errorf("the node learns that the deadline of %s is %v, want %v", task.Type, task.Deadline, want)
+				}
 			}
 		}
-	}
-	if got := len(d.cluster.nudges["id1"]); got != 1 || len(d.cluster.nudges["id1"][0].Tasks) != 2 {
-		t.Errorf("%d notices, want one with two tasks", got)
-	}
+		if got := len(d.cluster.nudges["id1"]); got != 1 || len(d.cluster.nudges["id1"][0].Tasks) != 2 {
+			t.Errorf("%d notices, want one with two tasks", got)
+		}
+	})
 }
