@@ -47,9 +47,9 @@ func (d *drainer) Run(ctx context.Context) error {
 	defer overdue.Stop()
 	defer retry.Stop()
 	for {
-		elected := d.link.cluster.LeaderChanged()
+		elected := d.link.LeaderChanged()
 		previous := current
-		current = d.link.record(d.link.self).GetDrain()
+		current = d.link.state.NodeByID(d.link.self).GetDrain()
 		switch {
 		case current == nil && previous != nil:
 			d.exec.Resume()
@@ -105,12 +105,12 @@ func (d *drainer) stopTasks(overdue bool) <-chan struct{} {
 // transferLeadership gives leadership to a node that accepts tasks, if this node leads. It reports
 // whether to retry.
 func (d *drainer) transferLeadership(ctx context.Context) (retry bool) {
-	if !d.link.cluster.IsLeader() {
+	if !d.link.IsLeader() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
-	leader, err := d.link.cluster.TransferLeadership(ctx, d.link.acceptsTasks)
+	leader, err := d.link.TransferLeadership(ctx, d.link.acceptsTasks)
 	if err != nil {
 		if d.transferError != err.Error() { // log it once: it fails until another node accepts tasks
 			d.log.Warn("leadership not transferred, will retry", "err", err)

@@ -7,15 +7,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/pprof"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/semaphore"
 
 	"pytasks/cluster"
 	"pytasks/fsm"
@@ -119,23 +119,12 @@ func (n *Node) openAPI() error {
 	}, n.packs)
 	context.AfterFunc(n.accepting, func() { _ = n.installer.Close() }) // before the loops that installations need end
 	n.onClose(n.installer.Close)
-	tasks := &taskAPI{
-		Queue: n.tasks, link: n.link, leader: n.leader, state: n.state, accepting: n.accepting,
-		counts: semaphore.NewWeighted(maxCounts),
-		names: &nodeNames{state: n.state, askLeader: func(ctx context.Context, number []byte) ([]byte, error) {
-			return n.cluster.CallLeader(ctx, methodName, number)
-		}},
-	}
 	options := httpapi.Options{
-		Tasks: tasks, Workflows: workflowAPI{tasks}, State: n.state, Do: n.queue.Do,
+		Tasks: n.taskAPI, Workflows: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
 		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
-		Cluster: &clusterAPI{
-			reporter: n.reporter, cluster: n.cluster, link: n.link, state: n.state, queue: n.queue,
-			catalog: n.catalog, log: n.log, name: cfg.Name,
-		},
 		Files: n.files, Events: n.events, Webhooks: n.webhooks,
-		Schedules: scheduleAPI{n.state, n.queue}, Planner: n.planner,
-		Catalog: n.catalog, Packs: n.installer, Env: n.env, Limits: limitAPI{n.state, n.queue},
+		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,
+		Catalog: n.catalog, Packs: n.installer, Env: n.env, Limits: stateAndQueue{n.state, n.queue},
 		Snapshots: n.saver, Stats: n.stats,
 		MaxBody: cfg.MaxBody, MaxArgs: cfg.MaxArgs, MaxPack: cfg.MaxPack, CORSOrigins: cfg.CORSOrigins,
 		WorkDir: filepath.Join(cfg.DataDir, "work"), CheckSpace: n.blobs.CheckSpace,
@@ -232,8 +221,55 @@ func digest(state *fsm.State) http.HandlerFunc {
 	}
 }
 
-// limitAPI reads limits from this node's state and changes them through the log.
-type limitAPI struct {
+// stateAndQueue implements httpapi.Limits and httpapi.Schedules. It reads from this node's state, and
+// writes through the log.
+type stateAndQueue struct {
 	*fsm.State
 	*fsm.Queue
 }
+
+// limitListener accepts a connection only while fewer than a limit are open. The one in x/net/netutil hides
+// ReadFrom of its connections, without which net/http copies files in steps of 32 KiB.
+type limitListener struct {
+	net.Listener
+	open   chan struct{} // has an element for each connection
+	closed chan struct{}
+	once   sync.Once
+}
+
+func newLimitListener(l net.Listener, limit int) *limitListener {
+	return &limitListener{Listener: l, open: make(chan struct{}, limit), closed: make(chan struct{})}
+}
+
+func (l *limitListener) Accept() (net.Conn, error) {
+	select {
+	case l.open <- struct{}{}:
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		<-l.open
+		return nil, err
+	}
+	return &limitConn{conn, sync.OnceFunc(func() { <-l.open })}, nil
+}
+
+func (l *limitListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return l.Listener.Close()
+}
+
+// limitConn is a connection of a limitListener.
+type limitConn struct {
+	net.Conn
+	release func()
+}
+
+func (c *limitConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
+}
+
+// ReadFrom lets the kernel send a file without a copy.
+func (c *limitConn) ReadFrom(r io.Reader) (int64, error) { return io.Copy(c.Conn, r) }

@@ -15,6 +15,16 @@ import (
 	"pytasks/scheduler"
 )
 
+// Methods that nodes call on each other: arguments -> result. The names never change. Package
+// backend has those that serve the API.
+const (
+	methodDo          = "do"        // Batch -> Outcomes, on the leader
+	methodHeartbeat   = "heartbeat" // Heartbeat -> index that the leader has applied, on the leader
+	methodNotice      = "nudge"     // AssignmentNotice -> nothing, on any node
+	methodWaitApplied = "apply"     // log index -> nothing, once the node has applied it, on any node
+	methodEnvIndex    = "envindex"  // nothing -> index of the last change of a variable, on the leader
+)
+
 // leader sends commands and heartbeats to the scheduler on the node that leads the cluster, which
 // may be this node. It implements fsm.Log.
 type leader struct {
@@ -23,64 +33,16 @@ type leader struct {
 	fault fsm.Fault            // nil in production
 }
 
-// localTask returns the record of a task if this node leads, and fsm.ErrNoLeader otherwise.
-func (l *leader) localTask(ctx context.Context, id string) (*fsm.Task, error) {
-	if !l.link.cluster.IsLeader() {
-		return nil, fsm.ErrNoLeader
-	}
-	t, err := l.link.state.Task(id)
-	if err == nil {
-		return l.withDetails(t), nil
-	}
-	if !errors.Is(err, fsm.ErrNotFound) {
-		return nil, err
-	}
-	// Another node may lead by now and have newer entries, so ask a majority before answering that
-	// there is no such task.
-	index, err := l.link.cluster.ReadIndex(ctx)
-	if err != nil {
-		return nil, fsm.ErrNoLeader
-	}
-	if err := l.link.state.WaitApplied(ctx, index); err != nil {
-		return nil, fsm.ErrNoLeader
-	}
-	return l.link.state.Task(id)
-}
-
-// withDetails adds what only the leader knows: the progress of the current attempt, or why the task
-// has not started yet or stays on a silent node.
-func (l *leader) withDetails(t *fsm.Task) *fsm.Task {
-	if t.Status == fsm.Status_STARTED && t.Parts == nil {
-		if p := l.sched.Progress(fsm.Key(t.Key), t.Attempt); p != nil {
-			t = t.WithProgress(p)
-		}
-	}
-	if e := l.sched.Explain(t); e != nil {
-		explained := t.WithExplanation(e)
-		explained.Progress = t.Progress
-		return explained
-	}
-	return t
-}
-
-// localWait waits until a task is finished. Like localTask, it works only on the leader.
-func (l *leader) localWait(ctx context.Context, id string) (*fsm.Task, error) {
-	if _, err := l.localTask(ctx, id); err != nil {
-		return nil, err
-	}
-	return l.link.state.WaitFinished(ctx, id)
-}
-
 // Do executes commands on the leader; see fsm.Log.
 func (l *leader) Do(ctx context.Context, cmds []*fsm.Command) ([]*fsm.Outcome, error) {
-	if l.link.cluster.IsLeader() {
+	if l.link.IsLeader() {
 		return l.sched.Do(ctx, cmds)
 	}
 	body, err := (&fsm.Batch{Commands: cmds}).MarshalVT()
 	if err != nil {
 		return nil, fmt.Errorf("encode commands: %w", err)
 	}
-	answer, err := l.link.cluster.CallLeader(ctx, methodDo, body)
+	answer, err := l.link.CallLeader(ctx, methodDo, body)
 	if err != nil {
 		return nil, writeError(err)
 	}
@@ -99,17 +61,17 @@ func (l *leader) now() int64 { return cmp.Or(l.sched.Time(), l.link.state.Now())
 // heartbeat reports to the leader that this node is alive. It returns the log index that the leader
 // has applied.
 func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64, err error) {
-	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.cluster.Load()))
-	if l.link.cluster.IsLeader() {
+	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.Load()))
+	if l.link.IsLeader() {
 		return l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
 	}
 	body, err := h.MarshalVT()
 	if err != nil {
 		return 0, fmt.Errorf("encode heartbeat: %w", err)
 	}
-	answer, err := l.link.cluster.CallLeader(ctx, methodHeartbeat, body)
+	answer, err := l.link.CallLeader(ctx, methodHeartbeat, body)
 	if errors.Is(err, cluster.ErrUnknown) {
-		l.link.cluster.DoubtLeader()
+		l.link.DoubtLeader()
 	}
 	if err != nil {
 		return 0, err
@@ -128,8 +90,7 @@ func (l *leader) CheckLevel(cmd *fsm.Command) error {
 	if l.link.state.Level() == fsm.MaxLevel || l.link.state.CheckLevel(cmd) == nil {
 		return nil
 	}
-	c := l.link.cluster
-	text := explainLevel(buildVersion(), c.UpgradeStatus(), c.Members(), l.link.state.Nodes())
+	text := explainLevel(buildVersion(), l.link.UpgradeStatus(), l.link.Members(), l.link.state.Nodes())
 	return fsm.ErrUpgradeNeeded.WithMessage(text)
 }
 
@@ -153,4 +114,55 @@ func explainLevel(version string, u cluster.UpgradeStatus, members []cluster.Mem
 	}
 	return fmt.Sprintf("this works from %s on; until then the nodes can go back to the previous release "+
 		"(--upgrade-delay)", u.RaiseAt.UTC().Format(time.RFC3339))
+}
+
+// handlers returns the functions that answer calls from other nodes, by method.
+func (l *leader) handlers(acceptNotice func(*fsm.AssignmentNotice)) map[string]cluster.Handler {
+	return map[string]cluster.Handler{
+		methodDo: func(ctx context.Context, from string, body []byte) ([]byte, error) {
+			b := new(fsm.Batch)
+			if err := b.UnmarshalVTUnsafe(body); err != nil {
+				return nil, fmt.Errorf("decode commands: %w", err)
+			}
+			registers := func(c *fsm.Command) bool { return c.GetNodeUp() != nil }
+			if slices.ContainsFunc(b.Commands, registers) && !l.link.IsMember(from) {
+				return nil, fsm.ErrNoLeader // it was removed, but does not know that yet
+			}
+			outs, err := l.sched.Do(ctx, b.Commands)
+			if err != nil {
+				return nil, err
+			}
+			return (&fsm.Outcomes{Outcomes: outs}).MarshalVT()
+		},
+		methodHeartbeat: func(_ context.Context, from string, body []byte) ([]byte, error) {
+			h := new(fsm.Heartbeat)
+			if err := h.UnmarshalVT(body); err != nil {
+				return nil, fmt.Errorf("decode heartbeat: %w", err)
+			}
+			if err := l.sched.Heartbeat(h); err != nil {
+				return nil, err
+			}
+			return binary.BigEndian.AppendUint64(nil, l.link.noteHeartbeat(from, h)), nil
+		},
+		methodNotice: func(_ context.Context, _ string, body []byte) ([]byte, error) {
+			n := new(fsm.AssignmentNotice)
+			if err := n.UnmarshalVTUnsafe(body); err != nil {
+				return nil, fmt.Errorf("decode notice: %w", err)
+			}
+			acceptNotice(n)
+			return nil, nil
+		},
+		methodWaitApplied: func(ctx context.Context, _ string, body []byte) ([]byte, error) {
+			if len(body) != 8 {
+				return nil, fmt.Errorf("log index has %d bytes, want 8", len(body))
+			}
+			return nil, l.link.state.WaitApplied(ctx, binary.BigEndian.Uint64(body))
+		},
+		methodEnvIndex: func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+			if err := l.link.CatchUp(ctx); err != nil { // a new leader may not have applied its log yet
+				return nil, err
+			}
+			return binary.BigEndian.AppendUint64(nil, l.link.state.EnvIndex()), nil
+		},
+	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/fsm/results"
+	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
 	"pytasks/node/storage"
 )
@@ -40,9 +42,9 @@ func (s packState) PackTasks(key string) int {
 	if !s.IsExcerpt() {
 		return s.State.PackTasks(key)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), freshTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), backend.FreshTimeout)
 	defer cancel()
-	count, _ := light.NewReader(ctx, s.link.cluster, 0).PackTasks(key)
+	count, _ := light.NewReader(ctx, s.link, 0).PackTasks(key)
 	return count
 }
 
@@ -59,16 +61,37 @@ func (f taskFiles) FindFile(ctx context.Context, digest [32]byte, user string, m
 		size, err := f.Files.FindFile(ctx, digest, user, mayUse)
 		if errors.Is(err, fsm.ErrNoLog) {
 			if err = f.link.CatchUp(ctx); err == nil {
-				size, err = light.NewReader(ctx, f.link.cluster, f.link.state.Applied()).OwnFile(digest, user)
+				size, err = light.NewReader(ctx, f.link, f.link.state.Applied()).OwnFile(digest, user)
 			}
 		}
 		if err == nil || errors.Is(err, fsm.ErrNotFound) || !f.link.state.IsExcerpt() {
 			return size, err
 		}
 		select {
-		case <-time.After(retryLeader):
+		case <-time.After(backend.RetryLeader):
 		case <-ctx.Done():
 			return 0, err
 		}
 	}
+}
+
+// stepResults implements executor.Results.
+type stepResults struct {
+	link   *link
+	reader results.Reader
+}
+
+// Args returns the arguments of a task with results in place of the references to them; see executor.Results.
+func (r *stepResults) Args(
+	ctx context.Context, index uint64, t *fsm.Task, args []byte, limit int,
+) (*results.Filled, error) {
+	if r.link.state.IsExcerpt() {
+		remote := r.reader
+		remote.State = light.NewReader(ctx, r.link, index)
+		return remote.Args(ctx, t, args, limit)
+	}
+	if err := r.link.state.WaitApplied(ctx, index); err != nil {
+		return nil, err
+	}
+	return r.reader.Args(ctx, t, args, limit)
 }

@@ -11,6 +11,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
 	"pytasks/scheduler"
 )
@@ -20,20 +21,18 @@ const (
 	noticeTimeout = time.Second
 	// visibleTimeout bounds how long an administrative change waits until all nodes show it.
 	visibleTimeout = time.Second
-	// retryLeader is how soon a failed call to the leader is repeated, unless a new leader is
-	// elected sooner.
-	retryLeader = 100 * time.Millisecond
 )
 
 // link is how the parts of a node reach the other nodes. It exists before the cluster does: the
 // parts need a link, and the cluster needs the parts, because it applies log entries and answers
-// calls as soon as it is open. Nothing may use the link before connect.
+// calls as soon as it is open. Nothing may use the link before connect, or take
+// a method value of its Cluster.
 type link struct {
-	cluster *cluster.Cluster // set by connect
-	ready   chan struct{}    // closed by connect
-	state   *fsm.State
-	self    string        // id of this node
-	source  *light.Source // of updates for light nodes
+	*cluster.Cluster               // set by connect
+	ready            chan struct{} // closed by connect
+	state            *fsm.State
+	self             string        // id of this node
+	source           *light.Source // of updates for light nodes
 
 	mu       sync.Mutex
 	watching time.Time            // when watchMembers began; guarded by mu
@@ -47,7 +46,7 @@ func newLink(state *fsm.State, self string) *link {
 
 // connect completes the link. Calls from other nodes wait for it.
 func (l *link) connect(c *cluster.Cluster) {
-	l.cluster = c
+	l.Cluster = c
 	close(l.ready)
 }
 
@@ -82,7 +81,7 @@ func writeError(err error) error {
 
 // Propose writes an entry to the log; see scheduler.Cluster.
 func (l *link) Propose(ctx context.Context, entry []byte) (any, uint64, error) {
-	resp, index, err := l.cluster.Propose(ctx, entry)
+	resp, index, err := l.Cluster.Propose(ctx, entry)
 	if err != nil {
 		return nil, 0, writeError(err)
 	}
@@ -91,7 +90,7 @@ func (l *link) Propose(ctx context.Context, entry []byte) (any, uint64, error) {
 
 // Probe returns the number of the boot that a node is running; see scheduler.Cluster.
 func (l *link) Probe(ctx context.Context, id string) (uint64, error) {
-	boot, err := l.cluster.Probe(ctx, id)
+	boot, err := l.Cluster.Probe(ctx, id)
 	if errors.Is(err, cluster.ErrRefused) || errors.Is(err, cluster.ErrStopped) {
 		return 0, scheduler.ErrNotRunning
 	}
@@ -114,7 +113,7 @@ func (l *link) NotifyAssigned(id string, n *fsm.AssignmentNotice) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), noticeTimeout)
 		defer cancel()
-		_, _ = l.cluster.Call(ctx, id, methodNotice, body) // best effort
+		_, _ = l.Call(ctx, id, methodNotice, body) // best effort
 	}()
 }
 
@@ -155,22 +154,13 @@ func (l *link) noteHeartbeat(id string, h *fsm.Heartbeat) (index uint64) {
 	return index
 }
 
-// IsVoter reports whether a node votes; see scheduler.Cluster.
-func (l *link) IsVoter(id string) bool { return l.cluster.IsVoter(id) }
-
-// ID returns the id of the cluster.
-func (l *link) ID() string { return l.cluster.ID() }
-
 // Term returns the current term of this node.
-func (l *link) Term() uint64 { return l.cluster.Status().Term }
-
-// Voters returns the ids of the voters; see storage.Cluster.
-func (l *link) Voters() []string { return l.cluster.Voters() }
+func (l *link) Term() uint64 { return l.Status().Term }
 
 // Peers returns the ids of the other nodes that are up, voters first; see storage.Cluster.
 func (l *link) Peers() []string {
 	var voters, standbys, others []string
-	for _, m := range l.cluster.Members() {
+	for _, m := range l.Members() {
 		switch {
 		case m.ID == l.self || m.Status != cluster.Alive:
 		case m.Role == cluster.Voter:
@@ -181,31 +171,23 @@ func (l *link) Peers() []string {
 			others = append(others, m.ID)
 		}
 	}
-	if l.cluster.IsLight() { // or a hundred nodes would fetch a new pack from the same voter
+	if l.IsLight() { // or a hundred nodes would fetch a new pack from the same voter
 		rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
 	}
 	return slices.Concat(voters, standbys, others)
-}
-
-// Members returns all nodes that gossip knows.
-func (l *link) Members() []cluster.Member { return l.cluster.Members() }
-
-// Call calls a method of another node.
-func (l *link) Call(ctx context.Context, id, method string, body []byte) ([]byte, error) {
-	return l.cluster.Call(ctx, id, method, body)
 }
 
 // CatchUp waits until the state on this node has applied everything committed so far. While there
 // is no leader it waits for one.
 func (l *link) CatchUp(ctx context.Context) error {
 	for {
-		changed := l.cluster.LeaderChanged()
-		if index, err := l.cluster.ReadIndex(ctx); err == nil {
+		changed := l.LeaderChanged()
+		if index, err := l.ReadIndex(ctx); err == nil {
 			return l.state.WaitApplied(ctx, index)
 		}
 		select {
 		case <-changed:
-		case <-time.After(retryLeader):
+		case <-time.After(backend.RetryLeader):
 		case <-ctx.Done():
 			return fsm.ErrNoLeader
 		}
@@ -215,8 +197,8 @@ func (l *link) CatchUp(ctx context.Context) error {
 // catchUpEnv waits until this node has every change of a variable that was committed so far. CatchUp
 // would wait for all other changes, too, which takes up to 200 ms on a follower.
 func (l *link) catchUpEnv(ctx context.Context) error {
-	if !l.cluster.IsLeader() {
-		if answer, err := l.cluster.CallLeader(ctx, methodEnvIndex, nil); err == nil && len(answer) == 8 {
+	if !l.IsLeader() {
+		if answer, err := l.CallLeader(ctx, methodEnvIndex, nil); err == nil && len(answer) == 8 {
 			return l.state.WaitApplied(ctx, binary.BigEndian.Uint64(answer))
 		}
 	}
@@ -230,9 +212,9 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 	l.watching = time.Now()
 	l.mu.Unlock()
 	for {
-		changed := l.cluster.MembersChanged()
+		changed := l.MembersChanged()
 		loads, failed := map[string]uint8{}, map[string]time.Time{}
-		for _, m := range l.cluster.Members() {
+		for _, m := range l.Members() {
 			loads[m.ID] = m.Load
 			if m.Status == cluster.Failed && !m.Since.IsZero() {
 				failed[m.ID] = m.Since
@@ -262,15 +244,15 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 func (l *link) waitVisible(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, visibleTimeout)
 	defer cancel()
-	index, err := l.cluster.ReadIndex(ctx)
+	index, err := l.ReadIndex(ctx)
 	if err != nil {
 		return
 	}
 	var wg sync.WaitGroup
-	for _, m := range l.cluster.Members() {
+	for _, m := range l.Members() {
 		if m.ID != l.self && m.Status == cluster.Alive {
 			wg.Go(func() {
-				_, _ = l.cluster.Call(ctx, m.ID, methodWaitApplied, binary.BigEndian.AppendUint64(nil, index))
+				_, _ = l.Call(ctx, m.ID, methodWaitApplied, binary.BigEndian.AppendUint64(nil, index))
 			})
 		}
 	}
@@ -280,19 +262,16 @@ func (l *link) waitVisible(ctx context.Context) {
 
 // acceptsTasks reports whether a node is up and not drained.
 func (l *link) acceptsTasks(id string) bool {
-	n := l.record(id)
+	n := l.state.NodeByID(id)
 	return n != nil && n.AcceptsTasks()
 }
 
-// record returns the record of a node, nil if there is none.
-func (l *link) record(id string) *fsm.Node { return l.state.NodeByID(id) }
-
-// stepDown transfers leadership to another node and returns its id. It prefers a node that accepts
+// StepDown transfers leadership to another node and returns its id. It prefers a node that accepts
 // tasks.
-func (l *link) stepDown(ctx context.Context) (string, error) {
-	id, err := l.cluster.TransferLeadership(ctx, l.acceptsTasks)
+func (l *link) StepDown(ctx context.Context) (string, error) {
+	id, err := l.TransferLeadership(ctx, l.acceptsTasks)
 	if errors.Is(err, cluster.ErrNoSuccessor) {
-		id, err = l.cluster.TransferLeadership(ctx, nil)
+		id, err = l.TransferLeadership(ctx, nil)
 	}
 	return id, err
 }

@@ -94,9 +94,9 @@ func (m *membership) Run(ctx context.Context) error {
 	lastContact, packsChanged := time.Now(), false
 	cutOff := false // no leader has answered for executor.LeaderTimeout
 	for {
-		changed := m.link.cluster.LeaderChanged()
+		changed := m.link.LeaderChanged()
 		// This node was removed while it was silent, and has joined again; see fsm.ReasonSilent.
-		returned := !m.temporary && m.link.record(m.link.self).GetTemporary() && time.Since(lastContact) < heartbeatEvery*2
+		returned := !m.temporary && m.state.NodeByID(m.link.self).GetTemporary() && time.Since(lastContact) < heartbeatEvery*2
 		if returned && !m.left.Load() || !m.complete && m.state.Level() >= fsm.Level2 {
 			if err := m.register(ctx); err != nil || ctx.Err() != nil {
 				return err
@@ -126,7 +126,7 @@ func (m *membership) Run(ctx context.Context) error {
 			m.log.Warn("no leader answers, tasks run until their leases end", "after", executor.LeaderTimeout)
 			cutOff = true
 		}
-		next.Reset(m.link.cluster.UntilBeat(heartbeatEvery))
+		next.Reset(m.link.UntilBeat(heartbeatEvery))
 		if err != nil || packsChanged {
 			next.Reset(retryHeartbeat)
 		}
@@ -175,7 +175,7 @@ func (m *membership) reportPacks(ctx context.Context) error {
 func (m *membership) register(ctx context.Context) error {
 	since := time.Now()
 	for {
-		changed := m.link.cluster.LeaderChanged()
+		changed := m.link.LeaderChanged()
 		tryCtx, cancel := context.WithTimeout(ctx, registerTimeout)
 		command, err := m.nodeUp()
 		if err != nil {
@@ -235,7 +235,7 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
 	}
-	if !m.link.cluster.IsLight() { // only the disks of voters count
+	if !m.link.IsLight() { // only the disks of voters count
 		h.DiskLow = m.disk.Low()
 		h.DiskBudget, h.DiskTight = m.blobs.Budget()
 	}
@@ -285,4 +285,70 @@ func parseLabels(texts []string) []*fsm.Label {
 		}
 	}
 	return out
+}
+
+// maxContactGap is the longest pause between two answers after which the second one needs no proof
+// that it comes from the current leader. A leader that was frozen believes for a moment that it still leads.
+const maxContactGap = heartbeatEvery * 3 / 2
+
+// proof is a read that shows that the leader had a majority after began.
+type proof struct {
+	began  time.Time
+	result chan error // capacity 1
+}
+
+// renewLeases sends a heartbeat, and tells the executor if a leader has answered.
+func (m *membership) renewLeases(ctx context.Context) (err error) {
+	m.countSuspension()
+	c := executor.Contact{Sent: time.Now()}
+	if time.Since(m.verified) > maxContactGap {
+		c.ProofAge, c.Verified = m.awaitProof(ctx, c.Sent)
+	}
+	if c.Applied, err = m.heartbeat(ctx); err != nil {
+		return err
+	}
+	if m.countSuspension() {
+		return fsm.ErrNoLeader // the answer may be hours old
+	}
+	if c.Verified = c.Verified || time.Since(m.verified) <= maxContactGap; c.Verified {
+		m.verified = c.Sent.Add(-c.ProofAge)
+	}
+	m.exec.Renew(c)
+	return nil
+}
+
+// awaitProof waits for a proof, and returns how long before now it began. With slow disks, a proof takes longer
+// than a heartbeat may wait, so the next call continues with the same one.
+func (m *membership) awaitProof(ctx context.Context, now time.Time) (age time.Duration, ok bool) {
+	if m.proof == nil {
+		p := &proof{began: now, result: make(chan error, 1)}
+		m.proof = p
+		m.proving.Go(func() {
+			_, err := m.link.ReadIndex(ctx) // has its own timeout
+			p.result <- err
+		})
+	}
+	select {
+	case err := <-m.proof.result:
+		age, m.proof = now.Sub(m.proof.began), nil
+		return age, err == nil
+	case <-time.After(heartbeatEvery):
+		return 0, false
+	}
+}
+
+// countSuspension reports whether the machine was suspended since the last call, and counts that time
+// against the leases. If this node is the only voter, no leader can have moved its tasks meanwhile.
+func (m *membership) countSuspension() bool {
+	slept := scheduler.Suspended() - m.suspended
+	if slept < heartbeatEvery {
+		return false
+	}
+	m.suspended += slept
+	if slices.Equal(m.link.Voters(), []string{m.link.self}) {
+		return false
+	}
+	m.verified, m.proof = time.Time{}, nil
+	m.exec.Suspended(slept)
+	return true
 }

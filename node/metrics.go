@@ -18,6 +18,14 @@ func (n *Node) openMetrics() error {
 	gauge := func(name, help string, value func() float64) {
 		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, value))
 	}
+	flag := func(name, help string, isSet func() bool) {
+		gauge(name, help, func() float64 {
+			if isSet() {
+				return 1
+			}
+			return 0
+		})
+	}
 	gauge("pytasks_node_slots", "CPUs that this node has for tasks.",
 		func() float64 { return float64(n.cfg.CPUs) })
 	gauge("pytasks_node_slots_busy",
@@ -34,27 +42,15 @@ func (n *Node) openMetrics() error {
 			_, _, waiting := n.exec.Usage()
 			return float64(waiting)
 		})
-	gauge("pytasks_node_draining", "1 while this node accepts no new tasks: it is drained or shuts down.",
-		func() float64 {
-			if r := n.link.record(n.dir.ID); r != nil && (r.Draining || r.Drain != nil) {
-				return 1
-			}
-			return 0
+	flag("pytasks_node_draining", "1 while this node accepts no new tasks: it is drained or shuts down.",
+		func() bool {
+			r := n.state.NodeByID(n.dir.ID)
+			return r != nil && (r.Draining || r.Drain != nil)
 		})
-	gauge("pytasks_node_temporary", "1 if this node was started with --temporary, so that it may go at any time.",
-		func() float64 {
-			if n.cfg.Temporary {
-				return 1
-			}
-			return 0
-		})
-	gauge("pytasks_node_isolated", "1 if the code of tasks runs in a sandbox and cannot read the node's secrets.",
-		func() float64 {
-			if n.sandbox.Holds() {
-				return 1
-			}
-			return 0
-		})
+	flag("pytasks_node_temporary", "1 if this node was started with --temporary, so that it may go at any time.",
+		func() bool { return n.cfg.Temporary })
+	flag("pytasks_node_isolated", "1 if the code of tasks runs in a sandbox and cannot read the node's secrets.",
+		func() bool { return n.sandbox.Holds() })
 	gauge("pytasks_cluster_level",
 		"Cluster level: which commands all nodes support. It rises after the last node is upgraded.",
 		func() float64 { return float64(n.state.Level()) })

@@ -7,18 +7,16 @@
 // To read the code, start with New in node.go, which opens the parts in order, and with Run in
 // run.go, which starts and stops them. The other files are:
 //
-//	main.go                        the program: signals, memory settings, command line
-//	host.go                        what a node needs from its machine; tests replace it
-//	open.go, http.go, metrics.go   the steps of New
-//	link.go, leader.go, calls.go   calls to other nodes, and the answers to theirs
-//	membership.go, drain.go        registration, heartbeats, draining
-//	temporary.go                   when a temporary node stops by itself
-//	tasks.go, logs.go, cluster.go  what the API shows and changes
-//	light.go                       what differs on a node without the log
-//	report.go                      checks of this node, and reports of the others
+//	main.go                       the program: signals, memory settings, command line
+//	host.go                       what a node needs from its machine; tests replace it
+//	open.go, http.go, metrics.go  the steps of New
+//	link.go, leader.go            calls to other nodes, and the answers to theirs
+//	membership.go, drain.go       registration, heartbeats, draining
+//	light.go                      what differs on a node without the log
 //
-// Most parts are packages of their own: executor runs tasks, packs manages their code, and storage,
-// backup, events and security do what their names say.
+// Most parts are packages of their own: executor runs tasks, packs manages their code,
+// internal/backend has what the API shows and changes, and storage, backup, events and security do
+// what their names say.
 package node
 
 import (
@@ -42,6 +40,7 @@ import (
 	"pytasks/node/datadir"
 	"pytasks/node/events"
 	"pytasks/node/executor"
+	"pytasks/node/internal/backend"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -93,7 +92,8 @@ type Node struct {
 	upkeep       *security.Upkeep
 	membership   *membership
 	drainer      *drainer
-	reporter     *reporter
+	taskAPI      *backend.Tasks
+	nodeAPI      *backend.Nodes
 	identity     *secret.FileIdentity // from --tls-cert; nil means made from the cluster secret
 	cluster      *cluster.Cluster
 	saver        *backup.Saver
@@ -156,6 +156,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		n.openSecurity,
 		n.openExecutor,
 		n.openMembership,
+		n.openBackend,
 		func() error { return n.openCluster(ctx) },
 		n.openBackups,
 		n.openAPI,
@@ -217,6 +218,15 @@ func (n *Node) observe(c fsm.Changes) {
 	n.sched.Observe(c)
 	if c.Nodes || c.Reset {
 		n.drainer.notify()
+	}
+}
+
+// acceptNotice gives the executor tasks that the leader has just assigned to this node.
+func (n *Node) acceptNotice(notice *fsm.AssignmentNotice) {
+	// A state that is being rebuilt may show too low a level, and the tasks could then not save checkpoints
+	// or files. The log brings them when it has caught up.
+	if n.state.Level() >= fsm.Level3 || n.registration.registered() {
+		n.exec.AcceptNotice(notice)
 	}
 }
 

@@ -3,10 +3,13 @@ package node
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"pytasks/cluster"
 	"pytasks/cluster/blob"
@@ -18,6 +21,7 @@ import (
 	"pytasks/node/datadir"
 	"pytasks/node/events"
 	"pytasks/node/executor"
+	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
 	"pytasks/node/packs"
 	"pytasks/node/security"
@@ -28,6 +32,7 @@ import (
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/packdir"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/sandbox"
 )
 
 // This file has the steps of New, in order. Those for the API and the metrics are in http.go and
@@ -83,7 +88,7 @@ func (n *Node) openState() error {
 	n.registration = &registration{state: n.state}
 	n.events = events.New(events.Config{
 		State: n.state, CatchUp: n.link.CatchUp, Accepting: n.accepting,
-		HasLeader: func() bool { _, known := n.link.cluster.Leader(); return known },
+		HasLeader: func() bool { _, known := n.link.Leader(); return known },
 	})
 	return nil
 }
@@ -177,6 +182,80 @@ func (n *Node) openPacks() (err error) {
 		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
 	return nil
+}
+
+// openSandbox opens the sandbox for the code of tasks, unless it is off. work is a folder for
+// temporary files.
+func (n *Node) openSandbox(work string) (err error) {
+	if n.cfg.Isolation == config.IsolationOff {
+		n.log.Warn("tasks can read the node's files and secrets, because --isolation is off")
+		return nil
+	}
+	cfg := n.cfg.Sandbox(work, n.host.TokenDir)
+	if n.host.TuneSandbox != nil {
+		n.host.TuneSandbox(&cfg)
+	}
+	if n.sandbox, err = sandbox.Open(cfg); err != nil {
+		return err
+	}
+	n.log.Info("tasks run in a sandbox", "layers", strings.Join(n.sandbox.Layers(), ", "))
+	for _, gap := range n.sandbox.Gaps() {
+		n.log.Warn(gap)
+	}
+	return nil
+}
+
+// openPack is packdir.Runtime.Open, but errors of the pack say so if the sandbox is their likely
+// cause.
+func (n *Node) openPack(ctx context.Context, dir, name string, packages []string) (*packdir.Opened, error) {
+	opened, err := n.runtime.Open(ctx, dir, name, packages)
+	if err != nil {
+		if packdir.Traceback(err) != "" { // the pack's own code failed while it was imported
+			if hint := n.sandbox.Hint(err.Error()); hint != "" {
+				err = fmt.Errorf("%w. %s", err, hint)
+			}
+		}
+		return nil, err
+	}
+	if opened.Manifest.Kind == taskpacks.PackWASM {
+		return opened, nil
+	}
+	funcs := make([]taskpacks.Func, len(opened.Pack.Funcs))
+	for i, f := range opened.Pack.Funcs {
+		funcs[i] = taskpacks.NewFunc(f.Spec, func(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
+			result, err := f.Call(ctx, args)
+			if n.cfg.Temporary && terminatedWithNode(ctx, err, n.accepting.Done()) {
+				return nil, taskpacks.ErrMove
+			}
+			addHint(n.sandbox, err)
+			return result, err
+		})
+		funcs[i].Offline, funcs[i].Stacks, funcs[i].Tags = f.Offline, f.Stacks, f.Tags
+		funcs[i].CallsReady, funcs[i].InWorker = f.CallsReady, f.InWorker
+	}
+	opened.Pack.Funcs = funcs
+	return opened, nil
+}
+
+// addHint adds the sandbox's explanation to the error of a task, if it has one.
+func addHint(box *sandbox.Sandbox, err error) {
+	var failure *taskpacks.Error
+	if !errors.As(err, &failure) || failure.Reason != taskpacks.ReasonError {
+		return
+	}
+	hint := box.Hint(failure.Message + "\n" + failure.Traceback)
+	if hint == "" {
+		return
+	}
+	// A client that raises the exception again shows the traceback, but not always the message. If the
+	// exception has no description, the message is its argument, and must stay as it is.
+	isException := len(failure.Classes) > 0
+	if isException {
+		failure.Traceback = strings.TrimRight(failure.Traceback, "\n") + "\n" + hint + ".\n"
+	}
+	if !isException || failure.Exception != nil {
+		failure.Message += ". " + hint
+	}
 }
 
 // openSecurity opens the cluster secrets, the signing keys and everything else that is encrypted, and
@@ -277,6 +356,20 @@ func (n *Node) resources() *fsm.Resources {
 	return &fsm.Resources{CpuMilli: uint32(1000 * n.cfg.CPUs), Memory: n.cfg.Memory, Gpus: uint32(n.cfg.GPUs)}
 }
 
+// openBackend creates what the API reads and changes. It also answers the backends of other nodes.
+func (n *Node) openBackend() error {
+	n.taskAPI = backend.NewTasks(backend.TasksConfig{
+		Queue: n.tasks, State: n.state, Cluster: n.link, Scheduler: n.sched, Executor: n.exec, Accepting: n.accepting,
+	})
+	n.nodeAPI = backend.NewNodes(backend.NodesConfig{
+		ID: n.dir.ID, Name: n.cfg.Name, State: n.state, Queue: n.queue, Cluster: n.link, Disk: n.disk,
+		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.upkeep.LoginWorks,
+		KeyProblem: n.keys.Problem, SecretProblem: n.secrets.Problem,
+		FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
+	})
+	return nil
+}
+
 // openCluster joins the cluster and connects the link.
 func (n *Node) openCluster(ctx context.Context) error {
 	cfg, host := &n.cfg, &n.host
@@ -284,16 +377,12 @@ func (n *Node) openCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	n.reporter = &reporter{
-		link: n.link, disk: n.disk, registered: n.registration.registered, loginWorks: n.upkeep.LoginWorks,
-		keyProblem: n.keys.Problem, secretProblem: n.secrets.Problem,
-		accepting: n.accepting, startedAt: host.Now().UTC(), now: host.Now,
-		freeMemory: host.FreeMemory, call: n.link.Call, latest: map[string]latestReport{},
-	}
-	handlers := (&calls{link: n.link, leader: n.leader, exec: n.exec, report: n.reporter}).handlers()
+	handlers := n.leader.handlers(n.acceptNotice)
 	for method, h := range n.blobs.Handlers() { // maps.Copy needs values of the same type
 		handlers[method] = h
 	}
+	maps.Copy(handlers, n.taskAPI.Handlers())
+	maps.Copy(handlers, n.nodeAPI.Handlers())
 	maps.Copy(handlers, n.upkeep.Handlers())
 	maps.Copy(handlers, n.link.source.Handlers())
 	clusterCfg := cluster.Config{

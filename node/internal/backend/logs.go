@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/node/executor"
@@ -23,7 +24,7 @@ const (
 
 // Log passes the output of a task to out; see httpapi.Tasks. While the task runs, its node has the
 // output. Afterwards the output is in the task's record.
-func (t *taskAPI) Log(ctx context.Context, id string, follow bool, out func([]byte) error) error {
+func (t *Tasks) Log(ctx context.Context, id string, follow bool, out func([]byte) error) error {
 	return t.readLog(ctx, t.newLogReader(id, follow, func(part []byte) error {
 		if len(part) == 0 {
 			return nil
@@ -33,14 +34,14 @@ func (t *taskAPI) Log(ctx context.Context, id string, follow bool, out func([]by
 }
 
 // LogAfter is Log from a position on; see httpapi.LogResumer.
-func (t *taskAPI) LogAfter(
+func (t *Tasks) LogAfter(
 	ctx context.Context, id, after string, follow bool, out func(part []byte, after string) error,
 ) (err error) {
 	var r *logReader
 	lastLeader := time.Now()
 	r = t.newLogReader(id, follow, func(part []byte) error {
 		// A node that is cut off would never learn that the task has ended. The client can continue at another one.
-		if _, known := t.link.cluster.Leader(); known || len(part) > 0 {
+		if _, known := t.Cluster.Leader(); known || len(part) > 0 {
 			lastLeader = time.Now()
 		} else if time.Since(lastLeader) > cutOffAfter {
 			return fsm.ErrNoLeader
@@ -53,14 +54,14 @@ func (t *taskAPI) LogAfter(
 	return t.readLog(ctx, r)
 }
 
-func (t *taskAPI) newLogReader(id string, follow bool, out func([]byte) error) *logReader {
+func (t *Tasks) newLogReader(id string, follow bool, out func([]byte) error) *logReader {
 	read := func(ctx context.Context) (*fsm.Task, error) {
 		if follow {
 			return t.record(ctx, id, httpapi.Default)
 		}
 		// There is no second look, and the caller may know from another node that the task has finished. With an
 		// old record, the log would lack its end.
-		if task, err := t.state.Task(id); err == nil && task.Status.Final() {
+		if task, err := t.State.Task(id); err == nil && task.Status.Final() {
 			return task, nil
 		}
 		return t.fromLeader(ctx, methodTask, id)
@@ -68,7 +69,7 @@ func (t *taskAPI) newLogReader(id string, follow bool, out func([]byte) error) *
 	return &logReader{follow: follow, out: out, part: t.runningPart(methodLog), node: t.names.get, task: read}
 }
 
-func (t *taskAPI) readLog(ctx context.Context, r *logReader) error {
+func (t *Tasks) readLog(ctx context.Context, r *logReader) error {
 	for {
 		if done, err := r.step(ctx); done || err != nil {
 			return err
@@ -80,13 +81,13 @@ func (t *taskAPI) readLog(ctx context.Context, r *logReader) error {
 }
 
 // pauseReading waits before the next look at a task that is not running.
-func (t *taskAPI) pauseReading(ctx context.Context) error {
+func (t *Tasks) pauseReading(ctx context.Context) error {
 	select {
 	case <-time.After(logPollEvery):
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-t.accepting.Done():
+	case <-t.Accepting.Done():
 		return fsm.ErrNoLeader
 	}
 }
@@ -285,32 +286,35 @@ func (r *logRequest) encode() []byte {
 	return binary.BigEndian.AppendUint64(b, uint64(r.wait))
 }
 
-func decodeLogRequest(b []byte) (*logRequest, error) {
-	if len(b) != logRequestSize {
-		return nil, fmt.Errorf("log request has %d bytes, want %d", len(b), logRequestSize)
+// attemptHandler decodes a logRequest, and passes it to answer.
+func attemptHandler(answer func(context.Context, *logRequest) ([]byte, error)) cluster.Handler {
+	return func(ctx context.Context, _ string, b []byte) ([]byte, error) {
+		if len(b) != logRequestSize {
+			return nil, fmt.Errorf("log request has %d bytes, want %d", len(b), logRequestSize)
+		}
+		r := &logRequest{
+			key: fsm.Key(b[:16]), attempt: binary.BigEndian.Uint32(b[16:]),
+			at: int64(binary.BigEndian.Uint64(b[20:])), wait: time.Duration(binary.BigEndian.Uint64(b[28:])),
+		}
+		if r.at < 0 || r.wait < 0 || r.wait > logWait {
+			return nil, fmt.Errorf("log request has an invalid position %d or wait %v", r.at, r.wait)
+		}
+		return answer(ctx, r)
 	}
-	r := &logRequest{
-		key: fsm.Key(b[:16]), attempt: binary.BigEndian.Uint32(b[16:]),
-		at: int64(binary.BigEndian.Uint64(b[20:])), wait: time.Duration(binary.BigEndian.Uint64(b[28:])),
-	}
-	if r.at < 0 || r.wait < 0 || r.wait > logWait {
-		return nil, fmt.Errorf("log request has an invalid position %d or wait %v", r.at, r.wait)
-	}
-	return r, nil
 }
 
 // runningPart returns a function that reads from the node that runs a task. method is methodLog,
 // methodItems or methodStack.
-func (t *taskAPI) runningPart(method string) partReader {
+func (t *Tasks) runningPart(method string) partReader {
 	return func(ctx context.Context, task *fsm.Task, at int64, wait time.Duration) (logPart, error) {
-		node := t.state.Node(task.NodeBoot.GetNode())
+		node := t.State.Node(task.NodeBoot.GetNode())
 		if node == nil {
 			return logPart{}, fsm.ErrNotFound
 		}
 		ctx, cancel := context.WithTimeout(ctx, wait+logCallTimeout)
 		defer cancel()
 		r := &logRequest{key: fsm.Key(task.Key), attempt: task.Attempt, at: at, wait: wait}
-		b, err := t.link.cluster.Call(ctx, node.Id, method, r.encode())
+		b, err := t.Cluster.Call(ctx, node.Id, method, r.encode())
 		if err != nil {
 			return logPart{}, err
 		}
@@ -338,36 +342,74 @@ func readPart(
 	return append(b, part...)
 }
 
-func (c *calls) readLog(ctx context.Context, body []byte) ([]byte, error) {
-	r, err := decodeLogRequest(body)
-	if err != nil {
-		return nil, err
-	}
-	if log := c.exec.Log(r.key, r.attempt); log != nil {
+func (t *Tasks) localLog(ctx context.Context, r *logRequest) ([]byte, error) {
+	if log := t.Executor.Log(r.key, r.attempt); log != nil {
 		return readPart(ctx, r, log.Read), nil
 	}
 	return nil, fsm.ErrNotFound
 }
 
-func (c *calls) readItems(ctx context.Context, body []byte) ([]byte, error) {
-	r, err := decodeLogRequest(body)
-	if err != nil {
-		return nil, err
-	}
-	if items := c.exec.Items(r.key, r.attempt); items != nil {
+func (t *Tasks) localItems(ctx context.Context, r *logRequest) ([]byte, error) {
+	if items := t.Executor.Items(r.key, r.attempt); items != nil {
 		return readPart(ctx, r, items.Read), nil
 	}
 	return nil, fsm.ErrNotFound
 }
 
-func (c *calls) readStack(ctx context.Context, body []byte) ([]byte, error) {
-	r, err := decodeLogRequest(body)
-	if err != nil {
-		return nil, err
-	}
-	stack, err := c.exec.Stack(ctx, r.key, r.attempt)
+func (t *Tasks) localStack(ctx context.Context, r *logRequest) ([]byte, error) {
+	stack, err := t.Executor.Stack(ctx, r.key, r.attempt)
 	if err != nil {
 		return nil, err
 	}
 	return readPart(ctx, r, func(context.Context, int64) ([]byte, int64, bool) { return []byte(stack), 0, true }), nil
+}
+
+func (t *Tasks) localProgress(_ context.Context, r *logRequest) ([]byte, error) {
+	if p := t.Executor.ProgressOf(r.key, r.attempt); p != nil {
+		return p.MarshalVT()
+	}
+	return nil, fsm.ErrNotFound
+}
+
+// Stack returns the current stack trace of a running task; see httpapi.Tasks.
+func (t *Tasks) Stack(ctx context.Context, id string) (stack []byte, task *fsm.Task, err error) {
+	for {
+		task, err = t.record(ctx, id, httpapi.Default)
+		if err != nil || task.Status != fsm.Status_STARTED || task.Parts != nil {
+			return nil, task, err
+		}
+		part, err := t.runningPart(methodStack)(ctx, task, 0, 0)
+		switch {
+		case errors.Is(err, cluster.ErrNoMethod):
+			return nil, task, fsm.ErrUpgradeNeeded
+		case err == nil || errors.Is(err, fsm.ErrNoStack):
+			return part.output, task, err
+		}
+		// The attempt may have just ended, or its node may be lost. Then the task soon has another
+		// status.
+		if t.pauseReading(ctx) != nil {
+			return nil, task, &codedError{"busy", fmt.Sprintf(
+				"Node %s, which runs the task, does not answer. Try again later.", t.NodeName(task.NodeBoot.GetNode()),
+			)}
+		}
+	}
+}
+
+// withProgress adds the latest progress to the record of a running task. It asks the node that runs the
+// task, because the data of thousands of calls would not fit in its heartbeats. If that node does not
+// answer, the task keeps what the leader knows.
+func (t *Tasks) withProgress(ctx context.Context, task *fsm.Task) *fsm.Task {
+	node := t.State.Node(task.NodeBoot.GetNode())
+	if task.Status != fsm.Status_STARTED || task.Parts != nil || node == nil || t.Cluster.FailedFor(node.Id) > 0 {
+		return task
+	}
+	ctx, cancel := context.WithTimeout(ctx, FreshTimeout)
+	defer cancel()
+	request := logRequest{key: fsm.Key(task.Key), attempt: task.Attempt}
+	answer, err := t.Cluster.Call(ctx, node.Id, methodProgress, request.encode())
+	p := new(fsm.Progress)
+	if err != nil || p.UnmarshalVT(answer) != nil {
+		return task
+	}
+	return task.WithProgress(p)
 }

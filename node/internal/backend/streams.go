@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"context"
@@ -34,11 +34,11 @@ const (
 // WaitEach passes each task to out once it is finished; see httpapi.Tasks. Like Wait, it watches
 // this node's state, so that a change of leader does not interrupt it, and asks the leader, which
 // knows the results sooner.
-func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskReceiver) error {
+func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskReceiver) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := &taskStream{
-		taskAPI: t, out: out, watch: t.state.WatchFinished(), ids: ids, left: make(map[string]struct{}, len(ids)),
+		Tasks: t, out: out, watch: t.State.WatchFinished(), ids: ids, left: make(map[string]struct{}, len(ids)),
 		hidden: map[string]bool{},
 	}
 	defer s.watch.Close()
@@ -65,7 +65,7 @@ func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRe
 			newer = make(chan error, 1)
 			go func() { newer <- t.awaitNewer(ctx, catchUp) }()
 		}
-		if fromLeader == nil && len(s.left) <= maxAsked && !t.link.cluster.IsLeader() {
+		if fromLeader == nil && len(s.left) <= maxAsked && !t.Cluster.IsLeader() {
 			fromLeader = make(chan []*fsm.Task, 1)
 			ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.left)), func(id string) bool { return s.hidden[id] })
 			go func() { fromLeader <- t.finishedAtLeader(ctx, ids) }()
@@ -88,14 +88,14 @@ func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRe
 				catchUp = !catchUp
 			}
 		case <-pulse.C:
-			if _, known := t.link.cluster.Leader(); known {
+			if _, known := t.Cluster.Leader(); known {
 				lastLeader = time.Now()
 			} else if time.Since(lastLeader) > cutOffAfter {
 				err = fsm.ErrNoLeader
 			}
 		case <-ctx.Done():
 			err = context.Cause(ctx)
-		case <-t.accepting.Done():
+		case <-t.Accepting.Done():
 			err = fsm.ErrNoLeader
 		}
 		if err != nil {
@@ -106,9 +106,9 @@ func (t *taskAPI) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRe
 
 // awaitNewer waits until this node probably has the tasks that another node has just accepted. With
 // catchUp, it certainly has them. But CatchUp writes a log entry, so WaitEach first tries without it.
-func (t *taskAPI) awaitNewer(ctx context.Context, catchUp bool) error {
+func (t *Tasks) awaitNewer(ctx context.Context, catchUp bool) error {
 	if catchUp {
-		return t.link.CatchUp(ctx)
+		return t.Cluster.CatchUp(ctx)
 	}
 	select {
 	case <-time.After(arrivalTime):
@@ -120,7 +120,7 @@ func (t *taskAPI) awaitNewer(ctx context.Context, catchUp bool) error {
 
 // taskStream is the state of one WaitEach.
 type taskStream struct {
-	*taskAPI
+	*Tasks
 	out     httpapi.TaskReceiver
 	watch   *fsm.FinishWatch
 	ids     []string            // of all tasks
@@ -147,14 +147,14 @@ func (s *taskStream) look(ctx context.Context, caughtUp bool) error {
 			}
 			continue
 		}
-		k, ok, err := s.state.KeyOf(id)
+		k, ok, err := s.State.KeyOf(id)
 		if err != nil {
 			return err
 		}
 		var task *fsm.Task
 		if ok {
 			s.watch.Add(k) // before reading the record, so that no change is missed
-			if task, err = s.state.TaskByKey(k); err != nil {
+			if task, err = s.State.TaskByKey(k); err != nil {
 				return err
 			}
 		}
@@ -177,7 +177,7 @@ func (s *taskStream) look(ctx context.Context, caughtUp bool) error {
 // lookByID passes on the task with an id if it exists and is finished. Otherwise it watches the id.
 func (s *taskStream) lookByID(ctx context.Context, id string) error {
 	s.watch.AddID(id) // before reading the record, so that no change is missed
-	task, err := s.state.Task(id)
+	task, err := s.State.Task(id)
 	if errors.Is(err, fsm.ErrNotFound) {
 		return nil
 	}
@@ -195,7 +195,7 @@ func (s *taskStream) lookAtChanged(ctx context.Context) error {
 		}
 	}
 	for _, k := range s.watch.Changed() {
-		task, err := s.state.TaskByKey(k)
+		task, err := s.State.TaskByKey(k)
 		switch {
 		case err != nil:
 			return err
@@ -216,7 +216,7 @@ func (s *taskStream) pass(ctx context.Context, task *fsm.Task) error {
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
-	case s.accepting.Err() != nil:
+	case s.Accepting.Err() != nil:
 		return fsm.ErrNoLeader
 	}
 	id := task.ID()
@@ -238,8 +238,8 @@ func (s *taskStream) pass(ctx context.Context, task *fsm.Task) error {
 
 // finishedAtLeader waits until the leader knows that at least one of several tasks is finished, and
 // returns those that are. If it cannot ask the leader, it returns nothing after a moment.
-func (t *taskAPI) finishedAtLeader(ctx context.Context, ids []string) []*fsm.Task {
-	answer, err := t.link.cluster.CallLeader(ctx, methodWaitAny, []byte(strings.Join(ids, "\n")))
+func (t *Tasks) finishedAtLeader(ctx context.Context, ids []string) []*fsm.Task {
+	answer, err := t.Cluster.CallLeader(ctx, methodWaitAny, []byte(strings.Join(ids, "\n")))
 	var tasks []*fsm.Task
 	if err == nil {
 		tasks, err = decodeTasks(answer)
@@ -253,27 +253,29 @@ func (t *taskAPI) finishedAtLeader(ctx context.Context, ids []string) []*fsm.Tas
 		return tasks
 	}
 	select {
-	case <-time.After(retryLeader):
+	case <-time.After(RetryLeader):
 	case <-ctx.Done():
 	}
 	return nil
 }
 
-// localWaitAny waits until at least one of several tasks is finished, and returns those that are, up
-// to about maxAnswer bytes. Like localTask, it works only on the leader.
-func (l *leader) localWaitAny(ctx context.Context, ids []string) (finished []*fsm.Task, err error) {
-	if !l.link.cluster.IsLeader() {
+// handleWaitAny waits until at least one of several tasks is finished, and answers with those that are,
+// up to about maxAnswer bytes. Like localTask, it works only on the leader.
+func (t *Tasks) handleWaitAny(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	if !t.Cluster.IsLeader() {
 		return nil, fsm.ErrNoLeader
 	}
-	watch := l.link.state.WatchFinished()
+	ids := strings.Split(string(body), "\n")
+	watch := t.State.WatchFinished()
 	defer watch.Close()
 	for _, id := range ids {
 		watch.AddID(id)
 	}
 	for {
+		var finished []*fsm.Task
 		size := 0
 		for _, id := range ids {
-			task, err := l.link.state.Task(id)
+			task, err := t.State.Task(id)
 			if errors.Is(err, fsm.ErrNotFound) {
 				continue
 			}
@@ -286,7 +288,7 @@ func (l *leader) localWaitAny(ctx context.Context, ids []string) (finished []*fs
 			}
 		}
 		if len(finished) > 0 {
-			return finished, nil
+			return encodeTasks(finished)
 		}
 		select {
 		case <-watch.Ready():

@@ -1,4 +1,4 @@
-package node
+package backend
 
 import (
 	"context"
@@ -21,13 +21,13 @@ func (f fakeNodes) Node(number uint32) *fsm.Node { return f[number] }
 // name.
 func TestNodeNamesFetch(t *testing.T) {
 	asked := 0
-	askLeader := func(_ context.Context, number []byte) ([]byte, error) {
+	callLeader := func(_ context.Context, _ string, number []byte) ([]byte, error) {
 		if asked++; binary.BigEndian.Uint32(number) != 2 {
 			return nil, fsm.ErrNoLeader
 		}
 		return []byte("b"), nil
 	}
-	n := &nodeNames{state: fakeNodes{1: {Name: "a"}}, askLeader: askLeader}
+	n := &nodeNames{state: fakeNodes{1: {Name: "a"}}, callLeader: callLeader}
 	task := &fsm.Task{NodeBoot: &fsm.NodeBoot{Node: 2}, PastAttempts: []*fsm.PastAttempt{{Node: 1}, {Node: 2}}}
 	for range 2 {
 		if err := n.fetch(t.Context(), task); err != nil {
@@ -48,7 +48,7 @@ func TestNodeNamesFetch(t *testing.T) {
 // TestCountBusy: only a few requests can count tasks at the same time. Others wait until it is their
 // turn or their client gives up.
 func TestCountBusy(t *testing.T) {
-	api := &taskAPI{counts: semaphore.NewWeighted(maxCounts)}
+	api := &Tasks{counts: semaphore.NewWeighted(maxCounts)}
 	if !api.counts.TryAcquire(maxCounts) {
 		t.Fatal("no request counts tasks yet")
 	}
