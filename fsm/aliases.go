@@ -4,6 +4,7 @@ package fsm
 
 import (
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject/variables"
 )
 
 // UnknownMemory stands for the memory of a node that does not report it. It is more than any task
@@ -681,3 +682,30 @@ const (
 // Group identifies attempts that share their resources: up to Size of them, if they run on the same node and
 // need the same Amounts. It is zero for a task that shares nothing.
 type Group = record.Group
+
+// AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
+const AllPacks = variables.AllPacks
+
+// Limits that Apply checks must be the same on all nodes: otherwise their states differ.
+const (
+	// MaxEnvVariables limits the number of environment variables for tasks. A name that several packs
+	// have counts once for each pack.
+	MaxEnvVariables = variables.MaxEnvVariables
+	// MaxEnvValue limits the value of a variable, in bytes.
+	MaxEnvValue = variables.MaxEnvValue
+)
+
+// EnvVariable returns an environment variable for the tasks of a pack, nil if the pack has none
+// with that name. A variable for the pack itself overrides one for all packs.
+func (s *State) EnvVariable(pack, name string) *EnvVariable {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().variables.EnvVariable(pack, name)
+}
+
+// EnvVariables returns the environment variables for tasks, sorted by name and pack.
+func (s *State) EnvVariables() []*EnvVariable {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().variables.EnvVariables()
+}

@@ -115,6 +115,7 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 	a.storeFinished()
 	a.storeAudits()
 	a.storeEvents()
+	a.noteSubjectChanges()
 	s.noteForSubscribers(&a.changes)
 	s.advance(index)
 	s.mu.Unlock()
@@ -239,9 +240,9 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_ClockStep: // records that the members' clocks were set forward or back
 		return a.clockStep(k.ClockStep)
 	case *Command_EnvPut: // sets an environment variable for the tasks of a pack
-		return a.envPut(k.EnvPut)
+		return outcome(a.variables.Put(a.input(), k.EnvPut))
 	case *Command_EnvRemove: // removes an environment variable for tasks
-		return a.envRemove(k.EnvRemove)
+		return outcome(a.variables.Remove(k.EnvRemove))
 	case *Command_FilePut: // lets a user refer to a file that they have uploaded
 		return a.filePut(k.FilePut)
 	case *Command_WorkflowStart: // starts a workflow

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"pytasks/fsm/internal/subject"
+	"pytasks/fsm/internal/subject/variables"
 )
 
 // TestEnv checks who gets which value of an environment variable, and that encrypting it anew keeps
@@ -59,11 +62,11 @@ func TestEnvLimits(t *testing.T) {
 	m.ok(levelRaise(Level2))
 	for name, c := range map[string]*Command{
 		"no name":     envPut("", "p", "v", 0),
-		"long name":   envPut(strings.Repeat("N", maxEnvName+1), "p", "v", 0),
+		"long name":   envPut(strings.Repeat("N", variables.MaxName+1), "p", "v", 0),
 		"no pack":     envPut("KEY", "", "v", 0),
 		"slash":       envPut("KEY/p", "q", "v", 0),
 		"no value":    envPut("KEY", "p", "", 0),
-		"large value": envPut("KEY", "p", strings.Repeat("v", maxEnvSealed+1), 0),
+		"large value": envPut("KEY", "p", strings.Repeat("v", subject.MaxSealed+1), 0),
 	} {
 		if out := m.do(c)[0]; out.Code != Code_INVALID {
 			t.Errorf("%s: %v, want %v", name, out.Code, Code_INVALID)

@@ -13,6 +13,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 )
 
 // A node without the log reads an excerpt of the leader's state: nodes, packs, users, keys, variables and
@@ -79,7 +80,7 @@ func (s *State) ApplyUpdate(u *Update, deliver func()) error {
 		next.change(u.records, &changes)
 	}
 	next.applied, next.now, next.clockOffset, next.level = u.Index, u.NowMs, u.clockOffset, u.level
-	next.auth.envIndex = u.envIndex
+	next.envIndex = u.envIndex
 	deliver()
 	s.mu.Lock()
 	s.excerpt.Store(next)
@@ -103,27 +104,24 @@ func (e *excerpt) change(changed map[recordKey]record.Message, c *Changes) {
 		c.SigningKeys = c.SigningKeys || key.kind == kindKeys
 		c.SecretRotation = c.SecretRotation || key.kind == kindRotation
 	}
-	e.records, e.nodes, e.packs, e.users = records, map[uint32]*Node{}, map[string]*Pack{}, map[string]*User{}
-	e.auth = authState{env: map[string]*EnvVariable{}, webhooks: map[string]*Webhook{}}
-	for key, record := range records {
-		switch r := record.(type) {
-		case *Node:
-			e.nodes[r.Number] = r
-		case *Pack:
-			e.packs[key.name] = r
-		case *User:
-			e.users[key.name] = r
-		case *SigningKeys:
-			e.auth.keys = r
-		case *SecretRotation:
-			e.auth.secretRotation = r
-		case *EnvVariable:
-			e.auth.env[key.name] = r
-		case *Webhook:
-			e.auth.webhooks[key.name] = r
+	e.records, e.nodes, e.mem = records, map[uint32]*Node{}, tables.NewMemtable()
+	tableOf := e.excerptTables()
+	for key, r := range records {
+		if n, ok := r.(*Node); ok {
+			e.nodes[n.Number] = n
+		} else {
+			tableOf[key.kind].Set(key.name, r)
 		}
 	}
-	e.nodeIndex = newNodeIndex(e.nodes)
+	e.nodeIndex, e.subjects = newNodeIndex(e.nodes), newSubjects(e.mem)
+}
+
+// excerptTables returns the tables that are part of an excerpt, beside the nodes.
+func (c *contents) excerptTables() map[recordKind]tables.AnyResident {
+	return map[recordKind]tables.AnyResident{
+		kindPack: c.mem.Packs, kindUser: c.mem.Users, kindKeys: c.mem.SigningKeys, kindRotation: c.mem.Rotation,
+		kindVariable: c.mem.Variables, kindWebhook: c.mem.Webhooks,
+	}
 }
 
 // excerptRecords returns the records that belong into an excerpt. mu is held.
@@ -132,23 +130,10 @@ func (c *contents) excerptRecords() map[recordKey]record.Message {
 	for _, n := range c.nodeIndex.present {
 		records[recordKey{kindNode, strconv.Itoa(int(n.Number))}] = n
 	}
-	addRecords(records, kindPack, c.packs)
-	addRecords(records, kindUser, c.users)
-	addRecords(records, kindVariable, c.auth.env)
-	addRecords(records, kindWebhook, c.auth.webhooks)
-	if c.auth.keys != nil {
-		records[recordKey{kind: kindKeys}] = c.auth.keys
-	}
-	if c.auth.secretRotation != nil {
-		records[recordKey{kind: kindRotation}] = c.auth.secretRotation
+	for kind, table := range c.excerptTables() {
+		table.Each(func(name string, r record.Message) { records[recordKey{kind, name}] = r })
 	}
 	return records
-}
-
-func addRecords[R record.Message](to map[recordKey]record.Message, kind recordKind, from map[string]R) {
-	for name, r := range from {
-		to[recordKey{kind, name}] = r
-	}
 }
 
 // EndExcerpt waits until this node's own log has overtaken the excerpt, and then lets readers see the whole
@@ -421,9 +406,9 @@ func (s *State) noteForSubscribers(c *Changes) {
 		}
 	}
 	urgent := c.Packs || c.Users || c.SigningKeys || c.SecretRotation ||
-		all.envIndex != s.auth.envIndex || all.level != s.level.Load()
+		all.envIndex != s.envIndex || all.level != s.level.Load()
 	if urgent || c.Nodes || c.Webhooks {
-		all.current, all.envIndex, all.level = nil, s.auth.envIndex, s.level.Load()
+		all.current, all.envIndex, all.level = nil, s.envIndex, s.level.Load()
 	}
 	if !urgent && !c.Nodes {
 		return
@@ -470,7 +455,7 @@ func (sub *Subscription) take() (*Update, error) {
 	}
 	u := &Update{
 		Index: s.applied, NowMs: s.now, Complete: sub.sent == nil,
-		level: s.level.Load(), clockOffset: s.clockOffset, envIndex: s.auth.envIndex,
+		level: s.level.Load(), clockOffset: s.clockOffset, envIndex: s.envIndex,
 	}
 	sub.node, sub.restores = s.nodes[s.nodeIndex.byID[sub.id]], s.restores.Load()
 	if s.subscribed.current == nil {

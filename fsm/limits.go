@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -45,9 +43,8 @@ func rateOf(r ready.Rate) *Rate {
 // type, "pack.*" or "*".
 func CoversType(limited, taskType string) bool { return ready.CoversType(limited, taskType) }
 
-// setLimit adds or replaces the limit of a task type.
+// setLimit adds the limit of a task type to the index, or replaces it.
 func (c *contents) setLimit(l *TypeLimit) {
-	c.limits[l.Type] = l
 	c.index.ready.SetLimit(l.Type, ready.Limit{Running: l.Running, Rate: plainRate(l.Rate), Paused: l.Paused})
 }
 
@@ -56,8 +53,8 @@ func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
 	if c.Type == "" || len(c.Type) > maxPattern || !validRate(c.Rate) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
-	old := a.limits[c.Type]
-	if old == nil && len(a.limits) >= MaxTypeLimits {
+	old := a.mem.Limits.ByName[c.Type]
+	if old == nil && len(a.mem.Limits.ByName) >= MaxTypeLimits {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	next := &TypeLimit{Running: c.Running, Rate: c.Rate, Paused: c.Paused}
@@ -83,7 +80,7 @@ func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
 }
 
 func (a *applier) limitRemove(c *LimitRemove) (*Outcome, error) {
-	old := a.limits[c.Type]
+	old := a.mem.Limits.ByName[c.Type]
 	if old == nil {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
@@ -93,20 +90,16 @@ func (a *applier) limitRemove(c *LimitRemove) (*Outcome, error) {
 
 func (a *applier) deleteLimit(taskType string) {
 	a.index.ready.RemoveLimit(taskType)
-	delete(a.limits, taskType)
 	a.mem.Limits.Put(taskType, nil)
 }
 
 // loadLimits adds the stored limits and rates to an index that has no tasks yet.
-func (c *contents) loadLimits(tx store.Tx) (err error) {
+func (c *contents) loadLimits(tx store.Tx) error {
 	c.index.ready.Advance(c.now)
 	if tables.ReadMeta(tx).Level >= Level3 {
 		c.index.ready.SeparateOwners()
 	}
-	if c.limits, err = c.mem.Limits.Load(tx, tables.NameOf); err != nil {
-		return err
-	}
-	for _, l := range c.limits {
+	for _, l := range c.mem.Limits.ByName {
 		c.setLimit(l)
 	}
 	return tx.Bucket(tables.BucketRates).Each(func(key, val []byte) error {
@@ -135,11 +128,11 @@ type LimitUse struct {
 
 // limitUse adds what only the record of a limit has. mu is held.
 func (s *State) limitUse(u ready.Use) LimitUse {
-	record := s.limits[u.Type] // nil for a key
+	stored := s.mem.Limits.ByName[u.Type] // nil for a key
 	return LimitUse{
 		Key: u.Key, Type: u.Type, Limit: u.Limit.Running, Rate: rateOf(u.Limit.Rate), Paused: u.Limit.Paused,
 		Running: u.Running, Pending: u.Pending, Free: u.Free, OpensMs: u.OpensMs,
-		ChangedMs: record.GetChangedMs(), ChangedBy: record.GetChangedBy(),
+		ChangedMs: stored.GetChangedMs(), ChangedBy: stored.GetChangedBy(),
 	}
 }
 
@@ -157,9 +150,9 @@ func (s *State) LimitsOf(k Key) (uses []LimitUse) {
 func (s *State) TypeLimits() []LimitUse {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	uses := make([]LimitUse, 0, len(s.limits))
-	for _, name := range slices.Sorted(maps.Keys(s.limits)) {
-		uses = append(uses, s.limitUse(s.index.ready.UseOfType(name)))
+	uses := []LimitUse{}
+	for _, l := range s.mem.Limits.Sorted() {
+		uses = append(uses, s.limitUse(s.index.ready.UseOfType(l.Type)))
 	}
 	return uses
 }

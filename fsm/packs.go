@@ -92,17 +92,13 @@ func chooseCurrent(p *Pack) {
 
 // putPack stores the record of a pack, or deletes it if the pack has no releases.
 func (a *applier) putPack(p *Pack) {
-	a.changes.Packs = true
 	a.notePackChange(p.Name)
 	if len(p.Releases) == 0 {
-		delete(a.packs, p.Name)
 		a.mem.Packs.Put(p.Name, nil)
 		return
 	}
 	chooseCurrent(p)
-	a.packs[p.Name] = p
 	a.mem.Packs.Put(p.Name, p)
-	a.mem.Bytes += p.SizeVT()
 }
 
 // dropReleases removes the releases that gone selects. No unfinished task may need them.
@@ -229,7 +225,7 @@ func (a *applier) packRemove(c *PackRemove) (*Outcome, error) {
 		return &Outcome{Code: Code_PACK_BUSY, Count: uint64(tasks)}, nil
 	}
 	limit, size, next := int(c.Limit), removeBytes, releaseAfterRemoval(p, selected)
-	delete(a.packs, p.Name) // until putPack: no task may move to a release that is about to be removed
+	a.mem.Packs.Put(p.Name, nil) // until putPack: no task may move to a release that is about to be removed
 	for i, r := range p.Releases {
 		if !selected(r) {
 			continue
@@ -310,7 +306,7 @@ func (x *index) packTasks(key string, limit int) []*unfinishedTask {
 func (s *State) Packs() []*Pack {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return sortedByName(s.visible().packs)
+	return s.visible().mem.Packs.Sorted()
 }
 
 // Pack returns the record of an installed pack, nil if it is not installed.
@@ -554,6 +550,7 @@ func (a *applier) scriptRun(n *NewTask, r *PackRelease) {
 	addRun(p, a.taskOwner(), r.Release)
 	// Two programs of a user may take turns with every task. putPack would make each node look at all its
 	// packs again each time, although no release has changed.
-	a.packs[p.Name] = p
+	dirty := a.mem.Packs.Dirty
 	a.mem.Packs.Put(p.Name, p)
+	a.mem.Packs.Dirty = dirty
 }

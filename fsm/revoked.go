@@ -10,7 +10,7 @@ import (
 func (a *applier) isRevoked() bool {
 	actor := a.actor
 	signed := func(k *SigningKey) bool { return strings.HasPrefix(k.Id, actor.SigningKey) }
-	if actor.GetSigningKey() != "" && !slices.ContainsFunc(a.auth.keys.GetKeys(), signed) {
+	if actor.GetSigningKey() != "" && !slices.ContainsFunc(a.mem.SigningKeys.ByName[""].GetKeys(), signed) {
 		return true
 	}
 	if actor.GetEpoch() == 0 {
@@ -52,14 +52,6 @@ const KeyInAddr = " key "
 func (s *State) NamesRevokedKey(a *Actor) bool {
 	_, name, hasKey := strings.Cut(a.GetAddr(), KeyInAddr)
 	return hasKey && a.Epoch == 0 && !a.FromTask() && s.User(a.User).KeyNamed(name) == nil
-}
-
-// origin returns the Origin of a record that the current command sets. The cluster's own commands keep the old one.
-func (a *applier) origin(old *Origin) *Origin {
-	if a.actor == nil || a.Level() < Level4 {
-		return old
-	}
-	return &Origin{ApiKey: a.actor.ApiKey}
 }
 
 // includes reports whether list has every text of part.

@@ -51,15 +51,15 @@ func sameTimes(p *SchedulePlan, other *SchedulePlan) bool {
 // schedulePut creates or replaces a schedule. A command that changes nothing succeeds, so it can be
 // applied twice. Its sender still takes the schedule over, which then outlasts the API key that it was set with.
 func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
-	old := a.schedules[c.Name]
-	if !validSchedule(c) || old == nil && len(a.schedules) >= MaxSchedules {
+	old := a.mem.Schedules.ByName[c.Name]
+	if !validSchedule(c) || old == nil && len(a.mem.Schedules.ByName) >= MaxSchedules {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	val, err := c.Plan.MarshalVT()
 	if err != nil {
 		return nil, err
 	}
-	origin := a.origin(old.GetOrigin())
+	origin := a.input().Origin(old.GetOrigin())
 	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused {
 		if same, err := old.Plan.MarshalVT(); err != nil || bytes.Equal(same, val) {
 			if !proto.Equal(origin, old.Origin) {
@@ -94,7 +94,7 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 
 // pauseSchedules pauses the schedules that match.
 func (a *applier) pauseSchedules(match func(*Schedule) bool) {
-	for _, old := range a.schedules {
+	for _, old := range a.mem.Schedules.ByName {
 		if old.Paused || !match(old) {
 			continue
 		}
@@ -105,7 +105,7 @@ func (a *applier) pauseSchedules(match func(*Schedule) bool) {
 }
 
 func (a *applier) scheduleRemove(c *ScheduleRemove) (*Outcome, error) {
-	s := a.schedules[c.Name]
+	s := a.mem.Schedules.ByName[c.Name]
 	switch {
 	case s == nil:
 		return &Outcome{Code: Code_NOT_FOUND}, nil
@@ -120,7 +120,7 @@ func (a *applier) scheduleRemove(c *ScheduleRemove) (*Outcome, error) {
 // schedule, and plans the next tick. If TickMs is 0, a user runs the schedule now, in addition to
 // its ticks.
 func (a *applier) scheduleFire(c *ScheduleFire) (*Outcome, error) {
-	old := a.schedules[c.Name]
+	old := a.mem.Schedules.ByName[c.Name]
 	byUser := c.TickMs == 0
 	if old == nil {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
@@ -272,16 +272,12 @@ func (a *applier) putSchedule(name string, s *Schedule) {
 	})
 	switch {
 	case s == nil:
-		delete(a.schedules, name)
 		a.scheduleList = slices.Delete(a.scheduleList, i, i+1)
-		return
 	case found:
 		a.scheduleList[i] = s
 	default:
 		a.scheduleList = slices.Insert(a.scheduleList, i, s)
 	}
-	a.schedules[name] = s
-	a.mem.Bytes += s.SizeVT()
 }
 
 // runsOf returns the unfinished tasks of a schedule, in the order of the queue.
@@ -313,7 +309,7 @@ func (x *index) setRun(t *Task, l *unfinishedTask) {
 func (s *State) Schedule(name string) *Schedule {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.schedules[name]
+	return s.mem.Schedules.ByName[name]
 }
 
 // Schedules returns the records of all schedules, sorted by name.

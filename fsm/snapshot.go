@@ -581,9 +581,7 @@ type NewClusterChanges struct {
 // StartNewCluster before the first log entry is applied.
 func (s *State) StartNewCluster() (*NewClusterChanges, error) {
 	s.mu.Lock()
-	a := &applier{State: s, byHolder: s.Level() >= Level3, changes: Changes{
-		Index: s.applied + newClusterGap, Nodes: true, SigningKeys: true, SecretRotation: true,
-	}}
+	a := &applier{State: s, byHolder: s.Level() >= Level3, changes: Changes{Index: s.applied + newClusterGap, Nodes: true}}
 	out := &NewClusterChanges{Index: a.changes.Index}
 	if err := a.startNewCluster(out); err != nil {
 		s.mu.Unlock()
@@ -625,16 +623,14 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 	// Delete the events, and let webhooks continue with those of the new cluster.
 	if a.Level() >= Level2 {
 		a.events.gone, a.events.buf = EventID{Index: a.changes.Index, Position: math.MaxUint32}, nil
-		for _, w := range a.auth.webhooks {
+		for _, w := range a.mem.Webhooks.ByName {
 			next := proto.CloneOf(w)
 			next.Progress.Index, next.Progress.Position, next.Progress.Retries = a.changes.Index+1, 0, nil
-			if err := a.putWebhook(next); err != nil {
-				return err
-			}
+			a.mem.Webhooks.Put(next.Name, next)
 		}
 	}
-	a.auth.keys, a.auth.secretRotation = nil, nil
-	a.mem.Auth.Put(authKeys, nil)
-	a.mem.Auth.Put(authRotation, nil)
+	a.mem.SigningKeys.Put("", nil)
+	a.mem.Rotation.Put("", nil)
+	a.noteSubjectChanges()
 	return nil
 }

@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -321,20 +319,16 @@ func (s *State) Trim() error {
 type contents struct {
 	db  *store.DB
 	mem *tables.Memtable
+	subjects
 
 	index         *index
 	nodes         map[uint32]*Node // by number, also removed ones
 	nodeIndex     nodeIndex
-	packs         map[string]*Pack           // by name
-	users         map[string]*User           // by name
-	schedules     map[string]*Schedule       // by name
-	scheduleList  []*Schedule                // the same, sorted by name
+	scheduleList  []*Schedule                // sorted by name
 	workflows     map[Key]*Workflow          // those that have not finished
 	workflowBytes int64                      // see listBytes; of those that have not finished
 	workflowsOf   map[string]*ownerWorkflows // the same by owner
-	limits        map[string]*TypeLimit      // by task type, "pack.*" or "*"
-	auth          authState
-	auditBytes    [auditClasses]int64 // size of each class
+	auditBytes    [auditClasses]int64        // size of each class
 	events        eventState
 	finished      finishedStats
 	uploads       *uploads
@@ -344,6 +338,7 @@ type contents struct {
 	storedIndex uint64 // index of the last log entry that the store includes
 	now         int64  // the cluster's time, see Now
 	clockOffset int64  // see ClockOffset
+	envIndex    uint64 // see EnvIndex; not stored
 	lastOrder   uint64 // Task.Order of the newest task
 	newestKey   Key    // no task key in the store is higher
 }
@@ -363,8 +358,8 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 			return err
 		}
 		for _, load := range []func(store.Tx) error{
-			c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
-			c.loadRecords, c.loadAuth, c.loadAudits, c.loadEvents, c.loadKeys,
+			mem.LoadResidents, c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
+			c.loadNodes, c.loadAudits, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
 				return err
@@ -375,6 +370,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
 	}
+	c.subjects, c.scheduleList, c.envIndex = newSubjects(mem), mem.Schedules.Sorted(), c.applied
 	return func() {
 		s.contents = *c
 		s.level.Store(level)
@@ -429,23 +425,12 @@ func (c *contents) loadFinished(tx store.Tx) error {
 	return c.finished.load(tx, c.workflows, files)
 }
 
-// loadRecords reads the tables that are in memory completely.
-func (c *contents) loadRecords(tx store.Tx) error {
-	var errs [4]error
-	c.nodes, errs[0] = c.mem.Nodes.Load(tx, binary.BigEndian.Uint32)
-	c.packs, errs[1] = c.mem.Packs.Load(tx, tables.NameOf)
-	c.users, errs[2] = c.mem.Users.Load(tx, tables.NameOf)
-	c.schedules, errs[3] = c.mem.Schedules.Load(tx, tables.NameOf)
-	c.scheduleList = sortedByName(c.schedules)
-	if err := errors.Join(errs[:]...); err != nil {
-		return err
+// loadNodes reads the records of all nodes.
+func (c *contents) loadNodes(tx store.Tx) (err error) {
+	if c.nodes, err = c.mem.Nodes.Load(tx, binary.BigEndian.Uint32); err == nil {
+		c.nodeIndex = newNodeIndex(c.nodes)
 	}
-	c.nodeIndex = newNodeIndex(c.nodes)
-	return nil
-}
-
-func sortedByName[R interface{ GetName() string }](records map[string]R) []R {
-	return slices.SortedFunc(maps.Values(records), func(a, b R) int { return cmp.Compare(a.GetName(), b.GetName()) })
+	return err
 }
 
 // loadKeys counts the Idempotency-Keys.

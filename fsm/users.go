@@ -95,9 +95,9 @@ func (a *applier) userPut(c *UserPut) (*Outcome, error) {
 		return &Outcome{Code: Code_LAST_ADMIN}, nil
 	}
 	if isFull {
-		a.putUser(a.oldestRemovedUser().Name, nil)
+		a.mem.Users.Put(a.oldestRemovedUser().Name, nil)
 	}
-	a.putUser(u.Name, u)
+	a.mem.Users.Put(u.Name, u)
 	return &Outcome{}, nil
 }
 
@@ -165,26 +165,14 @@ func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 		return &Outcome{Code: Code_LAST_ADMIN}, nil
 	}
 	if a.Level() >= Level2 {
-		a.putUser(u.Name, &User{Name: u.Name, ChangedMs: a.clock(), Removed: true})
+		a.mem.Users.Put(u.Name, &User{Name: u.Name, ChangedMs: a.clock(), Removed: true})
 	} else {
-		a.putUser(u.Name, nil)
+		a.mem.Users.Put(u.Name, nil)
 	}
 	// Otherwise, they would start again without notice if the user is restored. The schedules of packs do not depend
 	// on who installed them.
 	a.pauseSchedules(func(s *Schedule) bool { return s.Owner == u.Name && s.Plan.Pack == "" })
 	return &Outcome{}, nil
-}
-
-// putUser stores the record of a user. nil deletes it.
-func (a *applier) putUser(name string, u *User) {
-	a.changes.Users = true
-	a.mem.Users.Put(name, u)
-	if u == nil {
-		delete(a.users, name)
-		return
-	}
-	a.users[name] = u
-	a.mem.Bytes += u.SizeVT()
 }
 
 // User returns the record of a user, nil if there is none.
@@ -201,7 +189,7 @@ func (s *State) User(name string) *User {
 func (s *State) Users() []*User {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return slices.DeleteFunc(sortedByName(s.visible().users), (*User).GetRemoved)
+	return slices.DeleteFunc(s.visible().mem.Users.Sorted(), (*User).GetRemoved)
 }
 
 // MaxAPIKeys is how many API keys a user can have. They are part of the user's record, and go with it.
@@ -233,7 +221,7 @@ func (a *applier) apiKeyAdd(c *ApiKeyAdd) (*Outcome, error) {
 		AllowedTasks: record.CloneStrings(k.AllowedTasks), ExpiresMs: k.ExpiresMs, CreatedMs: a.clock(),
 		ReadOnly: k.ReadOnly,
 	})
-	a.putUser(u.Name, u)
+	a.mem.Users.Put(u.Name, u)
 	return &Outcome{}, nil
 }
 
@@ -246,7 +234,7 @@ func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
 	a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == id })
 	u = proto.CloneOf(u)
 	u.ApiKeys = slices.DeleteFunc(u.ApiKeys, func(k *ApiKey) bool { return bytes.Equal(k.Hash, c.Hash) })
-	a.putUser(u.Name, u)
+	a.mem.Users.Put(u.Name, u)
 	return &Outcome{}, nil
 }
 
@@ -259,7 +247,7 @@ func (a *applier) apiKeyUse(c *ApiKeyUse) (*Outcome, error) {
 	if k.UsedMs != c.UsedMs {
 		u = proto.CloneOf(u)
 		u.KeyWithHash(c.Hash).UsedMs = c.UsedMs
-		a.putUser(u.Name, u)
+		a.mem.Users.Put(u.Name, u)
 	}
 	return &Outcome{}, nil
 }

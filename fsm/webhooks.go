@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject"
 )
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
@@ -22,24 +23,21 @@ const (
 	MaxWebhookText = 1024
 )
 
-// webhookPrefix begins the keys of webhooks in tables.BucketAuth. The name follows.
-const webhookPrefix = "webhook/"
-
 func validWebhook(c *WebhookPut) bool {
 	return c.Name != "" && len(c.Name) <= record.MaxNameLen && c.Url != "" && len(c.Url) <= MaxWebhookURL &&
-		len(c.Filter) <= MaxWebhookText && len(c.Sealed) <= maxEnvSealed && len(c.SealedBy) <= maxKeyText
+		len(c.Filter) <= MaxWebhookText && len(c.Sealed) <= subject.MaxSealed && len(c.SealedBy) <= subject.MaxKeyText
 }
 
 // webhookPut creates or replaces a webhook. A command that changes nothing succeeds, so it can be
 // applied twice.
 func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
-	old := a.auth.webhooks[c.Name]
-	if !validWebhook(c) || old == nil && (len(c.Sealed) == 0 || len(a.auth.webhooks) >= MaxWebhooks) {
+	old := a.mem.Webhooks.ByName[c.Name]
+	if !validWebhook(c) || old == nil && (len(c.Sealed) == 0 || len(a.mem.Webhooks.ByName) >= MaxWebhooks) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	next := &Webhook{
 		Name: c.Name, Url: c.Url, Filter: c.Filter, Sealed: c.Sealed, SealedBy: c.SealedBy, Version: a.changes.Index,
-		ChangedMs: a.clock(), ChangedBy: a.actor.GetUser(), Progress: old.GetProgress(), Origin: a.origin(old.GetOrigin()),
+		ChangedMs: a.clock(), ChangedBy: a.actor.GetUser(), Progress: old.GetProgress(), Origin: a.input().Origin(old.GetOrigin()),
 	}
 	if len(c.Sealed) == 0 {
 		next.Sealed, next.SealedBy = old.Sealed, old.SealedBy
@@ -69,27 +67,15 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 			}
 		}
 	}
-	return &Outcome{}, a.putWebhook(next)
-}
-
-// putWebhook stores a copy of the record that shares no memory with the log entry.
-func (a *applier) putWebhook(w *Webhook) error {
-	a.changes.Webhooks = true
-	stored := new(Webhook)
-	if err := a.putAuth(webhookPrefix+w.Name, w, stored); err != nil {
-		return err
-	}
-	a.auth.webhooks[stored.Name] = stored
-	return nil
+	a.mem.Webhooks.Put(next.Name, record.Detach(next))
+	return &Outcome{}, nil
 }
 
 func (a *applier) webhookRemove(c *WebhookRemove) (*Outcome, error) {
-	if a.auth.webhooks[c.Name] == nil {
+	if a.mem.Webhooks.ByName[c.Name] == nil {
 		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
-	delete(a.auth.webhooks, c.Name)
-	a.mem.Auth.Put(webhookPrefix+c.Name, nil)
-	a.changes.Webhooks = true
+	a.mem.Webhooks.Put(c.Name, nil)
 	return &Outcome{}, nil
 }
 
@@ -97,7 +83,7 @@ func (a *applier) webhookRemove(c *WebhookRemove) (*Outcome, error) {
 // changed in the meantime, or if the command was applied already. In both cases the leader reads
 // the record again.
 func (a *applier) webhookAck(c *WebhookAck) (*Outcome, error) {
-	old, maxRetries := a.auth.webhooks[c.Name], MaxWebhookRetries
+	old, maxRetries := a.mem.Webhooks.ByName[c.Name], MaxWebhookRetries
 	if a.Level() >= Level3 {
 		maxRetries = MaxWebhookSpans
 	}
@@ -109,24 +95,24 @@ func (a *applier) webhookAck(c *WebhookAck) (*Outcome, error) {
 	case c.Version != old.Version || c.Progress.GetNumber() != old.Progress.Number+1:
 		return &Outcome{Code: Code_STALE}, nil
 	}
-	return &Outcome{}, a.putWebhook(&Webhook{
-		Name: old.Name, Url: old.Url, Filter: old.Filter, Sealed: old.Sealed, SealedBy: old.SealedBy,
-		Version: old.Version, ChangedMs: old.ChangedMs, ChangedBy: old.ChangedBy, Progress: c.Progress, Origin: old.Origin,
-	})
+	next := record.CopyWebhook(old)
+	next.Progress = record.Detach(c.Progress)
+	a.mem.Webhooks.Put(next.Name, next)
+	return &Outcome{}, nil
 }
 
 // Webhook returns the record of a webhook, nil if there is none.
 func (s *State) Webhook(name string) *Webhook {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.visible().auth.webhooks[name]
+	return s.visible().mem.Webhooks.ByName[name]
 }
 
 // Webhooks returns the records of all webhooks, sorted by name.
 func (s *State) Webhooks() []*Webhook {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return sortedByName(s.visible().auth.webhooks)
+	return s.visible().mem.Webhooks.Sorted()
 }
 
 // IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more,
@@ -157,7 +143,7 @@ func (s *State) UncountedEvents() (index uint64) {
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, w := range s.auth.webhooks {
+	for _, w := range s.mem.Webhooks.ByName {
 		first := s.firstEventsAfter(EventID{Index: w.Progress.GetIndex(), Position: w.Progress.GetPosition()})
 		if index == 0 || first < index {
 			index = first

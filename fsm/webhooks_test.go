@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"pytasks/fsm/internal/subject"
 )
 
 // TestWebhook checks that a new webhook gets the events after its creation, that changes keep its
@@ -53,7 +55,7 @@ func TestWebhookLimits(t *testing.T) {
 		"no URL":      func(p *WebhookPut) { p.Url = "" },
 		"long URL":    func(p *WebhookPut) { p.Url = strings.Repeat("u", MaxWebhookURL+1) },
 		"long filter": func(p *WebhookPut) { p.Filter = make([]byte, MaxWebhookText+1) },
-		"long key":    func(p *WebhookPut) { p.Sealed = make([]byte, maxEnvSealed+1) },
+		"long key":    func(p *WebhookPut) { p.Sealed = make([]byte, subject.MaxSealed+1) },
 	} {
 		if out := m.do(webhookPut(change))[0]; out.Code != Code_INVALID {
 			t.Errorf("%s: %v, want %v", name, out.Code, Code_INVALID)

@@ -69,6 +69,7 @@ func KeyText(key []byte) string {
 type Message interface {
 	MarshalVT() ([]byte, error)
 	UnmarshalVT(data []byte) error
+	SizeVT() int
 }
 
 // Pointer is a pointer to the message M.

@@ -29,7 +29,7 @@ var (
 	BucketPacks     = []byte("packs")     // name -> Pack
 	BucketBlobs     = []byte("blobs")     // digest, task key, BlobKind -> size; for uploads, see UploadKey
 	BucketUsers     = []byte("users")     // name -> User
-	BucketAuth      = []byte("auth")      // what the cluster secret encrypts, see authState
+	BucketAuth      = []byte("auth")      // what the cluster secret encrypts, see loadAuth
 	BucketAudit     = []byte("audit")     // class, log index -> AuditBatch
 	BucketWorkflows = []byte("workflows") // key -> Workflow
 	BucketSchedules = []byte("schedule")  // name -> Schedule
@@ -56,7 +56,7 @@ var (
 	metaEventsGone  = []byte("gone")    // eventState.gone; missing at Level1
 )
 
-// Memtable has the changes that are not in the store yet.
+// Memtable has the changes that are not in the store yet, and all records of the Resident tables.
 type Memtable struct {
 	Tasks       *TaskTable
 	Finished    *Journal
@@ -64,15 +64,18 @@ type Memtable struct {
 	Keys        *Table[string, *record.IdempotencyRecord]
 	KeyExpiries *expiryJournal
 	Nodes       *Table[uint32, *record.Node]
-	Packs       *Table[string, *record.Pack]
+	Packs       *Resident[*record.Pack]
 	Blobs       *Table[BlobRef, *record.Blob]
 	Uploads     *Table[UploadKey, *Upload]
-	Users       *Table[string, *record.User]
-	Auth        *Table[string, []byte]
+	Users       *Resident[*record.User]
+	SigningKeys *Resident[*record.SigningKeys]    // has at most one record, with the name ""
+	Rotation    *Resident[*record.SecretRotation] // the same
+	Variables   *Resident[*record.EnvVariable]
+	Webhooks    *Resident[*record.Webhook]
 	Audits      *Journal
-	Schedules   *Table[string, *record.Schedule]
+	Schedules   *Resident[*record.Schedule]
 	Workflows   *Table[record.Key, *record.Workflow]
-	Limits      *Table[string, *record.TypeLimit]
+	Limits      *Resident[*record.TypeLimit]
 	Rates       *Table[string, int64]
 	Events      *Journal
 	Cache       *Table[string, *record.Key]
@@ -96,15 +99,18 @@ func NewMemtable() *Memtable {
 	m.Keys = addTable(m, BucketKeys, nameKey, messageCodec[record.IdempotencyRecord]())
 	m.KeyExpiries = addOverlay(m, &expiryJournal{keys: m.Keys}, BucketKeyExpiry)
 	m.Nodes = addTable(m, BucketNodes, nodeKey, messageCodec[record.Node]())
-	m.Packs = addTable(m, BucketPacks, nameKey, messageCodec[record.Pack]())
+	m.Packs = addResident[record.Pack](m, BucketPacks, "")
 	m.Blobs = addTable(m, BucketBlobs, BlobRef.key, codec[*record.Blob]{encode: encodeSize})
 	m.Uploads = addTable(m, BucketBlobs, UploadKey.key, codec[*Upload]{encode: (*Upload).encode})
-	m.Users = addTable(m, BucketUsers, nameKey, messageCodec[record.User]())
-	m.Auth = addTable(m, BucketAuth, nameKey, bytesCodec)
+	m.Users = addResident[record.User](m, BucketUsers, "")
+	m.SigningKeys = addResident[record.SigningKeys](m, BucketAuth, signingKeysKey)
+	m.Rotation = addResident[record.SecretRotation](m, BucketAuth, rotationKey)
+	m.Variables = addResident[record.EnvVariable](m, BucketAuth, "")
+	m.Webhooks = addResident[record.Webhook](m, BucketAuth, webhookPrefix)
 	m.Audits = addJournal(m, BucketAudit)
-	m.Schedules = addTable(m, BucketSchedules, nameKey, messageCodec[record.Schedule]())
+	m.Schedules = addResident[record.Schedule](m, BucketSchedules, "")
 	m.Workflows = addTable(m, BucketWorkflows, record.Key.Bytes, messageCodec[record.Workflow]())
-	m.Limits = addTable(m, bucketLimits, nameKey, messageCodec[record.TypeLimit]())
+	m.Limits = addResident[record.TypeLimit](m, bucketLimits, "")
 	m.Rates = addTable(m, BucketRates, nameKey, numberCodec)
 	m.Events = addJournal(m, BucketEvents)
 	m.Cache = addTable(m, BucketCache, nameKey, taskKeyCodec)
@@ -223,8 +229,6 @@ func (m *Meta) write(tx store.Tx) error {
 }
 
 func nameKey(name string) []byte { return []byte(name) }
-
-func NameOf(key []byte) string { return string(key) }
 
 func nodeKey(number uint32) []byte { return binary.BigEndian.AppendUint32(nil, number) }
 

@@ -7,6 +7,7 @@ import (
 	"go/format"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"log"
 	"os"
@@ -21,26 +22,29 @@ var copied = []string{"Task", "Node", "Schedule", "PackRelease", "Webhook"}
 func main() {
 	var aliases, copies strings.Builder
 	imports := map[string]bool{}
-	for _, path := range must(fs.Glob(os.DirFS("."), "internal/*/*.go")) {
+	dir := os.DirFS(".")
+	for _, path := range slices.Concat(must(fs.Glob(dir, "internal/*/*.go")), must(fs.Glob(dir, "internal/*/*/*.go"))) {
 		file := must(parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments))
 		for _, decl := range file.Decls {
-			if d, ok := decl.(*ast.GenDecl); ok && (filepath.Base(path) == "fsm.pb.go" || isMarked(d)) {
-				imports[file.Name.Name] = true
+			if d, ok := decl.(*ast.GenDecl); ok && (filepath.Base(path) == "fsm.pb.go" || isMarked(d.Doc)) {
+				imports[filepath.Dir(path)] = true
 				writeAliases(&aliases, &copies, file.Name.Name, d)
+			} else if f, ok := decl.(*ast.FuncDecl); ok && isMarked(f.Doc) {
+				writeFunc(&aliases, file.Name.Name, f)
 			}
 		}
 	}
 	head := "package fsm\nimport (\n"
-	for name := range imports { // format sorts them
-		head += fmt.Sprintf("%q\n", "pytasks/fsm/internal/"+name)
+	for dir := range imports { // format sorts them
+		head += fmt.Sprintf("%q\n", "pytasks/fsm/"+dir)
 	}
 	write("aliases.go", head+")\n"+aliases.String())
 	write("internal/record/copy.go", "package record\n"+copies.String())
 }
 
 // isMarked reports whether a declaration belongs to the API of package fsm.
-func isMarked(d *ast.GenDecl) bool {
-	return d.Doc != nil && slices.ContainsFunc(d.Doc.List, func(c *ast.Comment) bool { return c.Text == "//fsm:export" })
+func isMarked(doc *ast.CommentGroup) bool {
+	return doc != nil && slices.ContainsFunc(doc.List, func(c *ast.Comment) bool { return c.Text == "//fsm:export" })
 }
 
 // writeAliases writes an alias for each exported name of a declaration in package pkg.
@@ -67,6 +71,23 @@ func writeAliases(aliases, copies *strings.Builder, pkg string, d *ast.GenDecl) 
 	if lines != "" {
 		fmt.Fprintf(aliases, "\n%s%s %s", comment(d.Doc.Text()), d.Tok, lines)
 	}
+}
+
+// writeFunc writes a function that calls f in package pkg. For a method of a subject, it writes a method of State
+// that holds the lock.
+func writeFunc(out *strings.Builder, pkg string, f *ast.FuncDecl) {
+	var args []string
+	for _, param := range f.Type.Params.List {
+		for _, name := range param.Names {
+			args = append(args, name.Name)
+		}
+	}
+	form := "\n%sfunc %s%s {\nreturn %s.%[2]s(%[5]s)\n}\n"
+	if f.Recv != nil {
+		form = "\n%sfunc (s *State) %s%s {\ns.mu.RLock()\ndefer s.mu.RUnlock()\nreturn s.visible().%s.%[2]s(%[5]s)\n}\n"
+	}
+	signature := strings.ReplaceAll(strings.TrimPrefix(types.ExprString(f.Type), "func"), "record.", "")
+	fmt.Fprintf(out, form, comment(f.Doc.Text()), f.Name, signature, pkg, strings.Join(args, ", "))
 }
 
 // writeCopy writes the function that copies a record. An assignment would also copy protobuf's own state.
