@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -128,7 +129,7 @@ func call(t testing.TB, p *Pool, task string, a arg) string {
 	return string(result)
 }
 
-func alive(pid int) bool { return syscall.Kill(pid, 0) == nil && !isZombie(pid) }
+func alive(pid int) bool { return syscall.Kill(pid, 0) == nil && !procfs.IsZombie(pid) }
 
 // slay kills a process that the Host does not kill.
 func slay(pid int) {

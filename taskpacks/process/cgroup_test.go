@@ -3,11 +3,16 @@
 package process
 
 import (
+	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+
+	"pytasks/taskpacks/internal/cgroup"
+	"pytasks/taskpacks/internal/procfs"
 )
 
 const cgroupLimit = 512 << 20
@@ -28,7 +33,7 @@ func cgroupHost(t *testing.T, cfg Config) *Host {
 // h.
 func cgroupsOf(t *testing.T, h *Host, dir string) []string {
 	t.Helper()
-	paths, err := filepath.Glob(filepath.Join(h.cgroups.base, cgroupPrefix(dir)+"*"))
+	paths, err := filepath.Glob(filepath.Join(h.cgroups.Dir, cgroupPrefix(dir)+"*"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,5 +128,68 @@ func TestCgroupOfKilledNode(t *testing.T) {
 	cgroupHost(t, Config{Dir: dir})
 	if left := cgroupsOf(t, h, dir); len(left) > 0 {
 		t.Errorf("cgroups %v are left when the node is back, want none", left)
+	}
+}
+
+// fakeGroup returns a cgroup for 512 threads that is only the folder task1 in base.
+func fakeGroup(t *testing.T, base string) *cgroup.Group {
+	t.Helper()
+	g, err := (&cgroup.Parent{Dir: base, Prefix: "task", Pids: 1024, CPUs: 1, Late: true}).Create(0, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	g.CloseDir()
+	return g
+}
+
+// TestThreadLimitInError checks that only the call which reached the limit is told about it.
+func TestThreadLimitInError(t *testing.T) {
+	base := t.TempDir()
+	g := &group{cgroup: fakeGroup(t, base)}
+	for _, tt := range []struct {
+		events string
+		want   bool
+	}{{"max 0\n", false}, {"max 3\n", true}, {"max 3\n", false}} {
+		writeFiles(t, base, map[string]string{"task1/pids.events": tt.events})
+		err := g.taskError(&failure{Type: "RuntimeError", Message: "can't start new thread"})
+		if strings.Contains(err.Error(), "limit of 512 processes and threads") != tt.want {
+			t.Errorf("%q: got %v, want the limit in it: %t", tt.events, err, tt.want)
+		}
+	}
+}
+
+// TestLateCgroup checks a node that may not call clone3, and moves each process after its start.
+func TestLateCgroup(t *testing.T) {
+	base := t.TempDir()
+	h := openHost(t, Config{}, t.TempDir())
+	h.cgroups = &cgroup.Parent{Dir: base, Prefix: "pytasks-ab-", Pids: 99, Late: true}
+	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
+	wantFile(t, base+"/pytasks-ab-1/cgroup.procs", pid)
+}
+
+// TestAdoptChildren checks that children which were started before their parent was moved follow it, and that
+// other processes stay.
+func TestAdoptChildren(t *testing.T) {
+	h := openHost(t, Config{}, t.TempDir())
+	p := h.NewPool(testProgram(t, "worker"))
+	stranger := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
+	o := observe(t.Context())
+	h.wg.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
+	child := strings.TrimPrefix(<-o.progress, "0 ")
+	pid, _ := strconv.Atoi(child)
+	defer slay(pid)
+	env, _ := os.ReadFile("/proc/" + strconv.Itoa(procfs.Parent("/proc", pid)) + "/environ")
+	_, home, _ := strings.Cut(string(env), "\x00HOME=")
+	home, _, _ = strings.Cut(home, "\x00")
+	for name, tt := range map[string]struct {
+		leader int
+		home   string
+	}{"by its parent": {procfs.Parent("/proc", pid), "/other"}, "by its environment": {1 << 30, home}} {
+		base := t.TempDir()
+		writeFiles(t, base, map[string]string{"pytasks-node/cgroup.procs": fmt.Sprintln(child, stranger, os.Getpid())})
+		if err := fakeGroup(t, base).Adopt(tt.leader, tt.home, func(func()) {}); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		wantFile(t, base+"/task1/cgroup.procs", child) // the last one that was moved
 	}
 }

@@ -67,8 +67,8 @@
 // worker dies before it has read a request, another worker gets the request.
 //
 // Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
-// group.go and group_linux.go for how processes end, and delegate_linux.go and cgroup_linux.go for cgroups.
+// group.go and group_linux.go for how processes end, and package cgroup for cgroups.
 // shared.go gives workers to calls that share them, and mux.go, mux_call.go and mux_health.go run those calls.
 // leaks.go decides when a worker is replaced.
-// gate.go, priority_linux.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
+// gate.go, priority.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
 package process

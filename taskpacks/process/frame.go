@@ -198,7 +198,7 @@ func (g *group) taskError(f *failure) error {
 	}
 	err := error(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: head(f.Type), Traceback: end(f.Traceback),
-		Message: head(f.Message) + threadLimitHint(g.cgroup.threadLimitHit()),
+		Message: head(f.Message) + threadLimitHint(g.cgroup.ThreadLimitHit()),
 		Classes: f.Classes, Exception: f.exception(), Again: f.Again, Aborted: f.Aborted,
 	})
 	if f.Permanent {

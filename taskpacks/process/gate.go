@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procfs"
 )
 
 const (
@@ -108,7 +109,7 @@ func (t *turn) holdWhileBusy(ctx context.Context, pid int) {
 			return
 		case <-tick.C:
 		}
-		if asleep++; isBusy(pid) {
+		if asleep++; procfs.IsBusy(pid) {
 			asleep = 0
 		}
 	}

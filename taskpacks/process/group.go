@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/cgroup"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -18,8 +19,8 @@ import (
 type group struct {
 	host       *Host
 	pid        int
-	user       sandbox.User // runs only this group; 0 is the node's user
-	cgroup     *cgroup      // nil if the node does not use cgroups
+	user       sandbox.User  // runs only this group; 0 is the node's user
+	cgroup     *cgroup.Group // nil if the node does not use cgroups
 	limit      memoryLimit
 	asked      int64                      // the memory that its calls asked for, in bytes; 0 if they did not say
 	overMemory atomic.Pointer[memoryKill] // nil unless it was killed because it used too much memory
@@ -29,7 +30,7 @@ type group struct {
 	exited     chan struct{}              // closed when the process is gone
 	done       chan struct{}              // closed when all processes of the group are gone
 
-	hitThreadLimit int  // see cgroup.threadLimitHit; set before done is closed
+	hitThreadLimit int  // see cgroup.Group.ThreadLimitHit; set before done is closed
 	cutShort       bool // see Output.CutShort; set before exited is closed
 	disconnected   bool // it closed its connection to the node and did not exit, so the node killed it
 
@@ -80,11 +81,11 @@ func (g *group) awaitOthers(limit time.Duration) bool {
 func (g *group) reap() {
 	defer g.host.wg.Done()
 	<-g.exited
-	g.hitThreadLimit = g.cgroup.threadLimitHit()
-	if g.cgroup.wasOverLimit() {
+	g.hitThreadLimit = g.cgroup.ThreadLimitHit()
+	if g.cgroup.WasOverLimit() {
 		g.overMemory.CompareAndSwap(nil, &memoryKill{})
 	}
-	g.cgroup.kill()
+	g.cgroup.Kill()
 	began := time.Now()
 	for pause := 100 * time.Microsecond; !g.isGone(); pause = min(2*pause, 20*time.Millisecond) {
 		// Polling is the only way, because these processes are not children of the node.
@@ -121,14 +122,14 @@ func (g *group) isGone() bool {
 		}
 		return false
 	}
-	return g.cgroup.remove() && g.cgroup.reapOrphans()
+	return g.cgroup.Remove() && g.cgroup.ReapOrphans()
 }
 
 // members returns the running processes of the group, or of its cgroup or its user if it has one.
 func (g *group) members() []int {
 	switch {
 	case g.cgroup != nil:
-		return g.cgroup.procs()
+		return g.cgroup.Procs()
 	case g.user != 0:
 		return g.user.Processes()
 	}
@@ -153,7 +154,7 @@ func (g *group) terminate() { g.signal(-g.pid, syscall.SIGTERM) }
 // kill ends the whole group and its cgroup, and also the process itself, which may have moved to
 // another group.
 func (g *group) kill() {
-	g.cgroup.kill()
+	g.cgroup.Kill()
 	g.signal(-g.pid, syscall.SIGKILL)
 	g.signal(g.pid, syscall.SIGKILL)
 }

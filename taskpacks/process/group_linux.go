@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -17,8 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/taskpacks/internal/quick"
-
+	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -86,74 +84,11 @@ func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 }
 
 // members returns the running processes of a process group.
-func members(pgid int) (pids []int) {
-	eachProcess(func(pid int) {
-		if of, err := syscall.Getpgid(pid); err == nil && of == pgid && !isZombie(pid) {
-			pids = append(pids, pid)
-		}
+func members(pgid int) []int {
+	return slices.DeleteFunc(procfs.IDs("/proc"), func(pid int) bool {
+		of, err := syscall.Getpgid(pid)
+		return err != nil || of != pgid || procfs.IsZombie(pid)
 	})
-	return pids
-}
-
-func eachProcess(visit func(pid int)) {
-	dir, err := os.Open("/proc")
-	if err != nil {
-		return
-	}
-	defer dir.Close()
-	names, _ := dir.Readdirnames(-1)
-	for _, name := range names {
-		if pid, err := strconv.Atoi(name); err == nil {
-			visit(pid)
-		}
-	}
-}
-
-// readProc returns a file in which the kernel describes a process, or nothing if it cannot be read.
-func readProc(pid int, file string) []byte {
-	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/" + file)
-	return text
-}
-
-// statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
-// on. It returns nothing if the process is gone. proc is "/proc", or the list of a process's threads.
-func statFields(proc string, pid int) [][]byte {
-	stat, _ := os.ReadFile(proc + "/" + strconv.Itoa(pid) + "/stat")
-	// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
-	return bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-}
-
-// isZombie reports whether a process has ended. It is still listed until its parent waits for it.
-func isZombie(pid int) bool {
-	fields := statFields("/proc", pid)
-	return len(fields) == 0 || fields[0][0] == 'Z' || fields[0][0] == 'X'
-}
-
-// isBusy reports whether a thread of a process runs, or waits for a CPU or a disk.
-func isBusy(pid int) bool {
-	folder := "/proc/" + strconv.Itoa(pid) + "/task"
-	threads, _ := os.ReadDir(folder)
-	return slices.ContainsFunc(threads, func(thread os.DirEntry) bool {
-		id, _ := strconv.Atoi(thread.Name())
-		fields := statFields(folder, id)
-		return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
-	})
-}
-
-// threadTicks returns the CPU time of each thread of a process, in ticks of 10 ms.
-func threadTicks(pid int) map[int]int {
-	const userTime, systemTime = 11, 12 // in statFields
-	folder, ticks := "/proc/"+strconv.Itoa(pid)+"/task", map[int]int{}
-	threads, _ := os.ReadDir(folder)
-	for _, thread := range threads {
-		id, _ := strconv.Atoi(thread.Name())
-		if fields := statFields(folder, id); len(fields) > systemTime {
-			user, _ := strconv.Atoi(string(fields[userTime]))
-			system, _ := strconv.Atoi(string(fields[systemTime]))
-			ticks[id] = user + system
-		}
-	}
-	return ticks
 }
 
 // isNoExec reports whether the file system of a path is mounted with the option noexec.
@@ -185,12 +120,12 @@ func killLeftovers(dir string) {
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
 		}
-		eachProcess(func(pid int) {
-			if namesFolder(readProc(pid, "environ"), dir) && !isZombie(pid) {
+		for _, pid := range procfs.IDs("/proc") {
+			if namesFolder(procfs.Read(pid, "environ"), dir) && !procfs.IsZombie(pid) {
 				found = true
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
-		})
+		}
 		if !found {
 			return
 		}
@@ -211,18 +146,6 @@ func namesFolder(env []byte, dir string) bool {
 		}
 	}
 	return false
-}
-
-// lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.
-func (h *Host) lastPID() int {
-	var b [128]byte
-	n := 0
-	if raw, err := h.loadavg.SyscallConn(); err == nil { // there may be no such file
-		raw.Control(func(fd uintptr) { n, _ = quick.ReadStart(int(fd), b[:]) })
-	}
-	text := bytes.TrimSpace(b[:max(n, 0)])
-	pid, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
-	return pid
 }
 
 // orphanScript waits until the node has ended. Then it kills those processes of tasks that killOnExit has not
@@ -262,7 +185,7 @@ func (k *orphanKiller) start(h *Host) {
 	k.once.Do(func() {
 		cgroups := ""
 		if h.cgroups != nil {
-			cgroups = filepath.Join(h.cgroups.base, h.cgroups.prefix)
+			cgroups = filepath.Join(h.cgroups.Dir, h.cgroups.Prefix)
 		}
 		folders := h.cfg.Dir + "/" + folderPrefix
 		if strings.Contains(folders, "\n") {
@@ -295,4 +218,13 @@ func (k *orphanKiller) stop() {
 		k.shell.Wait()
 		k.pipe.Close()
 	}
+}
+
+// ownNice returns the nice value of the node.
+func ownNice() int {
+	raw, err := unix.Getpriority(unix.PRIO_PROCESS, os.Getpid())
+	if err != nil {
+		return 0
+	}
+	return 20 - raw // the system call returns no negative numbers
 }

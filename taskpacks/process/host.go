@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/cgroup"
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/sandbox"
 )
@@ -77,7 +78,7 @@ type Host struct {
 	loadavg *os.File // read by lastPID
 	folders atomic.Uint64
 
-	cgroups    *cgroups       // limits memory; nil if the node cannot use cgroups
+	cgroups    *cgroup.Parent // limits memory; nil if the node cannot use cgroups
 	cgroupsErr error          // why the node cannot use cgroups
 	watcher    *memoryWatcher // limits memory where cgroups do not
 	oomScore   int            // of the node

@@ -1,6 +1,14 @@
 package process
 
-import "time"
+import (
+	"bytes"
+	"os"
+	"strconv"
+	"time"
+
+	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/quick"
+)
 
 const (
 	// checkEvery is the number of calls between two measurements of a worker.
@@ -139,5 +147,32 @@ func areStrangers(before, last int, isMember func(pid int) bool) bool {
 // isTooLarge reports whether the worker holds more memory than Config.MaxRSS.
 func (w *worker) isTooLarge() bool {
 	limit := w.host.cfg.MaxRSS
-	return limit > 0 && resident(w.pid) > limit
+	return limit > 0 && procfs.Resident(w.pid) > limit
+}
+
+// usageOf measures a process. It returns false if the process is gone.
+func usageOf(pid int) (usage, bool) {
+	status := procfs.Read(pid, "status")
+	number := func(name string) int64 {
+		n, _ := procfs.Number(status, name)
+		return n
+	}
+	files := number("FDSize") // the size of the table, which doubles when it is full
+	if entries, err := os.ReadDir(procfs.Path(pid, "fd")); err == nil {
+		files = int64(len(entries))
+	}
+	memory := number("VmRSS") - number("RssFile") + number("VmSwap")
+	return usage{memory: memory << 10, peak: number("VmHWM") << 10, handles: files + number("Threads")}, memory > 0
+}
+
+// lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.
+func (h *Host) lastPID() int {
+	var b [128]byte
+	n := 0
+	if raw, err := h.loadavg.SyscallConn(); err == nil { // there may be no such file
+		raw.Control(func(fd uintptr) { n, _ = quick.ReadStart(int(fd), b[:]) })
+	}
+	text := bytes.TrimSpace(b[:max(n, 0)])
+	pid, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
+	return pid
 }

@@ -1,21 +1,27 @@
 package process
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/cgroup"
+	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/machine"
 )
 
 // limitMemory chooses how to limit the memory of calls: with cgroups if the node can use them,
 // otherwise with a memoryWatcher. proc is the folder where the kernel describes processes.
 func (h *Host) limitMemory(proc string) {
-	h.cgroups, h.cgroupsErr = openCgroups(proc, h.cfg.Dir)
+	h.cgroups, h.cgroupsErr = cgroup.Open(proc, cgroupPrefix(h.cfg.Dir))
 	h.watcher = &memoryWatcher{
 		host: h, polls: h.cgroups == nil, container: machine.FindMemoryLimits(proc), groups: map[int]*group{},
 	}
@@ -171,9 +177,9 @@ func (w *memoryWatcher) killOverLimit(groups map[int]*group) (room int64) {
 		if !w.enforces(g) {
 			continue
 		}
-		used := sum(pids, resident)
+		used := sum(pids, procfs.Resident)
 		if used > g.limit.bytes { // that was quick, but counts files, and shared memory several times
-			used = sum(pids, ownMemory)
+			used = sum(pids, procfs.OwnMemory)
 		}
 		if used > g.limit.bytes {
 			w.kill(g, &memoryKill{})
@@ -214,7 +220,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed b
 	)
 	processes := processesByGroup(groups, true)
 	for g, pids := range processes {
-		n := sum(pids, ownMemory)
+		n := sum(pids, procfs.OwnMemory)
 		held += n
 		if over := n - g.asked; victim == nil || over > excess {
 			victim, used, excess = g, n, over
@@ -269,4 +275,60 @@ func sum(pids []int, measure func(pid int) int64) (bytes int64) {
 		bytes += measure(pid)
 	}
 	return bytes
+}
+
+// cgroupPrefix returns the start of the names of a Host's cgroups. It depends on the Host's scratch
+// folder.
+func cgroupPrefix(scratch string) string {
+	sum := sha256.Sum256([]byte(scratch))
+	return fmt.Sprintf("pytasks-%x-", sum[:4])
+}
+
+// If the machine runs out of memory, the kernel kills the process with the highest score. The score
+// is the share of the memory that the process uses, in thousandths, plus the node's own adjustment, plus
+// one of these numbers. So the node dies last, and tasks that asked for memory die after those that
+// did not.
+const (
+	oomAsked    = 100
+	oomNotAsked = 600
+	oomIdle     = 1000
+)
+
+// ownOOMScore returns the adjustment of this process. Kubernetes and desktop sessions set one.
+func ownOOMScore() int {
+	text, _ := os.ReadFile("/proc/self/oom_score_adj")
+	score, _ := strconv.Atoi(string(bytes.TrimSpace(text)))
+	return max(0, score)
+}
+
+// setIdle tells the kernel how important a process is when the machine runs out of memory. Idle workers
+// are the least important. Children inherit this.
+func (g *group) setIdle(idle bool) {
+	score := oomNotAsked
+	if g.limit.asked {
+		score = oomAsked
+	}
+	if idle {
+		score = oomIdle
+	}
+	score = min(g.host.oomScore+score, oomIdle)
+	os.WriteFile(procfs.Path(g.pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
+}
+
+// processesByGroup returns the processes of some groups, which are given by their ids. With strays, it
+// also finds descendants that have left their group, which is much slower.
+func processesByGroup(groups map[int]*group, strays bool) map[*group][]int {
+	found := map[*group][]int{}
+	for _, pid := range procfs.IDs("/proc") {
+		for ancestor := pid; ancestor > 1; ancestor = procfs.Parent("/proc", ancestor) {
+			if id, err := syscall.Getpgid(ancestor); err == nil && groups[id] != nil {
+				found[groups[id]] = append(found[groups[id]], pid)
+				break
+			}
+			if !strays {
+				break
+			}
+		}
+	}
+	return found
 }

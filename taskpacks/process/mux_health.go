@@ -11,6 +11,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"pytasks/taskpacks/internal/procfs"
 )
 
 const (
@@ -105,10 +107,10 @@ func (m *mux) findHog() uint32 {
 	if time.Since(m.hog.at) < 2*hogSample {
 		return m.hog.number
 	}
-	before := threadTicks(m.w.pid)
+	before := procfs.ThreadTicks(m.w.pid)
 	time.Sleep(hogSample)
 	var busiest, most, all int
-	for thread, ticks := range threadTicks(m.w.pid) {
+	for thread, ticks := range procfs.ThreadTicks(m.w.pid) {
 		used := ticks - before[thread]
 		if all += used; used > most {
 			busiest, most = thread, used

@@ -100,17 +100,17 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	if cpus == 0 && p.Threads == 0 {
 		cpus = machine.CPUs() // nothing tells it to use fewer
 	}
-	cgroup, err := h.cgroups.create(limit.bytes, cpus)
+	cg, err := h.cgroups.Create(limit.bytes, cpus)
 	if err != nil {
 		return nil, err
 	}
 	attr := &syscall.ProcAttr{Dir: cmp.Or(p.Dir, home), Env: h.env(p, home), Sys: sysProcAttr()}
-	cgroup.startIn(attr.Sys)
+	cg.StartIn(attr.Sys)
 	for _, f := range files {
 		attr.Files = append(attr.Files, f.Fd()) // Fd makes the descriptor blocking, as programs expect
 	}
 	g = &group{
-		host: h, user: p.User, cgroup: cgroup, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
+		host: h, user: p.User, cgroup: cg, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
 		exited: make(chan struct{}), done: make(chan struct{}),
 	}
 	started := make(chan error)
@@ -130,9 +130,9 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	})
 	err = <-started
 	runtime.KeepAlive(files)
-	cgroup.closeDir()
+	cg.CloseDir()
 	if err != nil {
-		cgroup.remove()
+		cg.Remove()
 		if errors.Is(err, syscall.EACCES) {
 			if cause := CheckExecutable(p.Argv[0]); cause != nil {
 				err = fmt.Errorf("%w: %w", err, cause)
@@ -145,7 +145,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 			h.log.Warn("programs that a task starts will keep running if this node is killed", "err", killErr)
 		})
 	}
-	if err := cgroup.adopt(g, home); err != nil { // without its limits, it must not run
+	if err := cg.Adopt(g.pid, home, g.whileRunning); err != nil { // without its limits, it must not run
 		g.kill()
 		h.watch(g)
 		<-g.done

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procfs"
 )
 
 func TestSoftStop(t *testing.T) {
@@ -144,12 +145,12 @@ func TestClearAfterKill(t *testing.T) {
 	dir := t.TempDir()
 	node, worker, child := startNode(t, dir)
 	killer := 0
-	eachProcess(func(pid int) {
+	for _, pid := range procfs.IDs("/proc") {
 		if env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)); err == nil &&
 			strings.Contains(string(env), "HOME="+dir+"/orphans/") {
 			killer = pid
 		}
-	})
+	}
 	if killer == 0 {
 		t.Fatal("the node has no orphanKiller")
 	}

@@ -65,7 +65,11 @@ func TestSharedMemory(t *testing.T) {
 // fakeContainer returns a folder that looks like /proc in a container of 1 GiB, and a function that sets
 // how much of it is in use.
 func fakeContainer(t *testing.T) (proc string, use func(bytes int64)) {
-	base, proc := fakeCgroup(t, "pod")
+	root, proc := t.TempDir(), t.TempDir()
+	base := root + "/pod"
+	writeFiles(t, proc, map[string]string{
+		"self/mountinfo": "41 31 0:38 / " + root + " rw - cgroup2 cgroup2 rw\n", "self/cgroup": "0::/pod\n",
+	})
 	writeFiles(t, base, map[string]string{"cgroup.controllers": "", "memory.max": "1073741824\n"})
 	return proc, func(bytes int64) {
 		writeFiles(t, base, map[string]string{"memory.stat": fmt.Sprintln("active_anon", bytes)})

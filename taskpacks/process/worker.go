@@ -83,7 +83,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	}
 	w.kind = k
 	if k.concurrency > 0 {
-		w.cgroup.allowThreads(p.host.cgroups, k.concurrency)
+		w.cgroup.AllowThreads(k.concurrency)
 		if err := w.makeFolders(); err != nil {
 			w.shutDown(nil)
 			return nil, err

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/machine"
 )
 
@@ -23,15 +24,6 @@ const (
 	// autogroupPause is how often the kernel lets anyone without privileges change an autogroup.
 	autogroupPause = 100 * time.Millisecond
 )
-
-// ownNice returns the nice value of the node.
-func ownNice() int {
-	raw, err := unix.Getpriority(unix.PRIO_PROCESS, os.Getpid())
-	if err != nil {
-		return 0
-	}
-	return 20 - raw // the system call returns no negative numbers
-}
 
 // autogroups keeps a crowd of tasks from starving the node. Where no cgroup divides CPU time, Linux may give
 // each session an equal share, its autogroup. Nice values only count inside of it. Each group is a session,
@@ -125,7 +117,7 @@ func (a *autogroups) balance(h *Host) {
 // countBusy returns how many of the groups have a process that wants a CPU or a disk.
 func countBusy(groups map[int]*group) (n int) {
 	for _, pids := range processesByGroup(groups, false) {
-		if slices.ContainsFunc(pids, isBusy) {
+		if slices.ContainsFunc(pids, procfs.IsBusy) {
 			n++
 		}
 	}
@@ -134,7 +126,7 @@ func countBusy(groups map[int]*group) (n int) {
 
 func (g *group) setAutogroup(nice int) (err error) {
 	g.whileRunning(func() {
-		err = os.WriteFile("/proc/"+strconv.Itoa(g.pid)+"/autogroup", []byte(strconv.Itoa(nice)), 0)
+		err = os.WriteFile(procfs.Path(g.pid, "autogroup"), []byte(strconv.Itoa(nice)), 0)
 	})
 	return err
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package process
+package cgroup
 
 import (
 	"fmt"
@@ -56,7 +56,7 @@ func fakeCgroup(t *testing.T, name string, pids ...int) (base, proc string) {
 
 func TestMoveNode(t *testing.T) {
 	base, proc := fakeCgroup(t, "svc", os.Getpid())
-	c := &cgroups{base: base, prefix: "pytasks-ab-", pids: 99, cpus: 2}
+	c := &Parent{Dir: base, Prefix: "pytasks-ab-", Pids: 99, CPUs: 2}
 	if moved, err := c.moveNode(proc); !moved || err != nil {
 		t.Fatalf("settle: got %t, %v, want that the node has moved", moved, err)
 	}
@@ -64,11 +64,11 @@ func TestMoveNode(t *testing.T) {
 	wantFile(t, base+"/cgroup.subtree_control", "+cpu") // the last of the controllers
 	wantFile(t, base+"/pytasks-node/cpu.weight", "10000")
 
-	g, err := c.create(4096, 2)
+	g, err := c.Create(4096, 2)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer g.closeDir()
+	defer g.CloseDir()
 	if want := base + "/pytasks-ab-1"; g.path != want {
 		t.Errorf("made %s, want %s", g.path, want)
 	}
@@ -83,13 +83,13 @@ func TestMoveNode(t *testing.T) {
 	wantFile(t, base+"/cgroup.procs", strconv.Itoa(os.Getpid()))
 }
 
-// TestMoveNodeAgain tests a node that is already in the right cgroup, because of an earlier Host or
+// TestMoveNodeAgain tests a node that is already in the right cgroup, because of an earlier Open or
 // systemd's DelegateSubgroup.
 func TestMoveNodeAgain(t *testing.T) {
 	base, proc := fakeCgroup(t, "svc")
 	writeFiles(t, base, map[string]string{"pytasks-node/cgroup.procs": "8\n"})
 	writeFiles(t, proc, map[string]string{"self/cgroup": "0::/svc/pytasks-node\n"})
-	_, err := openCgroups(proc, "/scratch")
+	_, err := Open(proc, "pytasks-ab-")
 	if err == nil || !strings.Contains(err.Error(), "start a process in a cgroup") {
 		t.Errorf("got %v, want that all but the start was done", err)
 	}
@@ -97,7 +97,7 @@ func TestMoveNodeAgain(t *testing.T) {
 	wantFile(t, base+"/pytasks-node/cgroup.procs", "8\n")
 }
 
-func TestOpenCgroups(t *testing.T) {
+func TestOpen(t *testing.T) {
 	for name, tt := range map[string]struct {
 		base  string
 		pids  []int
@@ -115,7 +115,7 @@ func TestOpenCgroups(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			base, proc := fakeCgroup(t, tt.base, tt.pids...)
 			writeFiles(t, base, tt.files)
-			_, err := openCgroups(proc, "/scratch")
+			_, err := Open(proc, "pytasks-ab-")
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("got %v, want %q in it", err, tt.want)
 			}
@@ -142,7 +142,7 @@ func TestDelegated(t *testing.T) {
 func TestRemoveLeftovers(t *testing.T) {
 	base, _ := fakeCgroup(t, "svc")
 	writeFiles(t, base, map[string]string{"pytasks-ab-1/cgroup.kill": "", "pytasks-ab-22/cgroup.kill": "", "pytasks-abc-1/cgroup.kill": ""})
-	(&cgroups{base: base, prefix: "pytasks-ab-"}).removeLeftovers()
+	(&Parent{Dir: base, Prefix: "pytasks-ab-"}).removeLeftovers()
 	for name, want := range map[string]string{"pytasks-ab-1": "1", "pytasks-ab-22": "1", "pytasks-abc-1": ""} {
 		wantFile(t, filepath.Join(base, name, "cgroup.kill"), want)
 	}
@@ -160,7 +160,7 @@ func TestWasOverLimit(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		writeFiles(t, dir, map[string]string{"memory.events": tt.events})
-		if got := (&cgroup{path: dir}).wasOverLimit(); got != tt.want {
+		if got := (&Group{path: dir}).WasOverLimit(); got != tt.want {
 			t.Errorf("%s: got %t, want %t", name, got, tt.want)
 		}
 	}
@@ -176,68 +176,14 @@ func TestPidsFor(t *testing.T) {
 		{8192, 128, 128, 8064},
 		{512, 128, 1, 256},
 	} {
-		if got := (&cgroups{pids: tt.total, cpus: tt.nodeCPUs}).pidsFor(tt.taskCPUs); got != tt.want {
+		if got := (&Parent{Pids: tt.total, CPUs: tt.nodeCPUs}).pidsFor(tt.taskCPUs); got != tt.want {
 			t.Errorf("%+v: got %d", tt, got)
 		}
 	}
 }
 
-// TestThreadLimitInError checks that only the call which reached the limit is told about it.
-func TestThreadLimitInError(t *testing.T) {
-	g := &group{cgroup: &cgroup{path: t.TempDir(), pids: 512}}
-	for _, tt := range []struct {
-		events string
-		want   bool
-	}{{"max 0\n", false}, {"max 3\n", true}, {"max 3\n", false}} {
-		writeFiles(t, g.cgroup.path, map[string]string{"pids.events": tt.events})
-		err := g.taskError(&failure{Type: "RuntimeError", Message: "can't start new thread"})
-		if strings.Contains(err.Error(), "limit of 512 processes and threads") != tt.want {
-			t.Errorf("%q: got %v, want the limit in it: %t", tt.events, err, tt.want)
-		}
-	}
-}
-
-// TestLateCgroup checks a node that may not call clone3, and moves each process after its start.
-func TestLateCgroup(t *testing.T) {
-	base, _ := fakeCgroup(t, "svc")
-	h := openHost(t, Config{}, t.TempDir())
-	h.cgroups = &cgroups{base: base, prefix: "pytasks-ab-", pids: 99, late: true}
-	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
-	wantFile(t, base+"/pytasks-ab-1/cgroup.procs", pid)
-}
-
-// TestAdoptChildren checks that children which were started before their parent was moved follow it, and that
-// other processes stay.
-func TestAdoptChildren(t *testing.T) {
-	h := openHost(t, Config{}, t.TempDir())
-	p := h.NewPool(testProgram(t, "worker"))
-	stranger := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
-	o := observe(t.Context())
-	h.wg.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
-	child := strings.TrimPrefix(<-o.progress, "0 ")
-	pid, _ := strconv.Atoi(child)
-	defer slay(pid)
-	env, _ := os.ReadFile("/proc/" + strconv.Itoa(parentOf("/proc", pid)) + "/environ")
-	_, home, _ := strings.Cut(string(env), "\x00HOME=")
-	home, _, _ = strings.Cut(home, "\x00")
-	for name, tt := range map[string]struct {
-		leader int
-		home   string
-	}{"by its parent": {parentOf("/proc", pid), "/other"}, "by its environment": {1 << 30, home}} {
-		base := t.TempDir()
-		writeFiles(t, base, map[string]string{
-			nodeCgroup + "/cgroup.procs": fmt.Sprintln(child, stranger, os.Getpid()), "task/cgroup.procs": "",
-		})
-		if err := (&cgroup{path: base + "/task", late: true}).adopt(&group{pid: tt.leader, ended: true}, tt.home); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
-		wantFile(t, base+"/task/cgroup.procs", child) // the last one that was moved
-	}
-}
-
 func TestIsOwn(t *testing.T) {
-	child := exec.Command("/proc/self/exe", "sleep")
-	child.Env = []string{roleKey + "=child"}
+	child := exec.Command("sleep", "60")
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,11 @@
+//go:build unix && !linux
+
+package cgroup
+
+import (
+	"os"
+	"syscall"
+)
+
+// setCgroup is never called, because Open fails on this system.
+func setCgroup(*syscall.SysProcAttr, *os.File) {}

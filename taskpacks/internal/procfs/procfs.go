@@ -1,0 +1,114 @@
+// Package procfs reads what Linux says about processes. A process can end at any time, so no function
+// fails: it answers as for a process that is gone, and so it does on systems without /proc.
+package procfs
+
+import (
+	"bytes"
+	"os"
+	"slices"
+	"strconv"
+)
+
+// IDs returns the processes in "/proc", or the threads in the folder "task" of a process.
+func IDs(folder string) (ids []int) {
+	dir, err := os.Open(folder)
+	if err != nil {
+		return nil
+	}
+	defer dir.Close()
+	names, _ := dir.Readdirnames(-1)
+	for _, name := range names {
+		if id, err := strconv.Atoi(name); err == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// Path returns the path of a file in which the kernel describes a process.
+func Path(pid int, file string) string { return "/proc/" + strconv.Itoa(pid) + "/" + file }
+
+// Read returns the content of the file at Path.
+func Read(pid int, file string) []byte {
+	text, _ := os.ReadFile(Path(pid, file))
+	return text
+}
+
+// statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
+// on. It returns nothing if the process is gone. proc is "/proc", or the list of a process's threads.
+func statFields(proc string, pid int) [][]byte {
+	stat, _ := os.ReadFile(proc + "/" + strconv.Itoa(pid) + "/stat")
+	// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
+	return bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+}
+
+// Parent returns the parent of a process. proc is "/proc" except in tests.
+func Parent(proc string, pid int) int {
+	fields := statFields(proc, pid)
+	if len(fields) < 2 {
+		return 0
+	}
+	parent, _ := strconv.Atoi(string(fields[1]))
+	return parent
+}
+
+// IsZombie reports whether a process has ended. It is still listed until its parent waits for it.
+func IsZombie(pid int) bool {
+	fields := statFields("/proc", pid)
+	return len(fields) == 0 || fields[0][0] == 'Z' || fields[0][0] == 'X'
+}
+
+// IsBusy reports whether a thread of a process runs, or waits for a CPU or a disk.
+func IsBusy(pid int) bool {
+	folder := Path(pid, "task")
+	return slices.ContainsFunc(IDs(folder), func(id int) bool {
+		fields := statFields(folder, id)
+		return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
+	})
+}
+
+// ThreadTicks returns the CPU time of each thread of a process, in ticks of 10 ms.
+func ThreadTicks(pid int) map[int]int {
+	const userTime, systemTime = 11, 12 // in statFields
+	folder, ticks := Path(pid, "task"), map[int]int{}
+	for _, id := range IDs(folder) {
+		if fields := statFields(folder, id); len(fields) > systemTime {
+			user, _ := strconv.Atoi(string(fields[userTime]))
+			system, _ := strconv.Atoi(string(fields[systemTime]))
+			ticks[id] = user + system
+		}
+	}
+	return ticks
+}
+
+// Resident returns the memory that a process uses, in bytes, including shared memory. It is 0 if
+// the process is gone.
+func Resident(pid int) int64 {
+	fields := bytes.Fields(Read(pid, "statm"))
+	if len(fields) < 2 {
+		return 0
+	}
+	pages, _ := strconv.ParseInt(string(fields[1]), 10, 64)
+	return pages * int64(os.Getpagesize())
+}
+
+// OwnMemory returns how many bytes of a process would count against the limit of a cgroup. Memory that
+// processes share is divided among them. Mapped files are left out, because the kernel can drop them.
+// If the node may not read that, OwnMemory is Resident.
+func OwnMemory(pid int) int64 {
+	text := Read(pid, "smaps_rollup")
+	all, ok := Number(text, "Pss")
+	if !ok {
+		return Resident(pid)
+	}
+	files, _ := Number(text, "Pss_File") // since Linux 5.3
+	return (all - files) << 10
+}
+
+// Number returns the number in a line such as "VmRSS:  1024 kB", which is not the first of text.
+func Number(text []byte, name string) (n int64, ok bool) {
+	_, rest, _ := bytes.Cut(text, []byte("\n"+name+":"))
+	line, _, _ := bytes.Cut(rest, []byte("\n"))
+	n, err := strconv.ParseInt(string(bytes.TrimSpace(bytes.TrimSuffix(line, []byte("kB")))), 10, 64)
+	return n, err == nil
+}
