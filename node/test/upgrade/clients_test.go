@@ -77,8 +77,8 @@ func TestClients(t *testing.T) {
 	})
 }
 
-// TestExecutors runs Executor, Pool and joblib between a release and this program. Their pickles
-// name private modules, which the other side must have.
+// TestExecutors runs Executor, Pool and joblib between a release and this program. Each side
+// must write names that the other one has: see stored.py in the client.
 func TestExecutors(t *testing.T) {
 	flags := append(withModules(t), "--bootstrap-expect", "1")
 	forEach(t, releasesFrom(fsm.Level3), func(t *testing.T, r release) {

@@ -32,6 +32,6 @@
 // Every later program is tested with these files, so never change or remove one. The data
 // directories named 1 have the format of the first release.
 //
-// Saved pickles and scripts name private Python modules, such as pytasks._executor.envelope. If
-// you move one, its old name must still load.
+// The pickles and scripts of 8f963944 name private Python modules. If you move one, correct the
+// table in taskpacks/python/client/pytasks/stored.py.
 package upgrade

@@ -11,7 +11,7 @@ import time
 from binascii import crc32
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
-from pytasks import Permanent, TaskStopped
+from pytasks import Permanent, TaskStopped, stored
 from pytasks._base import runtime
 from pytasks._base.module_names import module_for
 from pytasks._executor import by_value, display, shared_memory
@@ -70,7 +70,7 @@ class CallTask:
         if not hasattr(self.worker, "calls"):
             self.worker.calls = Process(self.worker)
         self.worker.calls.take_number(kwargs["data"].get("worker"))
-        return Batch(self.worker.calls, unseal(kwargs["data"])).run()
+        return Batch(self.worker.calls, unseal(kwargs["data"]), kwargs["data"]["format"]).run()
 
 
 def add_spec(pack: Any) -> None:
@@ -182,8 +182,8 @@ def unpack(parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str
 class Batch:
     """The calls of one task."""
 
-    def __init__(self, process: Process, request: Request) -> None:
-        self.process, self.worker, self.request = process, process.worker, request
+    def __init__(self, process: Process, request: Request, format: int) -> None:
+        self.process, self.worker, self.request, self.format = process, process.worker, request, format
         self.values: List[Any] = []
         self.notes: Dict[str, Any] = {}
         self.function: Any = None  # the copy that the latest call has used
@@ -203,9 +203,9 @@ class Batch:
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
         if self.error is not None:
-            raise CallsFailed(with_answer(self.worker, self.error, answer))
+            raise CallsFailed(with_answer(self.worker, self.error, answer, self.format))
         more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
-        return {"value": self.preview + more, "data": seal(answer, File, place)}
+        return {"value": self.preview + more, "data": seal(answer, self.format, File, place)}
 
     def run_calls(self) -> float:
         """Returns how long the calls have taken, without what only the first call of a process needs."""
@@ -299,7 +299,7 @@ class Batch:
             return self.failure(err)._replace(result=display.preview(result))
 
     def pack(self, value: Any) -> Parcel:
-        pickled = by_value.dump([value], like_joblib=type(value).__module__ == "pytasks._executor.joblib_worker")
+        pickled = by_value.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
         self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
         is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
@@ -346,7 +346,7 @@ def place(parts: Sequence[Any]) -> Any:
     return b"".join(parts) if sum(map(len, parts)) <= MAX_INLINE else File._of_buffers(parts, "result")
 
 
-def with_answer(worker: Any, error: Dict[str, Any], answer: Answer) -> Dict[str, Any]:
+def with_answer(worker: Any, error: Dict[str, Any], answer: Answer, format: int) -> Dict[str, Any]:
     """Returns the error of a task with its answer inside, because a failed task has no result."""
     described = error.get("exception") or {}
     room = (MAX_EXCEPTION - len(json.dumps(described))) * 3 // 4
@@ -355,7 +355,7 @@ def with_answer(worker: Any, error: Dict[str, Any], answer: Answer) -> Dict[str,
         return parts[0] if len(parts[0]) <= room else File._of_buffers(parts, "result")
 
     files = ResultFiles(worker.folder, False)
-    envelope = json.loads(encode(seal(answer, File, place_in_error), "result", files.send))
+    envelope = json.loads(encode(seal(answer, format, File, place_in_error), "result", files.send))
     if files.paths:
         worker.send(json.dumps({"files": files.paths}))
     return dict(error, exception=dict(described, answer=envelope))

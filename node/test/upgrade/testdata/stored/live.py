@@ -1,17 +1,27 @@
-"""Uses Executor, Pool and joblib as programs written for release 0.3.0 do, and checks the answers."""
+"""Uses Executor, Pool, joblib and a notebook as programs written for release 0.3.0 do, and checks the answers."""
 
 import warnings
 
 import joblib
 import numpy
+from IPython.core.interactiveshell import InteractiveShell
 
 import pytasks
 import work
 from work import Account, Overdrawn, Pair
 
+NOTEBOOK_CALL = 'result = pytasks.task(double, timeout="90s", cache=True, retry_on=[OSError, "crash"]).remote(4)'
+
 
 def check(got, want):
     assert got == want, "got %.300r, want %.300r" % (got, want)
+
+
+def in_notebook():
+    shell = InteractiveShell.instance()
+    for cell in "import pytasks", "def double(x):\n    return 2 * x", NOTEBOOK_CALL:
+        shell.run_cell(cell, store_history=True).raise_error()
+    return shell.user_ns["result"]
 
 
 def main():
@@ -26,12 +36,15 @@ def main():
         check(pool.submit(numpy.negative, numpy.ones(50_000)).result().sum(), -50_000)
         error = pool.submit(work.withdraw, ann, 8).exception()
         check((type(error), str(error), error.amount), (Overdrawn, "ann lacks 3", 3))
+        failed = pytasks.TaskFailed({"id": "first", "reason": "timeout"})
+        check(pool.submit(work.cut, [failed], 0).result()[0].reason, "timeout")
     with pytasks.Pool(2) as pool:
         check(pool.starmap(Pair, [(1, 2), (3, 4)]), [Pair(1, 2), Pair(3, 4)])
         check(list(pool.imap(work.scale, [1, 2, 3], chunksize=2)), [10, 20, 30])
         check(pool.apply_async(work.explain, [Overdrawn("bob", 4)]).get(), "bob lacks 4, 4")
     with pytasks.joblib_backend():
         check(joblib.Parallel(n_jobs=2)(joblib.delayed(work.scale)(x) for x in range(3)), [0, 10, 20])
+    check(in_notebook(), 8)
 
 
 if __name__ == "__main__":

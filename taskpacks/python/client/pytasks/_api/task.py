@@ -39,6 +39,14 @@ def decorate(fn, unknown, options):
     return define if fn is None else define(fn)
 
 
+def make_task(fn, name, spec):
+    """Does what task(fn) has done in a notebook of release 0.3.0, whose script has the converted options."""
+    task = Task(fn, {})
+    task.name, task._spec = name, spec
+    runtime.runtime.add_task(task)
+    fn.__dict__ = Attributes({**vars(fn), **task.methods()})
+
+
 class Attributes(dict):
     """The __dict__ of a function with @task. functools.wraps copies it to the wrapper of a decorator above @task. The
     copies of the methods belong to another Task, which makes sure that the cluster runs the wrapper, too."""

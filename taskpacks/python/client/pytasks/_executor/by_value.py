@@ -12,6 +12,7 @@ import sys
 import types
 from typing import Any, Dict, Optional, Sequence, Tuple
 
+from .. import stored
 from .._base.signature import sendable_annotations
 from .pickling import PYTHON, Inspect, NeedsCode, Pickled, Pickler, Recorder, find_cloudpickle, import_module
 
@@ -21,11 +22,12 @@ ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__
 def dump(
     values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None,
     names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None, like_joblib: bool = False,
+    format: int = stored.STABLE,
 ) -> Pickled:
     """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name.
     With like_joblib, it also takes what only cloudpickle does, such as the views of a dict."""
     try:
-        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head)
+        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head, format)
     except NeedsCode as err:
         nameless = err.args[0]
     except (pickle.PicklingError, TypeError):
@@ -37,7 +39,7 @@ def dump(
             "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
             " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
         )
-    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head)
+    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head, format)
 
 
 def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:

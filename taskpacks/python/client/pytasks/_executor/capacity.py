@@ -1,29 +1,41 @@
-"""Finds out how many calls the cluster can run at once."""
+"""Finds out how many calls the cluster can run at once, and which pickles its workers can read."""
 
 from __future__ import annotations
 
 import json
 import time
 import weakref
-from typing import Any, Dict, List, Mapping, Tuple
+from typing import Any, Dict, Mapping, Tuple
 
+from .. import stored
 from .._values.failures import ClusterError
 
-KEEP = 15.0  # how long to use a list of nodes, in seconds
+KEEP = 15.0  # how long to use an answer, in seconds
 UNKNOWN = 64  # for a caller that may not list the nodes
 
-lists: weakref.WeakKeyDictionary[Any, Tuple[float, List[Dict[str, Any]]]] = weakref.WeakKeyDictionary()
+known: weakref.WeakKeyDictionary[Any, Dict[str, Tuple[float, Any]]] = weakref.WeakKeyDictionary()
+
+
+def ask(nodes: Any, path: str, field: str) -> Any:
+    """Returns a field of a recent answer, or None if the cluster has never given one."""
+    read_at, value = known.setdefault(nodes, {}).get(path) or (float("-inf"), None)
+    if time.monotonic() - read_at > KEEP:
+        try:
+            value = json.loads(nodes.read("GET", path, patience=0))[field]
+        except (ClusterError, KeyError, ValueError):
+            pass  # if the cluster is down, the calls will say so
+        known[nodes][path] = time.monotonic(), value
+    return value
+
+
+def format_of(nodes: Any) -> int:
+    """Returns the format for new pickles. Every worker reads the old one, so that is the answer in case of doubt."""
+    return stored.STABLE if (ask(nodes, "/cluster", "level") or 0) >= stored.STABLE_LEVEL else stored.OLD
 
 
 def slots(nodes: Any, options: Mapping[str, Any]) -> int:
     """Returns how many tasks with these options fit on all nodes together, but at least 1."""
-    read_at, listed = lists.get(nodes) or (float("-inf"), [])
-    if time.monotonic() - read_at > KEEP:
-        try:
-            listed = json.loads(nodes.read("GET", "/nodes", patience=0))["nodes"]
-        except (ClusterError, KeyError, ValueError):
-            pass  # if the cluster is down, the calls will say so
-        lists[nodes] = time.monotonic(), listed
+    listed = ask(nodes, "/nodes", "nodes")
     if not listed:
         return UNKNOWN
     return max(1, sum(room(node, options) for node in listed if node["status"] == "alive" and not node["draining"]))

@@ -11,8 +11,9 @@ import types
 import warnings
 from typing import Any, Dict, Iterable, Optional, Sequence, Tuple
 
+from .. import stored
 from .._base import runtime
-from .._program.options import MODULE, Options
+from .._program.options import Options
 from .._program.reach import read_code
 from .._program.texts import sources_of
 from .._source.cells import cells_of
@@ -124,7 +125,8 @@ class CodeTracker:
                     if (module, name) not in variables:
                         variables[module, name] = self.variable((module, name), value, is_busy)
                         self.add(variables[module, name].named)
-        variables[MODULE, "options"] = self.variable((MODULE, "options"), self.read_options(program), is_busy)
+        options = stored.OPTIONS[self.store.format], "options"
+        variables[options] = self.variable(options, self.read_options(program), is_busy)
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = place_of(program)
@@ -156,7 +158,7 @@ class CodeTracker:
         return any("current_process" in words for words in (*texts, *names))
 
     def connect(self, values: Dict[Name, Any], program: Any) -> Connected:
-        return Connected(values, self.store.inspect, program.markers, program.nans)
+        return Connected(values, self.store, program.markers, program.nans)
 
     def read_options(self, program: Any) -> str:
         """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""

@@ -8,14 +8,14 @@ from __future__ import annotations
 import hashlib
 import sys
 import types
-from typing import Any, Dict, List, Mapping, Optional, Sequence, Tuple
+from typing import Any, Dict, List, Mapping, Sequence, Tuple
 
 from .._program import state, views
 from .._program.contents import parts_of
 from .._program.markers import Markers
 from . import by_value, shared_memory
-from .pickling import MAX_APART, Inspect, Pickled, is_atom
-from .store import size_of
+from .pickling import MAX_APART, Pickled, is_atom
+from .store import Store, size_of
 
 Name = Tuple[str, str]  # a module, and a variable in it
 
@@ -23,8 +23,8 @@ Name = Tuple[str, str]  # a module, and a variable in it
 class Connected:
     """Some variables, and what they have in common."""
 
-    def __init__(self, values: Mapping[Name, Any], inspect: Optional[Inspect], markers: Markers, nans: Markers) -> None:
-        self.values, self.inspect, self.nans, self.named = values, inspect, nans, {**markers, **nans}
+    def __init__(self, values: Mapping[Name, Any], store: Store, markers: Markers, nans: Markers) -> None:
+        self.values, self.store, self.nans, self.named = values, store, nans, {**markers, **nans}
         self.parts = {name: {id(part): part for part in parts_of(value, nans)} for name, value in values.items()}
         self.reduced: Dict[int, Any] = {key: (state.marker, name) for key, name in markers.items()}  # by id
         self.memory: Dict[int, Any] = {}  # for each array that overlaps others, the memory of them all
@@ -60,8 +60,8 @@ class Connected:
         return digests
 
     def reduce(self, obj: Any) -> Any:
-        if self.inspect is not None:
-            self.inspect(obj)
+        if self.store.inspect is not None:
+            self.store.inspect(obj)
         if shared_memory.is_shared(obj):
             names = (name for (_, name), parts in self.parts.items() if id(obj) in parts)
             return shared_memory.reduce(obj, next(names, "an array"))
@@ -70,4 +70,4 @@ class Connected:
     def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:
         """Pickles values that consist of the variables. The large ones are apart, so that they are not sent again."""
         apart = sorted((value for value in large if not is_atom(value)), key=lambda value: -size_of(value))
-        return by_value.dump([*large, *rest], apart[:MAX_APART], self.reduce, self.nans)
+        return by_value.dump([*large, *rest], apart[:MAX_APART], self.reduce, self.nans, format=self.store.format)

@@ -215,7 +215,7 @@ class Dispatcher:
             first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks,
             job.chunksize if job.joins_chunks else None,
         )
-        data = {**seal(request, Upload, self.store.place_once), "worker": chunk.worker}
+        data = {**seal(request, self.store.format, Upload, self.store.place_once), "worker": chunk.worker}
         self.pins_numbers = self.pins_numbers or first.code.reads_number
         workers = "%s-%d" % (self.workers, chunk.worker) if self.pins_numbers else self.workers
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())

@@ -1,20 +1,22 @@
 """What an Executor and a worker send each other, and how that fits into the JSON of a task.
 
-An envelope is {"format": 1, "pickle": BASE64 or a file, "files": [...]}. Its pickle has only plain data and Parcels, so
+An envelope is {"format": 2, "pickle": BASE64 or a file, "files": [...]}. Its pickle has only plain data and Parcels, so
 it always opens, and a value that cannot be unpickled fails only its own call. That of a request also has "worker", a
-number. New fields belong there, because earlier releases cannot open a pickle with a longer Request."""
+number. New fields belong there, because earlier releases cannot open a pickle with a longer Request. stored.py explains
+the formats; an answer has that of its request."""
 
 from __future__ import annotations
 
 import binascii
 import io
 import pickle
+import types
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
+from .. import stored
 from .._values.files import File
 from .pickling import PROTOCOL, Incompatible, Parcel, Unpickler, file_at
 
-FORMAT = 1  # a client may be older or newer than the nodes
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
 MAX_FILES = 400  # no more calls join a task after so many; the cluster takes 1,000
 
@@ -68,7 +70,14 @@ class Answer(NamedTuple):
     notes: Dict[str, Any]  # how they may differ from local calls, by kind
 
 
-def seal(content: Any, file_class: type, place: Optional[Callable[[List[Any]], Any]] = None) -> Dict[str, Any]:
+class Sealer(pickle.Pickler):
+    format: int
+
+    def reducer_override(self, obj: Any) -> Any:
+        return stored.reduce(obj, self.format) if type(obj) in (type, types.FunctionType) else NotImplemented
+
+
+def seal(content: Any, format: int, file_class: type, place: Callable[[List[Any]], Any]) -> Dict[str, Any]:
     """Returns an envelope. Its files are the instances of file_class in content. place stores a large pickle."""
     indexes: Dict[int, int] = {}
     files: List[Any] = []
@@ -80,18 +89,17 @@ def seal(content: Any, file_class: type, place: Optional[Callable[[List[Any]], A
         return file_at, (indexes[id(file)],)
 
     out = io.BytesIO()
-    pickler = pickle.Pickler(out, PROTOCOL)
-    pickler.dispatch_table = {file_class: reduce_file}
+    pickler = Sealer(out, PROTOCOL)
+    pickler.format, pickler.dispatch_table = format, {file_class: reduce_file}
     pickler.dump(content)
-    data = out.getvalue()
-    blob = place([data]) if place else data
+    blob = place([out.getvalue()])
     text = binascii.b2a_base64(blob, newline=False).decode() if type(blob) is bytes else blob
-    return {"format": FORMAT, "pickle": text, "files": files}
+    return {"format": format, "pickle": text, "files": files}
 
 
 def unseal(envelope: Dict[str, Any]) -> Any:
     """Returns the content of an envelope. This runs whatever code the sender has chosen."""
-    if envelope.get("format") != FORMAT:
+    if envelope.get("format") not in (stored.OLD, stored.STABLE):
         raise Incompatible("this is no call of a pytasks.Executor of this release: install the client from the cluster")
     blob = envelope["pickle"]
     reader = Unpickler(io.BytesIO(blob._buffer() if isinstance(blob, File) else binascii.a2b_base64(blob)))

@@ -4,6 +4,7 @@ Functions, classes and modules go by name. Large parts stay outside the pickle, 
 
 from __future__ import annotations
 
+import functools
 import importlib
 import io
 import itertools
@@ -13,6 +14,7 @@ import types
 import zlib
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Tuple
 
+from .. import stored
 from .._base.module_names import module_for
 from .._base.stdlib import is_library_file
 from .._program.state import marker
@@ -88,7 +90,8 @@ def has_name(obj: Any) -> bool:
 class Recorder:
     """The part of a pickler that notes which code and which files the values need."""
 
-    def begin(self, inspect: Optional[Inspect]) -> None:
+    def begin(self, inspect: Optional[Inspect], format: int) -> None:
+        self.format = format  # see stored.py
         self.inspect = inspect or (shared_memory.as_result if shared_memory.copies else None)
         self.named: List[Any] = []  # functions and classes
         self.files: List[File] = []
@@ -111,6 +114,7 @@ class Recorder:
         if issubclass(cls, (types.FunctionType, type)):
             if has_name(obj) and obj.__module__ not in without_source:
                 self.named.append(obj)
+                return stored.reduce(obj, self.format)
             elif obj not in SINGLETON_TYPES:
                 return self.by_value(obj)
         elif issubclass(cls, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
@@ -168,8 +172,8 @@ class Pickled:
     """Values that have been pickled. The buffers still point at their memory."""
 
     def __init__(
-        self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any = Pickler,
-        head: Optional[Pickled] = None,
+        self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any,
+        head: Optional[Pickled], format: int,
     ) -> None:
         """Each value in apart gets a pickle of its own, in that order. Its bytes do not depend on the values after it,
         so that it can be recognised in the next call. The pickles continue those of head, and refer to its objects."""
@@ -187,7 +191,7 @@ class Pickled:
             return view.nbytes < LARGE_BUFFER
 
         writer = pickler(types.SimpleNamespace(write=parts.append), PROTOCOL, buffer_callback=stays_inside)
-        writer.begin(inspect)
+        writer.begin(inspect, format)
         if head is not None:
             writer.memo = dict(head.memo) if type(head.memo) is dict else head.memo  # the C pickler makes a copy
             writer.named, writer.files = list(head.named), list(head.files)
@@ -307,8 +311,10 @@ class Unpickler(pickle.Unpickler):
         return self.texts[name] if type(name) is str else marker(*name)
 
     def find_class(self, module: str, name: str) -> Any:
-        if name == "file_at" and module == __name__:
-            return self.files.__getitem__
+        if module == stored.__name__ and name == "find":
+            return functools.partial(find_stored, self.files)
+        if stored.is_old_name(module, name):
+            return find_stored(self.files, name)
         found = import_module(module, self.here)
         try:
             for part in name.split("."):
@@ -316,6 +322,10 @@ class Unpickler(pickle.Unpickler):
         except AttributeError:
             raise Incompatible("the module %s has no %s %s" % (module, name, self.here)) from None
         return found
+
+
+def find_stored(files: List[File], name: str) -> Any:
+    return files.__getitem__ if name == "file_at" else stored.find(name)
 
 
 def import_module(name: str, here: str) -> Any:

@@ -80,6 +80,7 @@ class Session:
             queue = cluster._queue
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             dispatch.wait_at_exit()
+            self.store.format = capacity.format_of(queue.nodes)
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
             if runtime.scope() is not None and self.dispatcher.thread is None:

@@ -9,6 +9,7 @@ import threading
 import time
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
+from .. import stored
 from .._values.files import File
 from . import by_value, sharing
 from .envelope import MAX_INLINE
@@ -114,6 +115,7 @@ class Store:
     def __init__(self, inspect: Optional[Inspect] = None, like_joblib: bool = False) -> None:
         self.inspect, self.like_joblib = inspect, like_joblib
         self.nodes: Any = None  # set before the first call
+        self.format = stored.OLD  # the same
         self.lock = threading.Lock()
         self.seen: collections.OrderedDict[Any, Seen] = collections.OrderedDict()  # oldest first; guarded by lock
         self.large: set[int] = set()  # the ids of values whose pickles were large; only a hint
@@ -149,7 +151,7 @@ class Store:
         return pickled
 
     def pickle(self, values: Sequence[Any], apart: Sequence[Any], head: Optional[Pickled] = None) -> Pickled:
-        return by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib)
+        return by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib, format=self.format)
 
     def apart(self, values: Sequence[Any], looks_inside: bool) -> List[Any]:
         """Returns the objects that get a pickle of their own, in order."""

@@ -5,11 +5,26 @@ from __future__ import annotations
 import ast
 from typing import Any
 
+from .._base.errors import REASONS
 from .._source.cells import UNSET, Scope, cells_of, header_in
-from . import hooks as _hooks
+from . import hooks
 from .extraction import Definitions, no_source
 from .reach import Reach
 from .values import literal
+
+DURATIONS = ("timeout", "expires", "deadline", "lost_after", "cache")  # a spec has these options in nanoseconds
+
+
+def task_statement(function: str, name: str | None, spec: dict[str, Any]) -> str:
+    """Returns a line that does what task(function) has done in a notebook. The cluster keeps the script, and workers of
+    any release run it, so it uses only the public decorator."""
+    options = {key: repr(value) for key, value in {**spec, "name": name}.items() if value is not None}
+    options.update({key: '"%dns"' % spec[key] if spec[key] >= 0 else "True" for key in DURATIONS if key in spec})
+    if "retry_on" in spec:  # the cluster knows an exception only by its name
+        stand_in = '__import__("types").new_class(%r, (Exception,))'
+        options["retry_on"] = "[%s]" % ", ".join(("%r" if x in REASONS else stand_in) % x for x in spec["retry_on"])
+    arguments = ", ".join([function, *map("=".join, options.items())])
+    return 'if not hasattr(%s, "remote"): __import__("pytasks").task(%s)' % (function, arguments)
 
 
 class Notebook:
@@ -28,12 +43,11 @@ class Notebook:
         found.sources[fn.__name__] = self.scope.get(fn.__name__, UNSET)
         found.add_statement(*place, fn.__name__)
         if not any("task" in ast.dump(item) for item in getattr(place[1], "decorator_list", ())):  # as in task(fn)
-            found.write('if not hasattr(%s, "remote"): __import__("pytasks._program.state", fromlist=["_"])'
-                        ".make_task(%s, *%r)" % (fn.__name__, fn.__name__, options))
-        hooks = _hooks.defined_in(self.scope, _hooks.start_hooks + _hooks.task_hooks)
-        found.add((hook.__name__,) for hook in hooks)
+            found.write(task_statement(fn.__name__, *options))
+        own_hooks = hooks.defined_in(self.scope, hooks.start_hooks + hooks.task_hooks)
+        found.add((hook.__name__,) for hook in own_hooks)
         self.reach = Reach(lambda scope: scope is self.scope, self.scope)
-        self.reach.add([fn, *hooks])
+        self.reach.add([fn, *own_hooks])
         found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
         for cell in cells:
             found.add_registrations(cell.body, cell, self.reach)

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
     Values = Dict[str, Any]
 
-MODULE = "pytasks._program.options"  # stands for the options in Program.state
 DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999999, "Emax": 999999, "capitals": 1, "clamp": 0}
 TRAPS = ["DivisionByZero", "InvalidOperation", "Overflow"]
 NUMPY_ERRORS: dict[str, object] = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .plots import WorkerPlots
 
 UNSET = object()
-CURRENT = "<current>"  # see syntax.CURRENT
+CURRENT = "<current>"  # see statements.CURRENT
 MAX_KEPT = 16  # how many layers a worker keeps that the current call does not use
 
 
@@ -67,10 +67,12 @@ class Variables:
 
     def apply(self, state: dict[str, dict[str, Any]]) -> None:
         """Sets the variables of a Program. They stay, because the worker serves only that Executor."""
+        from .. import stored
+
         before = contextvars.copy_context()
         for module, values in state.items():
             for name, value in values.items():
-                if module == options.MODULE:
+                if module in stored.OPTIONS.values():
                     self.set_options(json.loads(value))
                 elif module == "sys":
                     sys.argv[:] = value  # the program may have imported the list by its name
@@ -212,15 +214,11 @@ def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tupl
     return []
 
 
-def make_task(fn: Any, name: str | None, spec: dict[str, Any]) -> None:
-    """Does what task(fn) has done in a notebook."""
-    from .._api.task import Attributes, Task
-    from .._base import runtime
+def make_task(*arguments: Any) -> None:
+    """The scripts of notebooks from release 0.3.0 import this function from this file."""
+    from .. import stored
 
-    task = Task(fn, {})
-    task.name, task._spec = name, spec
-    runtime.runtime.add_task(task)
-    fn.__dict__ = Attributes({**vars(fn), **task.methods()})
+    stored.find("make_task")(*arguments)
 
 
 def seed_again() -> None:

@@ -179,5 +179,6 @@ def failure_of(task, url):
 
 for _class in (ClusterError, InvalidCall, TaskFailed):
     _class.__module__ = "pytasks"
+failure_of.__module__ = "pytasks.stored"  # each pickle of a TaskFailed names it
 if not hasattr(runtime.runtime, "pack"):  # a program loads this file when it first uses the cluster
     tracebacks.install()
