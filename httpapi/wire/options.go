@@ -208,7 +208,7 @@ var TaskOptions = [...]Option{
 		Usage:   "run on this release of the pack; latest: on the one that is current when an attempt starts",
 	},
 	OptionAfter: {
-		Name: "after", Kind: KindList, In: InBody | InQuery | InGo | InFlag, Example: `["order-41","order-40"]`,
+		Name: "after", Kind: KindList, In: anyCall &^ InForm, Example: `["order-41","order-40"]`,
 		Rules: fmt.Sprintf(`"items":{"type":"string",%s},"maxItems":%d`, idRule, MaxAfter),
 		Doc: "Start the task when all your tasks with these ids have finished, in any way. " +
 			"They need not exist yet; `expires` ends the wait.",

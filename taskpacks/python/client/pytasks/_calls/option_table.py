@@ -20,6 +20,7 @@ KINDS = {
     "gpu": "int",
     "limit": "limit",
     "release": "text",
+    "after": "list",
     "on_abort": "text",
     "traceparent": "text",
     "lost_after": "duration",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import datetime
 import inspect
 import math
-from typing import Any, Callable, Mapping, Sequence
+from typing import Any, Callable, Container, Mapping, Sequence
 
 from .._base.errors import REASONS, failure_names
 from .._base.forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
@@ -56,12 +56,13 @@ def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any
     return merged
 
 
-def read(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Checks options, and converts them to the fields of POST /task."""
+def read(given: Mapping[str, Any], unusable: Container[str] = ()) -> dict[str, Any]:
+    """Checks options, and converts them to the fields of POST /task. Errors do not suggest the unusable options."""
     known = tuple(dict.fromkeys((*KINDS, *STEP_OPTIONS, *MAP_OPTIONS)))
     for name in given:
         if name not in known:
-            raise TypeError("there is no option %s: %s" % (name, replacement(name, known)))
+            usable = [option for option in known if option not in unusable]
+            raise TypeError("there is no option %s: %s" % (name, replacement(name, usable)))
     options = {name: convert(name, value) for name, value in given.items() if value is not None}
     for name, path in PATHS.items():
         if name in options:

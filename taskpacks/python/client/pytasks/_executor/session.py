@@ -31,6 +31,7 @@ REFUSED = {  # the options of tasks that make no sense here
     "id": "each task needs an id of its own. Use tags",
     "release": "the release is the code of this program",
     **dict.fromkeys(_options.STEP_OPTIONS, "it is only for the steps of a workflow"),
+    "after": "it is only for the calls of a @task. Wait for the earlier calls before you submit",
     **dict.fromkeys(_options.MAP_OPTIONS, "it is only for the method map of a @task"),
 }
 
@@ -58,7 +59,7 @@ class Session:
         for name, value in (options or {}).items():
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
-        given = _options.read(options or {})
+        given = _options.read(options or {}, unusable=REFUSED)
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or os.urandom(16).hex()
