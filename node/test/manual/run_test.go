@@ -48,10 +48,6 @@ var (
 	urlHost      = regexp.MustCompile(`\bhttps?://(?:[^/\s@]*@)?([^/\s'",;)]+)`)
 	pagePort     = regexp.MustCompile(`(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000)\b`)
 	statusLine   = regexp.MustCompile(`(?m)^HTTP/\S+ (\d{3})`)
-
-	// slowCommand matches commands that can take minutes on a busy machine: Go's build cache may be empty,
-	// and a page that installs packages may create a virtual environment on each node.
-	slowCommand = regexp.MustCompile(`go work|wasm|pip install`)
 )
 
 // reader does what one page says.
@@ -169,10 +165,9 @@ func (r *reader) run(script string) error {
 		must(t, os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS(filepath.Join(harness.Repository(t), "deploy"))))
 	}
 
-	limit := 2 * time.Minute // for a page that waits for something in vain
-	if slowCommand.MatchString(script) {
-		limit = 10 * time.Minute
-	}
+	// This ends a page that waits for something in vain. On a busy machine, a correct page can take minutes:
+	// it may fill Go's build cache, or create a virtual environment on each node.
+	const limit = 10 * time.Minute
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", filepath.Join(bin, "page.sh"))
