@@ -6,12 +6,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"pytasks/node/client"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/manual"
 )
 
 // python has the libraries, by default in Debian's versions.
@@ -138,20 +140,26 @@ func TestGridSearchLosesLeader(t *testing.T) {
 	}
 }
 
-// TestJoblibPage runs the program in the manual, which needs a Python with scikit-learn.
+// TestJoblibPage runs the programs in the manual, which need a Python with scikit-learn.
 func TestJoblibPage(t *testing.T) {
 	harness.SkipIfShort(t)
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/guide/joblib.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, code, _ := strings.Cut(string(page), "```python\n")
-	code, _, _ = strings.Cut(code, "```")
-	cmd := program(t, start(t, 1, "2", "sklearn")[0], "search.py")
-	if err := os.WriteFile(filepath.Join(cmd.Dir, "search.py"), []byte(code), 0o600); err != nil {
-		t.Fatal(err)
+	blocks, err := manual.Parse(string(page))
+	if err != nil || len(blocks) == 0 || len(blocks)%2 != 0 {
+		t.Fatalf("got %d blocks, %v, want pairs of a file and its command", len(blocks), err)
 	}
-	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "{'gamma': 0.001}\n" {
-		t.Errorf("the program printed %s, %v", out, err)
+	node := start(t, 1, "2", "sklearn")[0]
+	for pair := range slices.Chunk(blocks, 2) {
+		file, want := pair[0], pair[1].Output
+		cmd := program(t, node, file.File)
+		if err := os.WriteFile(filepath.Join(cmd.Dir, file.File), []byte(file.Text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := cmd.CombinedOutput(); err != nil || string(out) != want {
+			t.Errorf("%s printed %s, %v, want %s", file.File, out, err, want)
+		}
 	}
 }
