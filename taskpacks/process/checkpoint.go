@@ -5,13 +5,9 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"io"
 
 	"pytasks/taskpacks"
 )
-
-// maxQuestions limits the questions of a shared call that wait for their replies.
-const maxQuestions = 1024
 
 // question is what a worker asks about the checkpoint of its call. If it is empty, the worker only wants to know
 // whether the node is stopping.
@@ -66,40 +62,5 @@ func (q *question) begin(ctx context.Context, files *callFiles) (finish func() [
 		r.Stopping = taskpacks.Stopping(ctx)
 		text, _ := json.Marshal(r) // cannot fail, because State is valid
 		return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)
-	}
-}
-
-// reply answers a question of the running call.
-func (w *worker) reply(ctx context.Context, q *question) error {
-	if _, err := w.requests.Write(q.begin(ctx, w.files)()); err != nil {
-		return io.EOF
-	}
-	return nil
-}
-
-// reply answers questions in their order, but does not wait. A save may take minutes during an outage, and the
-// frames of all calls in the process would queue behind those of this one.
-func (c *sharedCall) reply(ctx context.Context, q *question) error {
-	if c.questions == nil {
-		c.questions = make(chan func() []byte, maxQuestions)
-		c.replying.Go(func() {
-			for finish := range c.questions {
-				c.mux.send(c.number, frameMessage, finish())
-			}
-		})
-	}
-	select {
-	case c.questions <- q.begin(ctx, c.files):
-		return nil
-	default:
-		return badFrame("more than %d checkpoints are waiting to be saved: wait for each one", maxQuestions)
-	}
-}
-
-// finishReplies waits until the call's checkpoints are saved, or have failed.
-func (c *sharedCall) finishReplies() {
-	if c.questions != nil {
-		close(c.questions)
-		c.replying.Wait()
 	}
 }

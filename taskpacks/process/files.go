@@ -179,7 +179,7 @@ func (c *callFiles) save(what string, f taskpacks.File) (taskpacks.File, error) 
 		return refuse("which cannot be read: %v", err)
 	case !info.Mode().IsRegular():
 		return refuse("which is not a regular file")
-	case c.user != 0 && !c.owns(info): // a hard link to another user's file
+	case c.host.isForeign(info, c.user):
 		return refuse("which belongs to another user")
 	}
 	var content io.Reader = file
@@ -216,11 +216,4 @@ type valueFile struct {
 	*os.File
 	root *os.Root // the folders of the call
 	name string   // inside of root
-}
-
-// owns reports whether a file belongs to the user who runs the code.
-func (c *callFiles) owns(info os.FileInfo) bool {
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	uid, _ := c.host.cfg.Sandbox.Owner(c.user)
-	return ok && stat.Uid == uint32(uid)
 }

@@ -114,7 +114,7 @@ func (f *Folder) Open(name string) (*os.File, error) {
 	case err != nil:
 	case !info.Mode().IsRegular():
 		err = errors.New("it is not a regular file")
-	case f.user != 0 && !f.owns(info): // a hard link to another user's file
+	case f.host.isForeign(info, f.user):
 		err = errors.New("it belongs to another user")
 	default:
 		return file, nil
@@ -128,15 +128,17 @@ func (f *Folder) OpenPipe(name string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	if info, err := file.Stat(); err != nil || info.Mode().Type() != fs.ModeNamedPipe || f.user != 0 && !f.owns(info) {
+	if info, err := file.Stat(); err != nil || info.Mode().Type() != fs.ModeNamedPipe || f.host.isForeign(info, f.user) {
 		return nil, errors.Join(fmt.Errorf("%s is not a named pipe of the task", name), file.Close())
 	}
 	return file, nil
 }
 
-func (f *Folder) owns(info fs.FileInfo) bool {
-	uid, _ := f.host.cfg.Sandbox.Owner(f.user)
-	return info.Sys().(*syscall.Stat_t).Uid == uint32(uid)
+// isForeign reports whether a file in the folder of a program with a user of its own belongs to another
+// user. The program may have made a hard link to it.
+func (h *Host) isForeign(info fs.FileInfo, user sandbox.User) bool {
+	uid, _ := h.cfg.Sandbox.Owner(user)
+	return user != 0 && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
 }
 
 // Remove removes the folder with its content.

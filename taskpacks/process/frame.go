@@ -154,22 +154,44 @@ type answer struct {
 	Stack      *string `json:"stack"`
 }
 
-// reportProgress passes the progress in a frame to the call of ctx.
-func (a *answer) reportProgress(ctx context.Context) error {
-	var (
-		fraction float64
-		text     string
-		data     json.RawMessage
-	)
-	if len(a.Progress) < 2 {
-		return nil
-	}
-	_, _ = json.Unmarshal(a.Progress[0], &fraction), json.Unmarshal(a.Progress[1], &text) // other types count as empty
-	if len(a.Progress) > 2 {
-		data = a.Progress[2]
-	}
-	if err := taskpacks.ProgressData(ctx, fraction, head(text), data); err != nil {
-		return badFrame("%w", err)
+// callOutput takes the frames that mean the same from both kinds of workers: items, their files, and progress.
+type callOutput struct {
+	files *callFiles // nil if the call has none
+	items *taskpacks.Items
+	size  int64 // of the items, in bytes
+	limit int64 // for size
+}
+
+// isOutput reports whether the frame is one for callOutput.add.
+func (a *answer) isOutput() bool { return a.Item != nil || a.Files != nil || a.Progress != nil }
+
+// add passes a frame on to the call of ctx. collect stores the files in an item. After an error, the
+// call must be stopped.
+func (o *callOutput) add(ctx context.Context, a *answer, collect func(json.RawMessage) (json.RawMessage, error)) error {
+	switch {
+	case a.Item != nil:
+		item, err := collect(a.Item)
+		if err != nil || o.size > o.limit { // then the call is being stopped
+			return err
+		}
+		if o.size = o.items.Add(item); o.size > o.limit {
+			return tooLarge(o.size, o.limit)
+		}
+	case a.Files != nil:
+		o.files.expect(a.Files)
+	case len(a.Progress) >= 2:
+		var (
+			fraction float64
+			text     string
+			data     json.RawMessage
+		)
+		_, _ = json.Unmarshal(a.Progress[0], &fraction), json.Unmarshal(a.Progress[1], &text) // other types count as empty
+		if len(a.Progress) > 2 {
+			data = a.Progress[2]
+		}
+		if err := taskpacks.ProgressData(ctx, fraction, head(text), data); err != nil {
+			return badFrame("%w", err)
+		}
 	}
 	return nil
 }

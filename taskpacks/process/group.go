@@ -2,6 +2,7 @@ package process
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"slices"
@@ -167,6 +168,24 @@ func (g *group) whileRunning(f func()) {
 	defer g.mu.Unlock()
 	if !g.ended {
 		f()
+	}
+}
+
+// stopWith stops the group if ctx ends before release is called. release reports whether ctx was still
+// active, and no signal follows it.
+func (g *group) stopWith(ctx context.Context, interrupts int) (release func() bool) {
+	released, stopReturned := make(chan struct{}), make(chan struct{})
+	cancelStop := context.AfterFunc(ctx, func() {
+		defer close(stopReturned)
+		g.stop(released, interrupts)
+	})
+	return func() bool {
+		close(released)
+		if cancelStop() {
+			return true
+		}
+		<-stopReturned
+		return false
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"io"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 // The kinds of frames between the node and a shared worker.
@@ -142,22 +141,17 @@ func (m *mux) read() {
 	}
 	m.draining.Store(true)
 	w := m.w
-	if err == io.EOF {
-		err = nil
-		select {
-		case <-w.done:
-		case <-time.After(exitGrace):
-			w.disconnected = true
-		}
-	}
-	w.kill()
+	w.killAfter(err)
 	<-w.done
 	<-w.log.ended
 	printed := w.log.finishCall()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.broken, m.victims = err, len(m.calls); !m.isMixed {
+	if err != io.EOF {
+		m.broken = err
+	}
+	if m.victims = len(m.calls); !m.isMixed {
 		m.printed = printed
 	}
 	for _, c := range m.calls {

@@ -18,6 +18,9 @@ import (
 // never ends must not run for ever because other calls always block the event loop a little.
 const maxHeldUpAttempt = 20
 
+// maxQuestions limits the questions of a shared call that wait for their replies.
+const maxQuestions = 1024
+
 // sharedCall is one of the calls of a mux.
 type sharedCall struct {
 	mux        *mux
@@ -40,12 +43,10 @@ type sharedCall struct {
 	stuckAt  time.Time // when the node gave up waiting for it to stop; zero before that
 
 	// Only the call's own goroutine uses these.
-	files      *callFiles
+	callOutput
 	keepsFiles bool   // the worker needs the files in the arguments for later calls
 	resume     func() // from taskpacks.Waiting
-	items      *taskpacks.Items
-	size       int64 // of the items, in bytes
-	heldUp     bool  // other calls have kept it from running
+	heldUp     bool   // other calls have kept it from running
 
 	questions chan func() []byte // see question.begin; nil before the first one
 	replying  sync.WaitGroup
@@ -57,8 +58,8 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 	c := &sharedCall{
 		mux: m, owner: call.Owner, repeatable: call.Repeatable, log: taskpacks.Log(ctx), resume: func() {},
 		frames: make(chan *received, 4), stacks: make(chan string, 1), left: make(chan struct{}),
-		files: m.w.inputs.sibling().forCall(ctx), items: taskpacks.ItemsFrom(ctx),
 	}
+	c.files, c.items, c.limit = m.w.inputs.sibling().forCall(ctx), taskpacks.ItemsFrom(ctx), m.w.host.cfg.MaxResult
 	defer func() {
 		if c.files != nil && !c.keepsFiles {
 			c.files.keepOnly(nil)
@@ -132,8 +133,7 @@ func (c *sharedCall) await(ctx context.Context, stopping <-chan struct{}) (end *
 }
 
 // handle acts on a frame that is not the last.
-func (c *sharedCall) handle(ctx context.Context, r *received) (err error) {
-	limit := c.mux.w.host.cfg.MaxResult
+func (c *sharedCall) handle(ctx context.Context, r *received) error {
 	switch {
 	case r.err != nil:
 		return r.err
@@ -144,26 +144,14 @@ func (c *sharedCall) handle(ctx context.Context, r *received) (err error) {
 		c.heldUp = c.heldUp || r.HeldUp
 	case r.KeepsFiles:
 		c.keepsFiles = true
-	case r.Files != nil:
-		c.files.expect(r.Files)
-	case r.Item != nil:
-		if r.Item, err = c.collect(r.Item); err != nil {
-			return err
-		}
-		if c.size > limit { // the call is being stopped
-			return nil
-		}
-		if c.size = c.items.Add(r.Item); c.size > limit {
-			return tooLarge(c.size, limit)
-		}
+	case r.isOutput():
+		return c.add(ctx, &r.answer, c.collect)
 	case r.Checkpoint != nil:
 		return c.reply(ctx, r.Checkpoint)
 	case r.Move:
 		return taskpacks.ErrMove // stops all that the call has started
 	case r.Waiting != nil:
 		return c.setWaiting(ctx, *r.Waiting)
-	case r.Progress != nil:
-		return r.reportProgress(ctx)
 	}
 	return nil
 }
@@ -337,5 +325,32 @@ func (c *sharedCall) readStack(ctx context.Context) (string, error) {
 		return "", ctx.Err()
 	case <-time.After(stackTimeout):
 		return busyWorker, nil
+	}
+}
+
+// reply answers questions in their order, but does not wait. A save may take minutes during an outage, and the
+// frames of all calls in the process would queue behind those of this one.
+func (c *sharedCall) reply(ctx context.Context, q *question) error {
+	if c.questions == nil {
+		c.questions = make(chan func() []byte, maxQuestions)
+		c.replying.Go(func() {
+			for finish := range c.questions {
+				c.mux.send(c.number, frameMessage, finish())
+			}
+		})
+	}
+	select {
+	case c.questions <- q.begin(ctx, c.files):
+		return nil
+	default:
+		return badFrame("more than %d checkpoints are waiting to be saved: wait for each one", maxQuestions)
+	}
+}
+
+// finishReplies waits until the call's checkpoints are saved, or have failed.
+func (c *sharedCall) finishReplies() {
+	if c.questions != nil {
+		close(c.questions)
+		c.replying.Wait()
 	}
 }

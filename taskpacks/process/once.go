@@ -127,25 +127,20 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		copying.Go(func() {
 			s.During(running, func(f func([]byte)) {
 				if output != nil {
-					defer output.hold()()
+					output.hold()
+					defer output.mu.Unlock()
 				}
-				defer log.hold()()
+				log.hold()
+				defer log.mu.Unlock()
 				f(printed.kept)
 			})
 		})
 	}
 
-	stopReturned := make(chan struct{})
-	cancelStop := context.AfterFunc(ctx, func() {
-		defer close(stopReturned)
-		g.stop(nil, 1)
-	})
+	release := g.stopWith(ctx, 1)
 	<-g.done
 	ended()
-	finished := cancelStop()
-	if !finished {
-		<-stopReturned
-	}
+	finished := release()
 	h.watcher.remove(g)
 	stdinWriter.Close() // a process outside the group may hold the other end
 	copying.Wait()

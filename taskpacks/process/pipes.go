@@ -141,6 +141,67 @@ func tryReadFD(fd uintptr, p []byte) int {
 	}
 }
 
+// copier passes all output of a pipe to a writer that does not fail.
+type copier struct {
+	in    *outputReader
+	to    io.Writer
+	ended chan struct{} // closed when run has read all output
+
+	mu  sync.Mutex // held from reading output until it has been written
+	buf []byte     // guarded by mu
+}
+
+func newCopier(in *outputReader, to io.Writer) *copier {
+	return &copier{in: in, to: to, ended: make(chan struct{}), buf: make([]byte, 32<<10)}
+}
+
+// run copies until the pipe or the process group has ended, and closes the node's end.
+func (c *copier) run() {
+	defer close(c.ended)
+	defer c.in.f.Close()
+	for n := -1; n != 0; {
+		err := c.in.raw.Read(func(fd uintptr) (done bool) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			n = c.copyOnce(fd)
+			return n >= 0
+		})
+		if err != nil { // the group is gone
+			c.drain()
+			return
+		}
+	}
+}
+
+// hold copies what is in the pipe now, and then nothing until the caller unlocks mu.
+func (c *copier) hold() {
+	c.mu.Lock()
+	c.in.raw.Control(func(fd uintptr) {
+		if c.copyOnce(fd) <= 0 {
+			return // as after most calls, which then need no second system call
+		}
+		left, _ := unix.IoctlGetInt(int(fd), ioctlUnread) // no more than that: a process may print all the time
+		for n := 1; left > 0 && n > 0; left -= n {
+			n = c.copyOnce(fd)
+		}
+	})
+}
+
+// drain copies what is in the pipe now.
+func (c *copier) drain() {
+	c.hold()
+	c.mu.Unlock()
+}
+
+// copyOnce returns what tryReadFD does. mu is held.
+func (c *copier) copyOnce(fd uintptr) int {
+	n := tryReadFD(fd, c.buf)
+	if n > 0 {
+		c.to.Write(c.buf[:n])
+	}
+	return n
+}
+
 const (
 	// pipeSize is how many bytes a pipe can hold.
 	pipeSize = 64 << 10
@@ -151,97 +212,47 @@ const (
 // logPipe forwards the output of a process to the log of the running call, and keeps the end of it.
 // Between calls, the output goes to the node's log.
 type logPipe struct {
-	in      *outputReader
-	ended   chan struct{}     // closed when all output has been read
+	*copier                   // writes to the logPipe
 	logIdle func(text string) // receives output between calls
 	keep    int               // limits tail, in bytes
 
-	mu       sync.Mutex // held from reading output until it has been written to to
-	to       io.Writer  // the log of the running call; nil between calls; guarded by mu
-	tail     []byte     // the end of the call's output; guarded by mu
-	idleLeft int        // how many bytes logIdle may still receive before the next call; guarded by mu
-	buf      []byte     // guarded by mu
+	call     io.Writer // the log of the running call; nil between calls; guarded by mu
+	tail     []byte    // the end of the call's output; guarded by mu
+	idleLeft int       // how many bytes logIdle may still receive before the next call; guarded by mu
 }
 
 // newLogPipe returns a logPipe that keeps the last keep bytes of each call's output.
 func newLogPipe(in *outputReader, keep int, logIdle func(text string)) *logPipe {
-	return &logPipe{
-		in: in, ended: make(chan struct{}), logIdle: logIdle, keep: keep, buf: make([]byte, 32<<10),
-	}
-}
-
-// run forwards output until the process has closed the pipe, then closes the node's end.
-func (l *logPipe) run() {
-	defer close(l.ended)
-	defer l.in.f.Close()
-	err := l.in.raw.Read(func(fd uintptr) (done bool) {
-		for {
-			switch l.forward(func(p []byte) int { return tryReadFD(fd, p) }) {
-			case -1:
-				return false
-			case 0:
-				return true
-			}
-		}
-	})
-	if err != nil {
-		l.drain()
-	}
+	l := &logPipe{logIdle: logIdle, keep: keep}
+	l.copier = newCopier(in, l)
+	return l
 }
 
 // startCall sends all further output to w.
 func (l *logPipe) startCall(w io.Writer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.to = w
+	l.call = w
 	l.tail = l.tail[:0]
 }
 
 // finishCall forwards the output so far, and detaches the call's log. It returns the end of the
 // call's output.
 func (l *logPipe) finishCall() string {
-	l.drain()
-	l.mu.Lock()
+	l.hold()
 	defer l.mu.Unlock()
-	l.to, l.idleLeft = nil, maxIdleLog
+	l.call, l.idleLeft = nil, maxIdleLog
 	return strings.ToValidUTF8(string(l.tail), "\ufffd")
 }
 
-// drain forwards what is in the pipe. It stops after one full pipe, because a process may print all
-// the time.
-func (l *logPipe) drain() {
-	for left := pipeSize; left > 0; {
-		n := l.forward(l.in.tryRead)
-		if n <= 0 {
-			return
-		}
-		left -= n
-	}
-}
-
-// hold forwards what is in the pipe, and then nothing until release is called.
-func (l *logPipe) hold() (release func()) {
-	l.drain()
-	l.mu.Lock()
-	return l.mu.Unlock
-}
-
-// forward reads once and forwards the output.
-func (l *logPipe) forward(read func(p []byte) int) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := read(l.buf)
-	if n <= 0 {
-		return n
-	}
-	p := l.buf[:n]
-	if l.to != nil {
+// Write forwards output. mu is held.
+func (l *logPipe) Write(p []byte) (int, error) {
+	if l.call != nil {
 		l.tail = program.AppendTail(l.tail, p, l.keep)
-		l.to.Write(p)
-	} else if l.idleLeft > 0 {
-		p = p[:min(n, l.idleLeft)]
-		l.idleLeft -= len(p)
-		l.logIdle(string(p))
+		l.call.Write(p)
+	} else if n := min(len(p), l.idleLeft); n > 0 {
+		l.idleLeft -= n
+		l.logIdle(string(p[:n]))
 	}
-	return n
+	return len(p), nil
 }

@@ -234,17 +234,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 // exchange tells the worker to stop, and returns what it answers then. The error is io.EOF if the
 // worker exited without an answer, and errUnread if it did not accept the whole frame.
 func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err error) {
-	answered, stopReturned := make(chan struct{}), make(chan struct{})
-	cancelStop := context.AfterFunc(ctx, func() {
-		defer close(stopReturned)
-		w.stop(answered, workerInterrupts)
-	})
-	defer func() {
-		close(answered)
-		if !cancelStop() {
-			<-stopReturned
-		}
-	}()
+	defer w.stopWith(ctx, workerInterrupts)()
 	w.host.watcher.add(w.group)
 	defer w.host.watcher.remove(w.group)
 	defer taskpacks.StackFrom(ctx).Show(w.stack.read)()
@@ -254,51 +244,46 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			return a, errUnread
 		}
 	}
-	items, resume, moves := taskpacks.ItemsFrom(ctx), func() {}, false
+	out := callOutput{files: w.files, items: taskpacks.ItemsFrom(ctx), limit: w.host.cfg.MaxResult}
+	resume, moves := func() {}, false
 	for {
-		a, err = readAnswer(w.answers, w.host.cfg.MaxResult)
+		a, err = readAnswer(w.answers, out.limit)
 		switch {
 		case err != nil:
 			return a, err
-		case a.Item != nil:
-			if a.Item, err = w.files.collect(a.Item); err != nil {
-				return a, err
-			}
-			if size := items.Add(a.Item); size > w.host.cfg.MaxResult {
-				return a, tooLarge(size, w.host.cfg.MaxResult)
-			}
+		case a.isOutput():
+			err = out.add(ctx, &a, w.files.collect)
 		case a.Checkpoint != nil:
-			if err := w.reply(ctx, a.Checkpoint); err != nil {
-				return answer{}, err
-			}
+			err = w.reply(a.Checkpoint.begin(ctx, w.files)())
 		case a.Move:
 			moves = true
-		case a.Files != nil:
-			w.files.expect(a.Files)
 		case a.Spent != "":
 			w.host.log.Debug("a worker is replaced", "why", a.Spent)
 			w.spent = true
 		case a.Waiting != nil && *a.Waiting:
-			if resume, err = taskpacks.Waiting(ctx); err != nil {
-				return answer{}, err
-			}
+			resume, err = taskpacks.Waiting(ctx)
 		case a.Waiting != nil:
 			resume()
-			if _, err := w.requests.Write(flagFrame("resumed")); err != nil {
-				return answer{}, io.EOF
-			}
-		case a.Progress != nil:
-			if err := a.reportProgress(ctx); err != nil {
-				return answer{}, err
-			}
+			err = w.reply(flagFrame("resumed"))
 		default:
 			if a.Yielded {
-				a.Result = items.List()
+				a.Result = out.items.List()
 			}
 			a.Move = moves
 			return a, nil
 		}
+		if err != nil {
+			return answer{}, err
+		}
 	}
+}
+
+// reply sends a frame to the running call. The error is io.EOF if the worker has exited.
+func (w *worker) reply(frame []byte) error {
+	if _, err := w.requests.Write(frame); err != nil {
+		return io.EOF
+	}
+	return nil
 }
 
 // ready reports whether an idle worker is alive and has sent nothing since its last answer.
@@ -352,10 +337,9 @@ func (w *worker) unread() (n int) {
 	return n
 }
 
-// shutDown kills the worker, waits until its processes and folders are gone, and returns the end of
-// its output. If err is io.EOF, the worker is about to exit, and gets a moment to do so: its exit
-// status tells why.
-func (w *worker) shutDown(err error) string {
+// killAfter kills the worker after an error. If err is io.EOF, the worker is about to exit, and gets a
+// moment to do so: its exit status tells why.
+func (w *worker) killAfter(err error) {
 	if err == io.EOF {
 		select {
 		case <-w.done:
@@ -364,6 +348,12 @@ func (w *worker) shutDown(err error) string {
 		}
 	}
 	w.kill()
+}
+
+// shutDown is killAfter, but waits until the worker's processes and folders are gone, and returns the
+// end of its output.
+func (w *worker) shutDown(err error) string {
+	w.killAfter(err)
 	w.retire()
 	<-w.cleanedUp
 	return w.log.finishCall()
