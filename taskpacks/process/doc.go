@@ -28,7 +28,7 @@
 // receives {"resumed": true}. A worker exits when descriptor 3 is closed.
 //
 // A request has "saved": true if the task has a checkpoint. During a call, the worker may send {"checkpoint": {...}}
-// to read or replace that, and gets one reply for each: see checkpoint.go. After {"move": true}, the task continues
+// to read or replace that, and gets one reply for each: see the type question. After {"move": true}, the task continues
 // on another node, whatever the answer is.
 //
 // At any time, even during a call, the node may send a byte on descriptor 5 to ask for a stack
@@ -66,9 +66,14 @@
 // This package knows nothing about languages. It does not retry calls, with one exception: if a
 // worker dies before it has read a request, another worker gets the request.
 //
-// Start reading in host.go. Continue with pool.go and worker.go for workers, once.go for programs,
-// group.go and group_linux.go for how processes end, and package cgroup for cgroups.
-// shared.go gives workers to calls that share them, and mux.go, mux_call.go and mux_health.go run those calls.
-// leaks.go decides when a worker is replaced.
-// gate.go, priority.go and memory.go keep tasks from taking the CPU and the memory that the node needs.
+// Start reading in host.go. The other files are:
+//
+//	pool.go, worker.go    which worker gets a call, how it runs it, and when it is replaced
+//	mux.go, mux_call.go   a worker that runs many calls at once, and one of those calls
+//	frame.go              what a worker and the node send each other
+//	once.go               programs
+//	start.go, group.go    how processes start and end; see also system_linux.go and package cgroup
+//	pipes.go              their output
+//	files.go, folders.go  the files in arguments and results, and the folders of calls
+//	cpu.go, memory.go     keep tasks from taking what the node needs
 package process

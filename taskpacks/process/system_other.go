@@ -3,6 +3,7 @@
 package process
 
 import (
+	"io/fs"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -53,3 +54,7 @@ func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 func members(pgid int) []int { return []int{pgid} }
 
 func killLeftovers(string) {}
+
+// changeTime returns when the content or the attributes of a file last changed, in nanoseconds. Programs
+// cannot set this time.
+func changeTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctimespec.Nano() }
