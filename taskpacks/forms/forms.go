@@ -1,5 +1,5 @@
 // Package forms parses durations, sizes, times and booleans as people type them. Every flag, option
-// and setting uses it. docs/guide/inputs.md has the grammars. The Python package has the same ones
+// and setting uses it. docs/reference/inputs.md has the grammars. The Python package has the same ones
 // in _base/forms.py, and both are tested against testdata/forms.json.
 //
 // Errors continue a message that starts with the text: "10:30" is ambiguous; write 10h30m or 10m30s.

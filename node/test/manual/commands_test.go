@@ -34,7 +34,7 @@ These are the options of ~pytasks start~. Set each as a flag, as an environment 
 overrides the file. ~pytasks start --print-config~ prints the result.
 
 On SIGHUP, a node reloads its certificates, and the log level from the file. Other changes need a restart.
-[Typed values](../guide/inputs.md) lists the spellings of durations and sizes. ~--slots~ is an older name of ~--cpus~.
+[Typed values](inputs.md) lists the spellings of durations and sizes. ~--slots~ is an older name of ~--cpus~.
 `
 
 // TestGeneratedNodeOptions writes docs/reference/node-options.md.
