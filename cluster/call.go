@@ -8,6 +8,10 @@ import (
 	"net"
 	"runtime/debug"
 	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"pytasks/cluster/rpc"
@@ -135,4 +139,292 @@ func (c *Cluster) linkDown(id string) {
 	if c.cfg.OnLinkDown != nil && id != "" && id != c.cfg.ID {
 		c.wg.Go(func() { c.cfg.OnLinkDown(id) })
 	}
+}
+
+const (
+	dialTimeout = 3 * time.Second
+	redialMin   = 50 * time.Millisecond
+	redialMax   = time.Second
+	// idleLink is how long an unused link to or from a light node stays open. Otherwise every pair of nodes
+	// would end up exchanging pings.
+	idleLink = 5 * time.Second
+
+	// maxWitnesses is how many other nodes are asked whether a node still answers gossip, and
+	// witnessTimeout how long they may take.
+	maxWitnesses   = 2
+	witnessTimeout = time.Second
+)
+
+var errMoved = errors.New("the node has moved to another address")
+
+var errIdle = errors.New("the link was not used")
+
+// linkSlot holds the link to one other node, or the reason why there is none.
+type linkSlot struct {
+	client  *rpc.Client   // nil means none
+	addr    string        // the address that client and err refer to
+	dialing chan struct{} // closed when the running dial ends; nil means none
+	err     error         // from the last dial
+	pause   time.Duration // backoff; no new dial before retry
+	retry   time.Time
+	used    bool // since awaitIdle last looked
+}
+
+// linkTable holds one link for each node that this one has called.
+type linkTable struct {
+	mu       sync.Mutex
+	slots    map[string]*linkSlot // guarded by mu
+	incoming map[string]int       // open connections over which other nodes call this one, by id; guarded by mu
+}
+
+// addIncoming counts a connection that another node has opened. The caller must call done when it
+// has ended.
+func (t *linkTable) addIncoming(id string) (done func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.incoming[id]++
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.incoming[id]--; t.incoming[id] == 0 {
+			delete(t.incoming, id)
+		}
+	}
+}
+
+// forget drops the slot of a node, unless it is in use.
+func (t *linkTable) forget(id string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if slot := t.slots[id]; slot != nil && slot.client == nil && slot.dialing == nil {
+		delete(t.slots, id)
+	}
+}
+
+func (t *linkTable) hasIncoming(id string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.incoming[id] > 0
+}
+
+// link returns the open link to a node. If there is none, it dials.
+func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
+	for {
+		addr, ok := c.peers.addr(id)
+		if !ok {
+			return nil, fmt.Errorf("%w: %w: %s", ErrUnreachable, ErrUnknownMember, id)
+		}
+		t := &c.links
+		t.mu.Lock()
+		slot := t.slots[id]
+		if slot == nil {
+			slot = &linkSlot{}
+			t.slots[id] = slot
+		}
+		if slot.client != nil && slot.addr == addr && !slot.client.IsClosed() {
+			client := slot.client
+			slot.used = true
+			t.mu.Unlock()
+			return client, nil
+		}
+		if slot.err != nil && slot.addr == addr && time.Now().Before(slot.retry) {
+			err := slot.err
+			t.mu.Unlock()
+			return nil, err
+		}
+		if slot.dialing == nil {
+			if c.life.Err() != nil {
+				t.mu.Unlock()
+				return nil, ErrClosed
+			}
+			slot.dialing = make(chan struct{})
+			c.wg.Go(func() { c.dial(id, addr, slot) })
+		}
+		dialing := slot.dialing
+		t.mu.Unlock()
+		select {
+		case <-dialing:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w", ErrUnreachable, context.Cause(ctx))
+		}
+	}
+}
+
+// dial opens the link of a slot and serves it until it breaks. It continues if the caller that
+// triggered it gives up, because others may also be waiting for it.
+func (c *Cluster) dial(id, addr string, slot *linkSlot) {
+	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
+	conn, r, _, err := c.dialNode(ctx, protoCall, id, addr)
+	cancel()
+	var client *rpc.Client
+	if err == nil {
+		client = rpc.NewClient(conn, r, id, c.cfg.Timing.Keepalive)
+	}
+
+	t := &c.links
+	t.mu.Lock()
+	old := slot.client
+	close(slot.dialing)
+	slot.dialing, slot.client, slot.addr, slot.err = nil, client, addr, err
+	if err != nil {
+		slot.pause = min(max(2*slot.pause, redialMin), redialMax)
+		slot.retry = time.Now().Add(slot.pause)
+	} else {
+		slot.pause = 0
+	}
+	t.mu.Unlock()
+	if old != nil {
+		old.Close(errMoved)
+	}
+	if err != nil {
+		c.log.Debug("dial failed", "node", id, "addr", addr, "err", err)
+		return
+	}
+	ended := make(chan struct{})
+	var idle atomic.Bool
+	c.wg.Go(func() {
+		if c.awaitIdle(id, slot, client, ended) {
+			idle.Store(true)
+			client.Close(errIdle)
+		}
+	})
+	err = client.Run()
+	close(ended)
+	t.mu.Lock()
+	if slot.client == client {
+		slot.client = nil // frees its buffers
+	}
+	t.mu.Unlock()
+	if c.life.Err() == nil && !idle.Load() {
+		c.log.Debug("link to node ended", "node", id, "addr", addr, "err", err)
+		c.linkDown(id)
+	}
+}
+
+// awaitIdle waits until a link to or from a light node is unused, and takes it out of its slot. It returns false
+// if ended is closed first.
+func (c *Cluster) awaitIdle(id string, slot *linkSlot, client *rpc.Client, ended <-chan struct{}) bool {
+	for {
+		select {
+		case <-ended:
+			return false
+		case <-time.After(idleLink - time.Second + c.UntilBeat(time.Second)):
+		}
+		light := c.IsLight() || c.peers.get(id).isLight()
+		c.links.mu.Lock()
+		idle := light && slot.client == client && !slot.used && !client.HasCalls()
+		if slot.used = false; idle {
+			slot.client = nil
+		}
+		c.links.mu.Unlock()
+		if idle {
+			return true
+		}
+	}
+}
+
+// dialNode calls dialOnce and records in the peer list whether the node answered.
+func (c *Cluster) dialNode(ctx context.Context, proto byte, expect, addr string) (
+	net.Conn, *bufio.Reader, hello, error,
+) {
+	conn, r, h, err := c.dialOnce(ctx, proto, expect, addr)
+	switch {
+	case err == nil:
+		c.noteAnswer(expect)
+	case (errors.Is(err, ErrRefused) || errors.Is(err, ErrReplaced)) && c.peers.isAlive(expect):
+		c.wg.Go(func() { c.hasStopped(expect) }) // takes too long for the caller
+	}
+	return conn, r, h, err
+}
+
+// noteAnswer records that a node has accepted a connection.
+func (c *Cluster) noteAnswer(id string) {
+	if c.peers.markAnswered(id, "") {
+		notify(c.gossip.peersChanged)
+	}
+}
+
+// hasStopped reports whether the process of a node has stopped, after its port refused a connection.
+// That alone does not prove it, because firewalls refuse connections, too. A process that still runs
+// answers gossip, or it has a connection to this node open. Other nodes are asked as well, because a
+// firewall may reject only this one. If the process has stopped, the peer list shows it.
+func (c *Cluster) hasStopped(id string) bool {
+	n, witnesses := c.peers.witnesses(id)
+	stopped, _, _ := c.stopChecks.Do(gossipName(id, n.boot), func() (any, error) {
+		if n.gossip == "" {
+			return false, nil // there is no way to ask it
+		}
+		target := "@" + n.gossip
+		if n.boot != 0 {
+			target = gossipName(id, n.boot) + target
+		}
+		ctx, cancel := context.WithTimeout(c.life, witnessTimeout)
+		defer cancel()
+		var asking sync.WaitGroup
+		var answered atomic.Bool
+		asking.Go(func() {
+			if c.ping(target) == nil {
+				answered.Store(true)
+			}
+		})
+		for _, witness := range witnesses {
+			asking.Go(func() {
+				if _, err := c.Call(ctx, witness, methodPing, []byte(target)); err == nil {
+					answered.Store(true)
+				}
+			})
+		}
+		asking.Wait()
+		if answered.Load() || c.links.hasIncoming(id) || c.life.Err() != nil {
+			return false, nil
+		}
+		if c.peers.markRefused(id, n.boot) {
+			notify(c.gossip.peersChanged)
+		}
+		return true, nil
+	})
+	return stopped.(bool)
+}
+
+// ping returns an error if a node does not answer gossip. target is its gossip name, which is "" for
+// any node, then @ and its gossip address.
+func (c *Cluster) ping(target string) error {
+	name, gossip, _ := strings.Cut(target, "@")
+	_, err := c.gossip.list.Ping(name, addr(gossip))
+	return err
+}
+
+func (c *Cluster) handlePing(_ context.Context, _ string, body []byte) ([]byte, error) {
+	return nil, c.ping(string(body))
+}
+
+// dialOnce connects to addr and exchanges hellos. ctx must have a deadline, which covers both.
+func (c *Cluster) dialOnce(ctx context.Context, proto byte, expect, addr string) (
+	net.Conn, *bufio.Reader, hello, error,
+) {
+	conn, err := c.cfg.Network.Dial(ctx, addr)
+	if err != nil {
+		reason := ErrUnreachable
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			reason = ErrRefused
+		}
+		return nil, nil, hello{}, fmt.Errorf("dial %s: %w: %w", addr, reason, err)
+	}
+	conn, ok := c.mux.track(conn)
+	if !ok {
+		return nil, nil, hello{}, ErrClosed
+	}
+	deadline, _ := ctx.Deadline()
+	conn.SetDeadline(deadline)
+	conn, err = c.secureDialled(conn, expect)
+	if err != nil {
+		conn.Close()
+		return nil, nil, hello{}, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+	}
+	r, h, err := c.exchangeHellos(conn, proto, expect, deadline)
+	if err != nil {
+		conn.Close()
+		return nil, nil, h, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+	}
+	return conn, r, h, nil
 }

@@ -39,14 +39,13 @@
 // Start with config.go and cluster.go (Open and Close). Then read by subject:
 //
 //   - the log: propose.go, read.go, raft.go
-//   - calls: call.go, link.go (one connection to each node), package rpc (calls on a connection)
-//   - connections: mux.go (accepts them), hello.go (who is there), trust.go (TLS)
-//   - members: gossip.go, delegate.go, peers.go, members.go
+//   - calls: call.go (one connection to each node), package rpc (calls on a connection)
+//   - connections: mux.go (accepts them, and checks who is there), trust.go (TLS)
+//   - members: gossip.go, delegate.go, members.go
 //   - forming a cluster: join.go, bootstrap.go
 //   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), lostentries.go
 //     (who may not vote)
-//   - members without the log: light.go, roster.go (the leader's side), tunnel.go (for their requests),
-//     beat.go (how they rest)
+//   - members without the log: light.go, delegate.go (how they rest)
 //   - large values next to the log: blobs.go (who has to have them), package blob
 //   - upgrades: level.go
 //   - disk: identity.go, snapshot.go (when to take one), package raftstore (log and snapshots)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,11 +16,12 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/raftstore"
+	"pytasks/cluster/rpc"
 )
 
 // A light node is a member that does not hold the log. Raft does not know it, so it gets from a roster what
-// raft tells the others: who leads and who votes. This file is the side of the node that asks for the roster;
-// roster.go is the leader's.
+// raft tells the others: who leads and who votes. This file has the side of the node that asks for the roster,
+// then the leader's side, and then the tunnels for a light node's requests.
 
 const (
 	// The pause between two attempts to find the leader grows from the first to the second.
@@ -317,3 +319,181 @@ func (c *Cluster) handleRelieved(context.Context, string, []byte) ([]byte, error
 	notify(c.role.doubt)
 	return nil, nil
 }
+
+var (
+	errTooEarly = rpc.NewError("too_early", "--temporary works only once the upgrade of the cluster is complete; "+
+		"`pytasks cluster status` shows what is missing")
+	errNoRole = rpc.NewError("no_role", "the leader has not given this node a role yet")
+)
+
+// roster says who leads, and which nodes hold the log. A node that does not lead sets only Leader.
+type roster struct {
+	Leader    string        `json:"leader"` // node id; "" means unknown
+	Term      uint64        `json:"term"`
+	Servers   []raft.Server `json:"servers"`
+	LastIndex uint64        `json:"last_index"` // of the leader's log
+	Applied   uint64        `json:"applied"`    // by the leader's state machine
+	History   []byte        `json:"history"`    // of the leader's log, if the caller has one; see diverged.go
+}
+
+// version returns a text that changes with the leader and with the nodes that hold the log.
+func (r *roster) version() string { return fmt.Sprint(r.Leader, r.Term, r.Servers) }
+
+func (r *roster) lists(id string) bool { return hasServer(r.Servers, id) }
+
+func hasServer(servers []raft.Server, id string) bool {
+	return slices.ContainsFunc(servers, func(s raft.Server) bool { return string(s.ID) == id })
+}
+
+type rosterRequest struct {
+	Boot   uint64 `json:"boot"`
+	Gossip string `json:"gossip"`  // address of the caller
+	Known  string `json:"known"`   // version of the roster that the caller has; "" means none
+	HasLog bool   `json:"has_log"` // the caller holds the log, or once did
+}
+
+// handleRoster answers with the roster as soon as it differs from the caller's. A caller that is not on it
+// is a light node from then on.
+func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([]byte, error) {
+	var request rosterRequest
+	if err := json.Unmarshal(body, &request); err != nil {
+		return nil, fmt.Errorf("decode request for the roster: %w", err)
+	}
+	for {
+		elected, changed := c.LeaderChanged(), c.changes.made.wait()
+		if !c.IsLeader() {
+			leader, _ := c.Leader()
+			if leader == c.cfg.ID {
+				return nil, ErrNotLeader // not ready yet
+			}
+			return json.Marshal(roster{Leader: leader})
+		}
+		r := &roster{
+			Leader: c.cfg.ID, Term: c.raft.CurrentTerm(), LastIndex: c.raft.LastIndex(), Applied: c.cfg.Applied(),
+			Servers: c.servers(),
+		}
+		if r.version() != request.Known {
+			if !r.lists(from) {
+				if err := c.admitLight(from, request); err != nil {
+					return nil, err
+				}
+			}
+			if request.HasLog && !r.lists(from) {
+				// The caller puts its raft to rest, so a leader that was replaced must not tell it to.
+				if _, err := c.ReadIndex(ctx); err != nil {
+					return nil, err
+				}
+			}
+			if request.HasLog {
+				r.History = c.store.History().Encode()
+			}
+			return json.Marshal(r)
+		}
+		select {
+		case <-elected:
+		case <-changed:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// admitLight accepts a node as a light node, or returns why it cannot be one now.
+func (c *Cluster) admitLight(id string, request rosterRequest) error {
+	n := c.peers.get(id)
+	if n.boot < request.Boot || n.cluster != c.clusterID() {
+		// In a large cluster, gossip takes seconds to bring the news. After an error, the node asks again.
+		_, _ = c.gossip.list.Join([]string{request.Gossip})
+		n = c.peers.get(id)
+	}
+	switch {
+	case n.boot != request.Boot || n.cluster != c.clusterID() || n.isRemoved():
+		return errNoRole
+	case n.isAdmitted():
+		return nil
+	}
+	s := c.clusterView()
+	if s.holders == 0 {
+		u := c.UpgradeStatus()
+		if n.isTemporary() && (u.Next == u.Level || len(u.BlockedBy) > 0 || time.Now().Before(u.RaiseAt)) {
+			return errTooEarly
+		}
+		return errNoRole
+	}
+	if s.nameTaken(n) || !n.isLight() && s.shouldHoldLog(n) {
+		return errNoRole // reconcile stops it, or adds it
+	}
+	c.peers.markAdmitted(id, n.boot)
+	return nil
+}
+
+// isLightMember reports whether a node that does not hold the log is a member.
+func (c *Cluster) isLightMember(n peer) bool {
+	return (n.isLight() || n.isAdmitted()) && !n.isRemoved() && (n.status() == Alive || c.cfg.Remembers(n.id))
+}
+
+// DialTunnel opens a connection to the listener that Tunnels returns on another node. It goes through the
+// cluster port, and is protected like calls. Its errors are definite.
+func (c *Cluster) DialTunnel(ctx context.Context, id string) (net.Conn, error) {
+	addr, ok := c.peers.addr(id)
+	if !ok {
+		return nil, fmt.Errorf("%w: %w: %s", ErrUnreachable, ErrUnknownMember, id)
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, r, _, err := c.dialOnce(ctx, protoTunnel, id, addr)
+	if err != nil {
+		return nil, err
+	}
+	return &bufferedConn{Conn: conn, r: r}, nil
+}
+
+// Tunnels returns the listener for the connections that other nodes open with DialTunnel.
+func (c *Cluster) Tunnels() net.Listener { return c.mux.tunnels }
+
+// tunnelListener receives its connections from the mux.
+type tunnelListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+func newTunnelListener() *tunnelListener {
+	return &tunnelListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+func (l *tunnelListener) deliver(conn net.Conn) {
+	select {
+	case l.conns <- conn:
+	case <-l.closed:
+		conn.Close()
+	}
+}
+
+func (l *tunnelListener) isClosed() bool {
+	select {
+	case <-l.closed:
+		return true
+	default:
+		return false
+	}
+}
+
+// Accept returns the next connection.
+func (l *tunnelListener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.conns:
+		return conn, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+// Close refuses further connections. It is safe to call twice.
+func (l *tunnelListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return nil
+}
+
+// Addr returns a placeholder: tunnels have no address of their own.
+func (*tunnelListener) Addr() net.Addr { return addr("tunnel") }

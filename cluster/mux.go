@@ -3,10 +3,18 @@ package cluster
 import (
 	"bufio"
 	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/google/uuid"
+
+	"pytasks/cluster/rpc"
 )
 
 // mux accepts connections on the cluster port and routes them to raft, the call server or a tunnel,
@@ -175,4 +183,166 @@ func (c *Cluster) handshake(raw net.Conn) (conn net.Conn, r *bufio.Reader, proto
 	}
 	h, ok := c.answerHello(conn, proto, r, certified)
 	return conn, r, proto, h.id, ok && conn.SetDeadline(time.Time{}) == nil
+}
+
+// The first byte of a connection tells what it carries.
+const (
+	protoRaft   byte = 'R'
+	protoCall   byte = 'C'
+	protoTunnel byte = 'T'
+
+	maxHello     = 1024
+	helloTimeout = 5 * time.Second
+)
+
+// hello is the first message of a connection, in both directions. If the answering side refuses the
+// connection, it fills in refused and reason. As in meta, later builds may add fields at the end.
+type hello struct {
+	levels
+	cluster uuid.UUID // uuid.Nil means not in a cluster yet
+	id      string    // of the sender
+	boot    uint64
+	expect  string // id of the node that the caller wants; "" means any
+	refused string // an error code; "" means accepted
+	reason  string
+	known   uint64 // what the sender knows: the receiver's log was committed up to this index
+}
+
+// writeHello sends h after the protocol byte. proto 0 sends no protocol byte.
+func writeHello(conn net.Conn, proto byte, h hello) error {
+	b := make([]byte, 0, 256)
+	if proto != 0 {
+		b = append(b, proto)
+	}
+	start := len(b)
+	b = append(b, 0, 0, h.current)
+	b = append(b, h.cluster[:]...)
+	b = binary.BigEndian.AppendUint64(b, h.boot)
+	for _, s := range []string{h.id, h.expect, h.refused, h.reason} {
+		s = s[:min(len(s), 200)]
+		b = append(b, byte(len(s)))
+		b = append(b, s...)
+	}
+	b = append(b, h.max)
+	b = binary.BigEndian.AppendUint64(b, h.known)
+	binary.BigEndian.PutUint16(b[start:], uint16(len(b)-start-2))
+	_, err := conn.Write(b)
+	return err
+}
+
+// readHello reads a hello without its protocol byte.
+func readHello(r *bufio.Reader) (h hello, err error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return h, err
+	}
+	n := int(binary.BigEndian.Uint16(size[:]))
+	if n < 1+16+8 || n > maxHello {
+		return h, fmt.Errorf("hello of %d bytes", n)
+	}
+	b := make([]byte, n)
+	if _, err := io.ReadFull(r, b); err != nil {
+		return h, err
+	}
+	h.levels = levels{current: b[0], max: 1}
+	copy(h.cluster[:], b[1:17])
+	h.boot = binary.BigEndian.Uint64(b[17:25])
+	b = b[25:]
+	for _, field := range []*string{&h.id, &h.expect, &h.refused, &h.reason} {
+		first, rest, err := cutField(b)
+		if err != nil {
+			return h, err
+		}
+		*field, b = string(first), rest
+	}
+	if len(b) > 0 {
+		h.max = b[0]
+	}
+	if len(b) >= 1+8 {
+		h.known = binary.BigEndian.Uint64(b[1:])
+	}
+	return h, nil
+}
+
+// cutField splits off a field that starts with its length in one byte.
+func cutField(b []byte) (field, rest []byte, err error) {
+	if len(b) == 0 || len(b) < 1+int(b[0]) {
+		return nil, nil, errors.New("a field is cut short")
+	}
+	n := 1 + int(b[0])
+	return b[1:n:n], b[n:], nil
+}
+
+// checkHello decides whether this node may accept the connection. Raft requires the same cluster,
+// because an answer counts as a write to this node's disk. Calls also work for nodes without a
+// cluster.
+func (c *Cluster) checkHello(proto byte, h hello) *rpc.Error {
+	own := c.clusterID()
+	switch {
+	case h.expect != "" && h.expect != c.cfg.ID:
+		return ErrReplaced
+	case proto == protoTunnel && c.mux.tunnels.isClosed():
+		return ErrClosed
+	case proto != protoCall && (own == uuid.Nil || h.cluster != own):
+		return ErrForeignCluster
+	case h.cluster != own && h.cluster != uuid.Nil && own != uuid.Nil:
+		return ErrForeignCluster
+	case h.max < c.levels().current, h.current > c.levels().max:
+		return ErrOutdated
+	}
+	return nil
+}
+
+// answerHello answers the hello of a new connection and reports whether it was accepted. certified
+// is the caller's id from its certificate, or "" if there is none.
+func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, certified string) (hello, bool) {
+	h, err := readHello(r)
+	if err == nil && certified != "" && certified != h.id {
+		err = fmt.Errorf("node %q uses the certificate of node %q", h.id, certified)
+	}
+	if err != nil {
+		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "err", err)
+		return h, false
+	}
+	answer := hello{
+		levels: c.levels(), cluster: c.clusterID(), id: c.cfg.ID, boot: c.cfg.Boot, known: c.peers.committed(h.id),
+	}
+	refusal := c.checkHello(proto, h)
+	if refusal != nil {
+		answer.refused, answer.reason = refusal.Code(), refusal.Error()
+		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "node", h.id, "err", refusal)
+	} else {
+		c.checkForLostEntries(h) // only after checkHello, because h may be meant for another node
+	}
+	return h, writeHello(conn, 0, answer) == nil && refusal == nil
+}
+
+// exchangeHellos introduces this node on a new connection and returns the answer. It leaves no
+// deadline on the connection.
+func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadline time.Time) (
+	*bufio.Reader, hello, error,
+) {
+	conn.SetDeadline(deadline)
+	own := hello{
+		levels: c.levels(), cluster: c.clusterID(), id: c.cfg.ID, boot: c.cfg.Boot, expect: expect,
+		known: c.peers.committed(expect),
+	}
+	if err := writeHello(conn, proto, own); err != nil {
+		return nil, hello{}, err
+	}
+	r := bufio.NewReaderSize(conn, 64<<10)
+	h, err := readHello(r)
+	if err != nil {
+		return nil, h, err
+	}
+	if h.refused != "" {
+		return nil, h, rpc.NewError(h.refused, h.reason)
+	}
+	c.peers.recordLevel(h)
+	c.checkForLostEntries(h)
+	if h.max < c.levels().current {
+		// A build that does not know levels does not refuse this itself.
+		return nil, h, fmt.Errorf("node %s: %w", h.id, ErrOutdated)
+	}
+	return r, h, conn.SetDeadline(time.Time{})
 }
