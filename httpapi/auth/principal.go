@@ -2,7 +2,7 @@
 // on login attempts.
 //
 // It knows nothing about HTTP and stores no users. Start reading with principal.go, which has the
-// permissions. The tokens (JWT, RFC 7519) are in token.go, claims.go and keys.go, the passwords
+// permissions. The tokens (JWT, RFC 7519) are in token.go and keys.go, the passwords
 // (argon2id, RFC 9106) in password.go, and the limits in throttle.go.
 //
 // A token contains the permissions that its user had when it was made. A caller may do only what

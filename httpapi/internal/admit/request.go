@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/jsonbuf"
@@ -402,3 +403,214 @@ const (
 	NeedType = "You need to inform type"
 	NeedArgs = "You need to inform args dict"
 )
+
+const (
+	// maxBatch is how many tasks one POST /tasks/batch may contain.
+	maxBatch = 10_000
+	// maxFaults is how many faults the answer to a batch lists at most.
+	maxFaults = 100
+)
+
+// NeedTasks begins like the message of the Python implementation, which clients may compare.
+const NeedTasks = "You need to inform tasks list"
+
+// NewBatch checks each task in a list from CheckBatch, and returns them with their keys.
+func (s *Submitter) NewBatch(
+	ctx context.Context, list []byte, count int, now func() time.Time,
+) ([]*fsm.NewTask, *problem.Problem) {
+	// A batch may be large, so all records and all keys are one allocation each.
+	var (
+		records = make([]fsm.NewTask, count)
+		keys    = make([]fsm.Key, count)
+		tasks   = make([]*fsm.NewTask, 0, count)
+		refused []batchProblem
+	)
+	for value := range rawjson.Elements(list) {
+		i := len(tasks)
+		request := ReadTask(value)
+		if p := s.NewTask(ctx, &request, &records[i]); p != nil {
+			if p.Err != nil { // no fault of this task: the others would wait for the cluster in vain, too
+				refused = []batchProblem{{i, p}}
+				break
+			}
+			if refused = append(refused, batchProblem{i, p}); len(refused) == maxFaults {
+				break
+			}
+		}
+		keys[i] = fsm.NewKey(now())
+		records[i].Key = keys[i][:]
+		tasks = append(tasks, &records[i])
+	}
+	if refused != nil {
+		return nil, refuseBatch(refused)
+	}
+	return tasks, nil
+}
+
+// CheckBatch checks a batch as a whole and returns its list of tasks, and how many these are.
+func (s *Submitter) CheckBatch(object []byte) (list []byte, count int, p *problem.Problem) {
+	var other Request // fields next to "tasks"
+	for name, value := range rawjson.Members(object) {
+		if string(name) == "tasks" {
+			list = value
+		} else {
+			other.set(name, value)
+		}
+	}
+
+	outside := s.checkTopLevel(&other)
+	switch {
+	case list == nil || list[0] != '[':
+		p := problem.Missing("tasks", NeedTasks)
+		for _, f := range other.unknown {
+			p.HintTypo(f.name, "tasks")
+		}
+		return nil, 0, p
+	case outside != nil:
+		return nil, 0, outside
+	}
+	for range rawjson.Elements(list) {
+		count++
+	}
+	switch {
+	case count == 0:
+		return nil, 0, problem.Invalid("tasks", NeedTasks+" of at least one task")
+	case count > maxBatch:
+		return nil, 0, problem.Newf(wire.CodeTooLarge, "The batch has more than %d tasks. Send it in several requests.", maxBatch)
+	}
+	return list, count, nil
+}
+
+// checkTopLevel refuses options next to the list of tasks, because they would have no effect.
+func (s *Submitter) checkTopLevel(other *Request) *problem.Problem {
+	faults := s.checkUnknown(other)
+	for _, name := range TaskFields {
+		if jsonbuf.IsSet(*other.field(name)) {
+			faults = append(faults, taskpacks.Fault{
+				Param: name, Code: "option",
+				Message: "the field " + name + ` belongs in each task, not next to "tasks"`,
+			})
+		}
+	}
+	if faults == nil {
+		return nil
+	}
+	return &problem.Problem{Code: wire.CodeInvalid, Message: faults[0].Message, Faults: faults}
+}
+
+// batchProblem is the reason why one task of a batch is refused.
+type batchProblem struct {
+	task int // its index
+	*problem.Problem
+}
+
+// batchFault is one thing that is wrong with a task of a batch.
+type batchFault struct {
+	Task int `json:"task"` // its index
+	taskpacks.Fault
+}
+
+// refuseBatch returns a problem with the status and message of the first refused task, and lists the faults
+// of all of them.
+func refuseBatch(refused []batchProblem) *problem.Problem {
+	first := refused[0]
+	if first.Err != nil {
+		return first.Problem
+	}
+	message := first.Message
+	if first.Field != "" {
+		message = first.Message + ": " + first.Text
+	}
+	var faults []batchFault
+	for _, p := range refused {
+		for _, f := range p.AsFaults() {
+			faults = append(faults, batchFault{p.task, f})
+		}
+	}
+	return &problem.Problem{Message: message, Code: first.Code, PartFaults: faults[:min(len(faults), maxFaults)]}
+}
+
+// This section reads W3C Trace Context, and links a task to the one that submits it.
+
+// Where the fields of a traceparent end: version-traceid-parentid-flags.
+const versionEnd, traceIDEnd, spanIDEnd, flagsEnd = 2, 35, 52, 55
+
+// maxTraceBytes limits the copies of tracestate and baggage in the tasks of one request.
+const maxTraceBytes = 1 << 20
+
+// parseTraceparent returns a traceparent in version 00, or false if it is invalid. Later versions begin with
+// the same fields.
+func parseTraceparent(text string) (string, bool) {
+	if len(text) < flagsEnd || len(text) > flagsEnd && (text[flagsEnd] != '-' || strings.HasPrefix(text, "00")) {
+		return "", false
+	}
+	for i := range flagsEnd {
+		isHex := isDigit(text[i]) || 'a' <= text[i] && text[i] <= 'f'
+		if isEnd := i == versionEnd || i == traceIDEnd || i == spanIDEnd; isEnd && text[i] != '-' || !isEnd && !isHex {
+			return "", false
+		}
+	}
+	isZero := func(id string) bool { return strings.Trim(id, "0") == "" }
+	if strings.HasPrefix(text, "ff") || isZero(traceID(text)) || isZero(text[traceIDEnd+1:spanIDEnd]) {
+		return "", false
+	}
+	return "00" + text[versionEnd:flagsEnd], true
+}
+
+func traceID(traceparent string) string { return traceparent[versionEnd+1 : traceIDEnd] }
+
+// ReadTrace returns the trace context in the headers of a request, or nil if there is none. As the standard
+// says, invalid headers are ignored. So are tracestate and baggage if they are too long to store.
+func ReadTrace(header map[string][]string) *fsm.Trace {
+	values := header["Traceparent"]
+	if len(values) != 1 {
+		return nil
+	}
+	traceparent, ok := parseTraceparent(values[0])
+	if !ok {
+		return nil
+	}
+	room := fsm.MaxTrace - len(traceparent)
+	list := func(name string) string {
+		text := strings.Join(header[name], ",")
+		if len(text) > room || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && r != '\t' || r > '~' }) {
+			return ""
+		}
+		room -= len(text)
+		return text
+	}
+	return &fsm.Trace{Traceparent: traceparent, Tracestate: list("Tracestate"), Baggage: list("Baggage")}
+}
+
+func (p *optionParser) traceparent(value []byte) *fsm.Trace {
+	text, _ := rawjson.Text(value)
+	traceparent, ok := parseTraceparent(string(text))
+	if !ok {
+		p.refuse("traceparent", value, `"00-", 32 hex digits, "-", 16 hex digits, "-" and 2 hex digits, `+
+			"in lower case, and with ids that are not zero")
+	}
+	return &fsm.Trace{Traceparent: traceparent}
+}
+
+// setOrigin sets the parent of a task and its trace. Below level 3, tasks have neither: their callers have not
+// asked for them, so they must not be refused.
+func (s *Submitter) setOrigin(r *Request, n *fsm.NewTask) {
+	if !s.rules.hasLevel3() {
+		return
+	}
+	if n.Parent = r.Repeats.GetParent(); n.Parent == "" && s.Task != nil {
+		n.Parent = s.Task.ID()
+	}
+	around := cmp.Or(s.Trace, r.Repeats.GetTrace(), s.Task.GetTrace())
+	switch {
+	case n.Trace == nil:
+		n.Trace = around
+	case strings.HasPrefix(around.GetTraceparent(), n.Trace.Traceparent[:traceIDEnd]): // another span of that trace
+		n.Trace.Tracestate, n.Trace.Baggage = around.Tracestate, around.Baggage
+	}
+	s.traceBytes += len(n.Trace.GetTracestate()) + len(n.Trace.GetBaggage())
+	if s.traceBytes > maxTraceBytes && n.Trace != nil {
+		n.Trace = &fsm.Trace{Traceparent: n.Trace.Traceparent}
+		s.Warn("some tasks have no tracestate and baggage, because their copies would take more than 1 MiB")
+	}
+}

@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"errors"
@@ -10,6 +11,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -392,4 +397,136 @@ func HashProblem(err error) *problem.Problem {
 		return problem.New(wire.CodeTooMany, err.Error())
 	}
 	return &problem.Problem{Err: err}
+}
+
+const (
+	// noteUseEvery is how often the cluster stores the last use of an API key.
+	noteUseEvery = time.Minute
+	// noteUseTimeout is how long a request waits for that. A cluster without a leader still answers reads.
+	noteUseTimeout = 500 * time.Millisecond
+)
+
+// verifyAPIKey returns the claims and the caller for the API key of a user with this hash. The caller may do what
+// both the key and its user may do.
+func (c *Call) verifyAPIKey(name string, hash []byte) (*auth.Claims, *auth.Principal, error) {
+	if !fsm.ValidUserName(name) {
+		return nil, nil, auth.ErrAPIKey
+	}
+	u := c.Server.Users.User(name)
+	if u.KeyWithHash(hash) == nil { // this node may not have a new key yet
+		if err := c.Server.CatchUp(c.Context()); err != nil {
+			return nil, nil, fmt.Errorf("find an API key of %s: %w", name, err)
+		}
+		u = c.Server.Users.User(name)
+	}
+	key := c.Server.validKey(u, hash)
+	if key == nil {
+		return nil, nil, auth.ErrAPIKey
+	}
+	c.APIKey, c.User = key, u
+	c.noteUse(u.Name, key)
+	claims := &auth.Claims{Sub: u.Name, Scopes: key.Scopes, Allowed: key.AllowedTasks}
+	if key.ExpiresMs != 0 {
+		claims.Expires = jwt.NewNumericDate(time.UnixMilli(key.ExpiresMs))
+	}
+	return claims, principal(c.anonymous(), u.Name, claims.Rights(), access.RightsOf(u)), nil
+}
+
+// validKey returns the API key of a user with this hash, or nil if there is none or it has expired.
+func (a *Server) validKey(u *fsm.User, hash []byte) *fsm.ApiKey {
+	key := u.KeyWithHash(hash)
+	if key.GetExpiresMs() != 0 && a.Now().UnixMilli() >= key.ExpiresMs {
+		return nil
+	}
+	return key
+}
+
+// noteUse stores the time of this request as the last use of a key, unless the stored one is recent.
+func (c *Call) noteUse(user string, key *fsm.ApiKey) {
+	now := c.Server.Now()
+	isRecent := now.Sub(time.UnixMilli(key.UsedMs)).Abs() < noteUseEvery
+	if isRecent || c.Server.Do == nil || !c.Server.keyUses.begin(key.Hash, now) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.Request.Context()), noteUseTimeout)
+	defer cancel()
+	use := &fsm.ApiKeyUse{User: user, Hash: key.Hash, UsedMs: now.UnixMilli()}
+	if _, err := c.Server.Do(ctx, &fsm.Command{Kind: &fsm.Command_ApiKeyUse{ApiKeyUse: use}}); err != nil {
+		c.Server.Logger.Debug("could not store the last use of an API key", "user", user, "key", key.Name, "err", err)
+	}
+}
+
+// keyUses are the API keys whose last use this node has tried to store since a certain time.
+type keyUses struct {
+	mu     sync.Mutex
+	since  time.Time
+	hashes map[string]bool
+}
+
+// begin reports whether this request is the one to store the last use of a key.
+func (k *keyUses) begin(hash []byte, now time.Time) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if now.Sub(k.since).Abs() >= noteUseEvery {
+		k.since, k.hashes = now, map[string]bool{}
+	}
+	isFirst := !k.hashes[string(hash)]
+	k.hashes[string(hash)] = true
+	return isFirst
+}
+
+// A node identifies callers from its own state, which can be old. This section keeps a revoked key or token from
+// changing anything in spite of that.
+
+// keyPrefix is how many characters of a signing key's id tell it from the others. Every command carries them.
+const keyPrefix = 8
+
+// addCredential notes in an actor what the caller's rights depend on, so that the state machine can check it.
+func (c *Call) addCredential(actor *fsm.Actor) {
+	if c.User == nil || c.Server.Level != nil && c.Server.Level() < fsm.Level4 {
+		return
+	}
+	actor.Epoch, actor.Narrowed, actor.ByPassword = c.User.Epoch, c.User.Narrowed, c.Claims.Epoch != 0
+	if actor.ApiKey = c.APIKey.ID(); c.APIKey == nil {
+		id := c.Server.Keys.Set().KeyOf(c.Claims)
+		actor.SigningKey = id[:min(len(id), keyPrefix)]
+	}
+}
+
+// confirmCaller checks the caller again with the latest state before a change that needs a scope. Such changes are
+// rare, and some act outside the log: they remove a voter, move the leadership, or run the code of a new pack.
+func (c *Call) confirmCaller(rt *Route) error {
+	if c.User == nil || c.passes || rt.reads() || rt.Needs == TokenOrSubmit || !rt.Needs.isScope() {
+		return nil
+	}
+	if c.Server.CatchUp(c.Context()) != nil {
+		return fsm.ErrNoLeader
+	}
+	if p := c.Authorize(rt.Needs); p != nil {
+		return p
+	}
+	return nil
+}
+
+// explainRevoked returns the answer to a request whose command failed with fsm.ErrRevoked.
+func (c *Call) explainRevoked() *problem.Problem {
+	again := problem.New(wire.CodeNoLeader, "Permissions were changed during this request. Try again.")
+	if c.User == nil { // it has waited for the same installation as a request of another caller
+		return again
+	}
+	if c.Server.CatchUp(c.Context()) != nil {
+		return access.Unauthorized(auth.ErrRevoked)
+	}
+	if p := c.rechecker(c.route.Needs)(); p != nil {
+		return p
+	}
+	was := auth.Principal{Rights: c.Caller.Rights}
+	scopes := slices.DeleteFunc(auth.Scopes(), func(scope string) bool { return !was.May(scope) })
+	patterns := slices.DeleteFunc(slices.Concat(was.Rights[0].Allowed, c.User.AllowedTasks),
+		func(pattern string) bool { return !was.MayRun(pattern) })
+	now := auth.Principal{Rights: []auth.Rights{access.RightsOf(cmp.Or(c.Server.Users.User(c.User.Name), new(fsm.User)))}}
+	if lost := now.Missing(scopes, patterns); lost != "" {
+		return problem.Forbidden("The user of this token lost " + lost + " during the request.")
+	}
+	return again // the user has lost only rights that this key or token never had
 }

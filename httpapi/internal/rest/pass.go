@@ -2,24 +2,29 @@ package rest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"io"
 	"iter"
 	"net/http"
 	"net/url"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
 )
 
 // A light node has no tasks in its state. It checks the caller, and passes the request on to a node that holds
-// the log, unless the route is marked with NoLog. passwait.go has waits and streams; passed.go is the other side.
+// the log, unless the route is marked with NoLog. The other node's side starts at Entrance.
 
 // Upstream leads from a light node to those that hold the log.
 type Upstream interface {
@@ -248,4 +253,287 @@ func (u *passedUpload) detach() (began bool) {
 	defer u.mu.Unlock()
 	u.err = errUploadCut
 	return u.began
+}
+
+// Waits and streams last long enough that this node or the other one may stop in the meantime. This section makes
+// them end as they do on a node that holds the log.
+
+// stopGrace is how long a stream goes on while this node shuts down. Tasks that still run there need the
+// results that are ready.
+const stopGrace = 500 * time.Millisecond
+
+// maxRefusals is how often a wait for events is repeated after a 503. A node that shuts down gives that answer,
+// and this one needs a moment to learn that it should use another.
+const maxRefusals = 10
+
+// goElsewhere is how the last line of a stream of results begins if its node shuts down.
+const goElsewhere = `{"code":"no_leader"`
+
+var errStreamEnded = problem.New("no_leader", "This node is shutting down. "+
+	"Send the remaining ids again, to another node if possible.")
+
+// await returns the beginning of the answer to a read with ?wait=. As with a local wait, a task lends its CPUs,
+// and the wait ends early if this node stops, but not if the other one does.
+func (p *passing) await(ctx context.Context) (*http.Response, error) {
+	p.until = time.Now().Add(p.Wait)
+	if p.Task != nil && p.route.Or202 {
+		waiting, cancel := context.WithDeadline(ctx, p.until)
+		defer cancel()
+		defer p.Server.LendCPUs(waiting, p.Task)()
+	}
+	waiting, cancel := context.WithCancel(ctx)
+	p.cancels = append(p.cancels, cancel)
+	running := p.Server.OnStop(cancel)
+	answer, err := p.send(waiting)
+	for refusals := 0; err == nil && time.Until(p.until) > passPause; {
+		if answer.StatusCode == http.StatusServiceUnavailable && refusals < maxRefusals && p.route.Streams {
+			refusals++
+		} else if answer.StatusCode != http.StatusAccepted {
+			break
+		}
+		answer.Body.Close()
+		time.Sleep(passPause)
+		answer, err = p.send(waiting)
+	}
+	if running() {
+		return answer, err
+	}
+	if err == nil {
+		answer.Body.Close()
+	}
+	p.until = time.Now()
+	return p.send(ctx)
+}
+
+// startAndAwait starts a task or a workflow, and waits for it with a second request. That one can be repeated at
+// another node, and if it fails, the caller still gets the id.
+func (p *passing) startAndAwait(ctx context.Context) (*http.Response, error) {
+	first, err := p.send(ctx)
+	if err != nil || first.StatusCode != http.StatusOK {
+		return first, err
+	}
+	text, err := io.ReadAll(first.Body)
+	first.Body.Close()
+	var started struct {
+		ID, Type string
+		Warnings []string
+	}
+	if err != nil || json.Unmarshal(text, &started) != nil {
+		return nil, errNoAnswer
+	}
+	first.StatusCode, first.Body = http.StatusAccepted, io.NopCloser(bytes.NewReader(text))
+	p.ReleaseBody()
+	location := first.Header.Get("Location") // every task has one
+	p.method, p.url = http.MethodGet, url.URL{Path: cmp.Or(location, "/workflows/"+started.ID)}
+	p.reads, p.body, p.upload, p.Warnings = true, nil, nil, started.Warnings
+	g, isGuarded := p.Writer.(*guard)
+	if isGuarded {
+		ctx = g.ctx
+	}
+	answer, err := p.await(ctx)
+	if err != nil {
+		return first, nil
+	}
+	// An unfinished task is shown in full, an unfinished workflow only with its id.
+	shows := answer.StatusCode == http.StatusOK || answer.StatusCode == http.StatusAccepted && started.Type != ""
+	if !shows || isGuarded && g.recheck() != nil {
+		answer.Body.Close()
+		return first, nil
+	}
+	if location != "" {
+		answer.Header.Set("Location", location)
+	}
+	return answer, nil
+}
+
+// isEndless reports whether the answer is a stream that waits for tasks or events.
+func (p *passing) isEndless() bool {
+	follow, _ := p.QueryFlag("follow") // the other node refuses an invalid one
+	return follow || p.route.Reads || p.route.Streams && !p.Query.Has("wait")
+}
+
+// endWhenQuiet calls end after stopGrace, or later if the client is just getting a long line. It may run after
+// the request.
+func (p *passing) endWhenQuiet(ctx context.Context, end func()) {
+	defer end()
+	for waits := true; waits; waits = p.midLine.Load() {
+		select {
+		case <-time.After(stopGrace):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// relayStream copies an endless answer. If that breaks off, it tells the client to resume, in the route's own way.
+func (p *passing) relayStream(answer *http.Response) error {
+	out := &Stream{c: p.Call}
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	contentType := answer.Header.Get("Content-Type")
+	if p.route.Streams && contentType == TypeEvents[0] {
+		out.SetLastLine(func(why *problem.Problem) []byte {
+			return []byte("event: error\ndata: " + string(ProblemLine(why)) + "\n")
+		})
+	} else if p.route.Streams || p.route.Reads {
+		out.SetLastLine(ProblemLine)
+	}
+	var ended error
+	for buf := make([]byte, 16<<10); ended == nil; {
+		var n int
+		if n, ended = answer.Body.Read(buf); n == 0 {
+			continue
+		}
+		// That line is not true of this node. A client that knows no other one would give up, while it resumes
+		// after a closed connection.
+		last := bytes.LastIndexByte(buf[:n-1], '\n') + 1
+		if p.route.Reads && (last > 0 || !p.midLine.Load()) && bytes.HasPrefix(buf[last:n], []byte(goElsewhere)) {
+			_, err := out.Write(buf[:last])
+			return cmp.Or(err, io.ErrUnexpectedEOF)
+		}
+		p.midLine.Store(buf[n-1] != '\n' && contentType != TypeText[0])
+		if _, err := out.Write(buf[:n]); err != nil {
+			return err
+		}
+	}
+	p.ExtendDeadline(0) // the last part may have been sent long ago
+	switch {
+	case ended == io.EOF, p.route.Streams && !p.midLine.Load():
+		return nil
+	case p.route.Reads && !p.midLine.Load() && errors.Is(ended, context.Canceled):
+		_, ended = out.Write(ProblemLine(errStreamEnded))
+	}
+	return ended
+}
+
+// entranceHeader carries an Entrance. Only ServePassed reads it, so clients cannot forge one.
+const entranceHeader = "Pytasks-Entrance"
+
+// Entrance describes the light node that has received a request and passed it on, and what only that node
+// knows about the caller. All other tokens are checked by both nodes.
+type Entrance struct {
+	Node       string           `json:"node"` // its name
+	Addr       string           `json:"addr"` // of the client
+	Anonymous  access.Anonymous `json:"anonymous"`
+	MaxBody    int64            `json:"max_body"`
+	MaxArgs    int64            `json:"max_args"`
+	LocalAdmin bool             `json:"local_admin,omitempty"` // the caller has that node's LocalToken
+	Task       []byte           `json:"task,omitempty"`        // the caller is this fsm.Task, which runs there
+	TaskEnded  bool             `json:"task_ended,omitempty"`  // the token is that of a task that ran there
+	Warnings   []string         `json:"warnings,omitempty"`    // of the submission that this request waits for
+	// Shown is set for stale and linearizable reads: the log index that earlier ones have shown. A node that is
+	// behind it refuses.
+	Shown *uint64 `json:"shown,omitempty"`
+
+	task *fsm.Task
+}
+
+type entranceKey struct{}
+
+// entrance returns the value of entranceHeader for this request.
+func (c *Call) entrance() (string, error) {
+	a := c.Server
+	e := Entrance{
+		Node: a.Node, Addr: c.Request.RemoteAddr, Anonymous: a.Anonymous, MaxBody: a.MaxBody, MaxArgs: a.MaxArgs,
+		LocalAdmin: c.Caller == access.LocalAdmin, Warnings: c.Warnings,
+	}
+	if c.Consistency != Default {
+		e.Shown = new(max(a.shown.Load(), a.Upstream.Applied()))
+	}
+	if c.TokenProblem != nil {
+		t, ofTask := a.TaskOf(Bearer(c.Request))
+		e.TaskEnded = ofTask && t == nil
+	}
+	if t := c.Task; t != nil {
+		caller := &fsm.Task{
+			Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release, Attempt: t.Attempt,
+			Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Priority: t.Priority, Trace: t.Trace,
+		}
+		var err error
+		if e.Task, err = caller.MarshalVT(); err != nil {
+			return "", err
+		}
+	}
+	text, err := json.Marshal(e)
+	return base64.StdEncoding.EncodeToString(text), err
+}
+
+// ServePassed answers a request that a light node has passed on. That node has applied its own rules for
+// proxies, origins and rates. Only members of the cluster may be able to reach this handler.
+func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
+	e := new(Entrance)
+	text, err := base64.StdEncoding.DecodeString(r.Header.Get(entranceHeader))
+	if err == nil {
+		err = json.Unmarshal(text, e)
+	}
+	if err == nil && e.Task != nil {
+		e.task = new(fsm.Task)
+		err = e.task.UnmarshalVT(e.Task)
+	}
+	if err != nil || a.IsLight() || e.Shown != nil && a.Upstream.Applied() < *e.Shown {
+		w.WriteHeader(http.StatusMisdirectedRequest)
+		return
+	}
+	r = r.WithContext(context.WithValue(r.Context(), entranceKey{}, e))
+	r.RemoteAddr = e.Addr
+	r.Header.Set("Via", "pytasks") // see IsLocal
+	if e.Shown != nil {
+		w = indexWriter{w, a.Upstream}
+	}
+	a.router.ServeHTTP(patientWriter{w}, r)
+}
+
+// appliedHeader has the log index of the node that has answered such a read. With it, stale reads at a light
+// node never go back in time, although different nodes answer them.
+const appliedHeader = "Pytasks-Applied"
+
+// indexWriter sets appliedHeader after the handler has read the state.
+type indexWriter struct {
+	http.ResponseWriter
+	node Upstream
+}
+
+func (w indexWriter) WriteHeader(status int) {
+	w.Header().Set(appliedHeader, strconv.FormatUint(w.node.Applied(), 10))
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w indexWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// noteShown takes appliedHeader out of an answer.
+func (a *Server) noteShown(h http.Header) {
+	text := h.Get(appliedHeader)
+	if text == "" {
+		return
+	}
+	h.Del(appliedHeader)
+	index, _ := strconv.ParseUint(text, 10, 64) // 0 changes nothing
+	for old := a.shown.Load(); index > old && !a.shown.CompareAndSwap(old, index); {
+		old = a.shown.Load()
+	}
+}
+
+// patientWriter ignores write deadlines. In HTTP/2, they also end an answer that only has nothing to send, such as
+// the log of a quiet task. The light node has its own deadlines for slow clients.
+type patientWriter struct{ http.ResponseWriter }
+
+func (patientWriter) SetWriteDeadline(time.Time) error { return nil }
+
+func (w patientWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// anonymous returns the caller without a token, by the rules of the node that the client has called.
+func (c *Call) anonymous() *auth.Principal {
+	if c.Entrance != nil {
+		return c.Entrance.Anonymous.Principal()
+	}
+	return c.Server.anonymous
+}
+
+// taskOf returns the Options.TaskOf for this request. The node that runs a task ends the task's requests.
+func (c *Call) taskOf() func(token string) (*fsm.Task, bool) {
+	if e := c.Entrance; e != nil {
+		return func(string) (*fsm.Task, bool) { return e.task, e.task != nil || e.TaskEnded }
+	}
+	return c.Server.TaskOf
 }

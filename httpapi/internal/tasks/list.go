@@ -1,12 +1,15 @@
 package tasks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/fsm"
@@ -15,6 +18,7 @@ import (
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/openapi"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/forms"
 )
@@ -212,4 +216,188 @@ func NamesOf(statuses []fsm.Status) string {
 		names = append(names, s.String())
 	}
 	return strings.Join(names, ", ")
+}
+
+// POST /tasks/retry, /tasks/cancel and /tasks/delete do the same as POST /task/:id/retry, POST
+// /task/:id/cancel and DELETE /task/:id for each task that matches a filter. Each request changes
+// one page of tasks, and the newest tasks come first. The retries are newer than the tasks on all
+// later pages, so the next request does not retry a retry that has failed.
+//
+// Repeating a request is safe, because a task has only one retry, and can be cancelled only once.
+// A temporary error, such as a missing leader, fails the whole request, and the caller repeats it.
+// A permanent error skips only its task.
+
+// retryMany is POST /tasks/retry.
+func (a *API) retryMany(c *rest.Call) (any, error) {
+	page, err := a.pageToChange(c, Finished, maxListBytes)
+	if err != nil {
+		return nil, err
+	}
+	if p := ReserveArgs(c, page.Tasks...); p != nil {
+		return nil, p
+	}
+	slices.Reverse(page.Tasks) // so that they run in the same order as before
+	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
+	s, by, steps := new(fsm.Submit), a.Submitter(c), a.steps()
+	for _, old := range page.Tasks {
+		if p := steps.refuse(old); p != nil {
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})
+			continue
+		}
+		// A stale read is enough, because pageToChange has just waited for the newest state.
+		if retry, err := a.Tasks.Task(c.Request.Context(), fsm.RetryID(old.ID()), rest.Stale); err == nil {
+			if retry.Type == old.Type && c.MaySee(retry) {
+				answer.AlreadyRetried++
+			} else {
+				answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: retriedByOther})
+			}
+			continue
+		}
+		n, p, err := a.retryOf(c, by, old)
+		switch {
+		case problem.CodeOf(err) == "no_blob":
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: problem.TextOf(err)})
+		case err != nil:
+			return nil, err
+		case p != nil && (p.Err != nil || problem.MayRetry(p.Code)):
+			return nil, p
+		case p != nil:
+			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})
+		default:
+			s.Tasks = append(s.Tasks, n)
+		}
+	}
+	if len(s.Tasks) > 0 {
+		out, err := a.commit(c, s)
+		switch {
+		case errors.Is(err, fsm.ErrIDTaken): // another request has just retried some of them
+			return a.retryMany(c)
+		case problem.InDoubt(err):
+			return nil, problem.Unconfirmed(repeatIt)
+		case err != nil:
+			return nil, a.failSubmit(s, out, err)
+		}
+		answer.IDs = out.Ids
+	}
+	answer.Retried, answer.Warnings = len(answer.IDs), c.Warnings
+	return answer, nil
+}
+
+// cancelMany is POST /tasks/cancel.
+func (a *API) cancelMany(c *rest.Call) (any, error) {
+	cancelOne, err := a.canceller(c)
+	if err != nil {
+		return nil, err
+	}
+	var running atomic.Int64
+	cancel := func(ctx context.Context, id string) error {
+		out, err := cancelOne(ctx, id)
+		switch {
+		case out.GetStatus() == fsm.Status_REVOKED:
+			return nil
+		case err == nil && out.GetStatus() == fsm.Status_STARTED:
+			running.Add(1)
+		}
+		return err
+	}
+	r, err := a.changeMany(c, "cancel", unfinished, cancel)
+	if err != nil {
+		return nil, err
+	}
+	n := int(running.Load())
+	return wire.Cancelled{Cancelled: r.changed - n, Running: n, Skipped: r.skipped, NextCursor: r.next}, nil
+}
+
+// changedTasks is the result of changeMany.
+type changedTasks struct {
+	changed int
+	skipped []wire.SkippedTask
+	next    string // cursor of the next page
+}
+
+// changeMany calls change for the next tasks that match the request's filter and have one of these
+// statuses. how is "cancel" or "delete".
+func (a *API) changeMany(
+	c *rest.Call, how string, statuses []fsm.Status, change func(ctx context.Context, id string) error,
+) (r changedTasks, err error) {
+	if c.Task != nil && !strings.HasPrefix(c.Query.Get("type"), fsm.PackOf(c.Task.Type)+".") {
+		p := onlyOwnPack(c, how)
+		p.Message += " Send ?type=" + fsm.PackOf(c.Task.Type) + ".*"
+		return r, p
+	}
+	page, err := a.pageToChange(c, statuses, 0)
+	if err != nil {
+		return r, err
+	}
+	r.skipped, r.next = []wire.SkippedTask{}, page.Next
+	ctx := c.WriteContext()
+	var tasks []*fsm.Task
+	for _, t := range page.Tasks {
+		if p := mayChangeTask(c, t, how); p != nil {
+			r.skipped = append(r.skipped, wire.SkippedTask{ID: t.ID(), Message: p.Error()})
+		} else {
+			tasks = append(tasks, t)
+		}
+	}
+	errs := make([]error, len(tasks))
+	var wg sync.WaitGroup
+	for i, t := range tasks { // the queue puts the commands of all these goroutines into a few log entries
+		wg.Go(func() { errs[i] = change(ctx, t.ID()) })
+	}
+	wg.Wait()
+	for i, err := range errs {
+		switch code := problem.CodeOf(err); {
+		case err == nil:
+			r.changed++
+		case code == wire.CodeFinished || code == wire.CodeNotFound || code == "conflict":
+			r.skipped = append(r.skipped, wire.SkippedTask{ID: tasks[i].ID(), Message: problem.TextOf(err)})
+		case problem.InDoubt(err):
+			return r, problem.Unconfirmed(repeatIt)
+		default:
+			return r, problem.OfWrite(err)
+		}
+	}
+	return r, nil
+}
+
+// repeatIt is the advice if some tasks of a page may or may not have changed.
+const repeatIt = "Send the same request again: nothing happens twice."
+
+// pageToChange returns the next tasks that match the request's filter and have one of these
+// statuses. bytes limits the args and results on the page, see fsm.Filter.
+func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (page fsm.Page, err error) {
+	if c.TokenProblem != nil {
+		return fsm.Page{}, c.TokenProblem
+	}
+	// Without a token, callers can change a task if they know its id, but they cannot search for
+	// tasks.
+	if c.Claims == nil && !c.Caller.May(auth.TasksRead) {
+		return fsm.Page{}, rest.NeedsToken(rest.TokenOrRead)
+	}
+	all, err := c.QueryFlag("all")
+	if err != nil {
+		return fsm.Page{}, err
+	}
+	f, err := readFilter(c, MaxLimit)
+	filtered := slices.ContainsFunc(filterParams, func(p openapi.Param) bool { return c.Query.Get(p.Name) != "" })
+	switch {
+	case err != nil:
+	case !filtered && !all:
+		err = errors.New("send a filter, such as type or tag, or all=true for all tasks")
+	case f.Statuses == nil:
+		f.Statuses = statuses
+	case slices.ContainsFunc(f.Statuses, func(s fsm.Status) bool { return !slices.Contains(statuses, s) }):
+		err = errors.New("status must be one of " + NamesOf(statuses))
+	}
+	if err != nil {
+		return fsm.Page{}, problem.BadRequest(err.Error())
+	}
+	if p := a.restrict(c, &f); p != nil {
+		return fsm.Page{}, p
+	}
+	f.Bytes = bytes
+	if page, err = a.Tasks.List(c.Context(), f, rest.Linearizable); err != nil {
+		return fsm.Page{}, err
+	}
+	return page, nil
 }

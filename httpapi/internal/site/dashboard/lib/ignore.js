@@ -19,7 +19,7 @@ export async function withoutIgnored(files) {
 const lastMatch = (rules, path, isFolder) => rules.findLast((rule) => (isFolder || !rule.foldersOnly) && rule.paths.test(path));
 
 // isApplication reports whether the node will certainly take a folder for an application. The whole rule is in
-// taskpacks/internal/project/detect.go.
+// taskpacks/internal/project/project.go.
 async function isApplication(byPath) {
   const read = async (path) => await byPath.get(path)?.content.text() || "";
   const project = await read("pyproject.toml");
