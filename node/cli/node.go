@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -12,6 +16,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 )
@@ -248,4 +254,264 @@ These labels override the node's --label flag, even after a restart, until you r
 		return c.printEither(map[string]any{"name": args[0], "changed": labels}, "labels of %s changed\n", args[0])
 	}
 	return c.completeFirst(cmd, completeNodes)
+}
+
+// listedNodes is how many nodes `node ls` shows on a terminal without --all or a filter.
+const listedNodes = 20
+
+func (c *cli) nodeListCommand() *cobra.Command {
+	var filter nodeFilter
+	var all bool
+	cmd := c.clientFlags(&cobra.Command{
+		Use:   "ls",
+		Short: "List the nodes",
+		Long: `List the nodes. On a terminal, a large cluster gets a summary and its first 20 nodes:
+those with problems, then those that hold the log. In a pipe, the list is always complete.`,
+		Example: `  pytasks node ls
+  pytasks node ls --status failed,left
+  pytasks node ls --role temporary --label zone=eu`,
+		Args: exactly(),
+	})
+	cmd.Flags().StringSliceVar(&filter.statuses, "status", nil, "only nodes with one of these: "+nodeStatuses)
+	cmd.Flags().StringSliceVar(&filter.roles, "role", nil, "only nodes with one of these: "+nodeRoles)
+	cmd.Flags().StringSliceVar(&filter.labels, "label", nil, "only nodes with all these labels: KEY=VALUE[,...]")
+	cmd.Flags().BoolVar(&all, "all", false, "list every node of a large cluster")
+	cmd.PreRunE = func(*cobra.Command, []string) error { return filter.check() }
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		view, err := api.Cluster(ctx)
+		switch {
+		case err != nil:
+			return err
+		case c.json && filter.isEmpty():
+			return c.printJSON(view.Raw)
+		case c.json:
+			return c.printFilteredCluster(view, &filter)
+		}
+		return c.listNodes(view, &filter, all)
+	})
+	return c.watchable(cmd)
+}
+
+func (c *cli) listNodes(view *client.Cluster, filter *nodeFilter, all bool) error {
+	if problem := view.WhyNoLeader(); problem != nil {
+		fmt.Fprintln(c.out, c.paint(term.Red, "! "+problem.String()))
+	}
+	nodes, shown := slices.Clone(view.Nodes), len(view.Nodes)
+	if isLarge(view.Nodes) && term.Of(c.out) != nil {
+		fmt.Fprintf(c.out, "%s\n", describeNodes(view.Nodes))
+		if nodes = importantFirst(view); !all && filter.isEmpty() {
+			shown = listedNodes
+		}
+	}
+	nodes = slices.DeleteFunc(nodes, func(n client.Member) bool { return !filter.matches(view, &n) })
+	if err := c.printNodes(view, nodes[:min(shown, len(nodes))]); err != nil || shown >= len(nodes) {
+		return err
+	}
+	_, err := fmt.Fprintf(c.out, "and %d more; use --all, --status, --role or --label\n", len(nodes)-shown)
+	return err
+}
+
+// printNodes prints a table of some nodes of a cluster.
+func (c *cli) printNodes(view *client.Cluster, nodes []client.Member) error {
+	hasGPUs := slices.ContainsFunc(view.Nodes, func(n client.Member) bool { return n.Resources.GPU > 0 })
+	gpus := func(text string) []string { // the column GPUS, which is left out if no node has any
+		if !hasGPUs {
+			return nil
+		}
+		return []string{text}
+	}
+	table := c.table(slices.Concat(
+		[]string{"NAME", "ROLE", "STATUS", "TASKS", "CPUS", "MEMORY"},
+		gpus("GPUS"),
+		[]string{"HTTP", "VERSION", "LABELS"})...)
+	for _, n := range nodes {
+		status := n.Status + drainSuffix(&n)
+		cpus := fmt.Sprintf("%v of %v", n.Used.CPU, n.Resources.CPU)
+		table.Row(slices.Concat(
+			[]string{n.Name, roleOf(view, &n), status, strconv.Itoa(n.Running), cpus, memoryUse(&n)},
+			gpus(fmt.Sprintf("%d of %d", n.Used.GPU, n.Resources.GPU)),
+			[]string{n.HTTP, n.Version, fsm.FormatWhere(n.Labels)})...)
+		table.Mark(2, statusStyle(status))
+	}
+	return table.Flush()
+}
+
+// printFilteredCluster prints the node's answer with only the nodes that match. Fields of newer releases stay.
+func (c *cli) printFilteredCluster(view *client.Cluster, filter *nodeFilter) error {
+	var fields map[string]json.RawMessage
+	var nodes []json.RawMessage
+	err := json.Unmarshal(view.Raw, &fields)
+	if err == nil {
+		err = json.Unmarshal(fields["nodes"], &nodes)
+	}
+	if err != nil {
+		return fmt.Errorf("read the list of nodes: %w", err)
+	}
+	var matching []string
+	for i, raw := range nodes {
+		if filter.matches(view, &view.Nodes[i]) {
+			matching = append(matching, string(raw))
+		}
+	}
+	fields["nodes"] = json.RawMessage("[" + strings.Join(matching, ",") + "]")
+	return c.printJSON(fields)
+}
+
+// The values of --status and --role.
+const (
+	nodeStatuses = "alive, failed, left, draining, drained"
+	nodeRoles    = "leader, voter, nonvoter, light, temporary, none"
+)
+
+// nodeFilter selects nodes. An empty list matches all.
+type nodeFilter struct{ statuses, roles, labels []string }
+
+func (f *nodeFilter) isEmpty() bool { return len(f.statuses)+len(f.roles)+len(f.labels) == 0 }
+
+func (f *nodeFilter) check() error {
+	for _, status := range f.statuses {
+		if !slices.Contains(strings.Split(nodeStatuses, ", "), status) {
+			return usagef("--status %q: use any of %s", status, nodeStatuses)
+		}
+	}
+	for _, role := range f.roles {
+		if !slices.Contains(strings.Split(nodeRoles, ", "), role) {
+			return usagef("--role %q: use any of %s", role, nodeRoles)
+		}
+	}
+	for _, label := range f.labels {
+		if key, value, _ := strings.Cut(label, "="); !fsm.ValidLabel(key) || !fsm.ValidLabel(value) {
+			return usagef("--label %q: write KEY=VALUE, such as zone=eu", label)
+		}
+	}
+	return nil
+}
+
+// matches reports whether the filter selects a node. The leader is also a voter, a temporary node is also light,
+// and a node that drains is also alive.
+func (f *nodeFilter) matches(view *client.Cluster, n *client.Member) bool {
+	either := func(wanted []string, a, b string) bool {
+		return len(wanted) == 0 || slices.Contains(wanted, a) || slices.Contains(wanted, b)
+	}
+	lacks := func(label string) bool {
+		key, value, _ := strings.Cut(label, "=")
+		return n.Labels[key] != value
+	}
+	return either(f.statuses, n.Status, strings.TrimPrefix(drainSuffix(n), ", ")) &&
+		either(f.roles, n.Role, roleOf(view, n)) && !slices.ContainsFunc(f.labels, lacks)
+}
+
+// This section keeps the output of several commands short if a cluster has many nodes.
+
+// isLarge reports whether a list with an item for each node needs a summary.
+func isLarge[N any](nodes []N) bool { return len(nodes) > wire.FewNodes }
+
+// roleOf returns the role of a node as tables show it.
+func roleOf(view *client.Cluster, n *client.Member) string {
+	switch {
+	case n.Name == view.Leader:
+		return "leader"
+	case n.Temporary:
+		return "temporary"
+	}
+	return n.Role
+}
+
+// importantFirst returns the nodes with problems, then those that hold the log, then the others.
+func importantFirst(view *client.Cluster) []client.Member {
+	named := map[string]bool{}
+	if view.Health != nil {
+		for _, p := range view.Health.Problems {
+			named[p.Node] = true
+		}
+	}
+	rank := func(n *client.Member) int {
+		roles := []string{"leader", "voter", "nonvoter", "none", "light", "temporary"}
+		rank := slices.Index(roles, roleOf(view, n))
+		if named[n.Name] || !n.Temporary && (n.Status != "alive" || n.Draining) {
+			return rank - len(roles)
+		}
+		return rank
+	}
+	return slices.SortedStableFunc(slices.Values(view.Nodes), func(a, b client.Member) int {
+		return cmp.Compare(rank(&a), rank(&b))
+	})
+}
+
+// describeNodes returns two lines: how many nodes of each kind there are, and how busy the running ones are.
+func describeNodes(nodes []client.Member) string {
+	counts := map[string]int{}
+	var used, all wire.Resources
+	for _, n := range nodes {
+		if n.Temporary {
+			counts["temporary"]++
+		} else {
+			counts[n.Role]++
+		}
+		if n.Temporary && n.Status != "alive" {
+			counts["gone"]++
+			continue
+		}
+		if counts[n.Status]++; n.Status == "alive" {
+			used.CPU, all.CPU = used.CPU+min(n.Used.CPU, n.Resources.CPU), all.CPU+n.Resources.CPU
+			used.Memory, all.Memory = used.Memory+n.Used.Memory, all.Memory+n.Resources.Memory
+			used.GPU, all.GPU = used.GPU+n.Used.GPU, all.GPU+n.Resources.GPU
+		}
+	}
+	list := func(kinds ...string) string {
+		words := map[string]string{"voter": "voting", "nonvoter": "standby", "none": "joining"}
+		var parts []string
+		for _, kind := range kinds {
+			if counts[kind] > 0 {
+				parts = append(parts, fmt.Sprint(counts[kind], " ", cmp.Or(words[kind], kind)))
+			}
+		}
+		return strings.Join(parts, ", ")
+	}
+	text := fmt.Sprintf("Nodes: %s; %s.\nIn use: %.0f of %.0f CPUs",
+		list("alive", "failed", "left", "gone"), list("voter", "nonvoter", "light", "temporary", "none"),
+		math.Ceil(used.CPU), math.Ceil(all.CPU))
+	if used.Memory > 0 && all.Memory > 0 {
+		text += fmt.Sprintf(", %s of %s of memory", fsm.FormatMemory(used.Memory), fsm.FormatMemory(all.Memory))
+	}
+	if all.GPU > 0 {
+		text += fmt.Sprintf(", %d of %d GPUs", used.GPU, all.GPU)
+	}
+	return text + ".\n"
+}
+
+// someNames returns all names, or the first few of a long list.
+func someNames(names []string) string {
+	const first = 3
+	if !isLarge(names) {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:first], ", "), len(names)-first)
+}
+
+// mergeAlike returns one item for the nodes whose items differ only in their name, if they are many. name
+// returns that field of an item.
+func mergeAlike[N comparable](nodes []N, name func(*N) *string) []N {
+	withoutName := func(n N) N {
+		*name(&n) = ""
+		return n
+	}
+	names := map[N][]string{}
+	for _, n := range nodes {
+		names[withoutName(n)] = append(names[withoutName(n)], *name(&n))
+	}
+	var single, merged []N
+	for _, n := range nodes {
+		if alike := names[withoutName(n)]; !isLarge(alike) {
+			single = append(single, n)
+		} else if alike[0] == *name(&n) {
+			*name(&n) = someNames(alike)
+			merged = append(merged, n)
+		}
+	}
+	return append(single, merged...)
+}
+
+func mergePackNodes(nodes []wire.PackNode) []wire.PackNode {
+	return mergeAlike(nodes, func(n *wire.PackNode) *string { return &n.Name })
 }

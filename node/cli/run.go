@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -8,14 +9,28 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"pytasks/fsm"
+	"pytasks/httpapi"
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
+	"pytasks/node/config"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/python"
+	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/typo"
 )
 
@@ -213,4 +228,263 @@ func (c *cli) printResult(t *client.Task) error {
 		return c.printPlain(t)
 	}
 	return nil
+}
+
+// taskOptions are the flags of commands that submit a task. They come from wire.TaskOptions.
+type taskOptions struct {
+	options []optionFlag
+	noCache bool
+}
+
+// optionFlag is the flag of one option.
+type optionFlag struct {
+	*wire.Option
+	flag  *pflag.Flag
+	value any // points to the variable of the flag
+}
+
+// flags adds a flag for each option that exists in a place.
+func (o *taskOptions) flags(cmd *cobra.Command, place wire.Place) {
+	for _, option := range wire.OptionsIn(wire.InFlag) {
+		if option.In&place != 0 {
+			value := addOptionFlag(cmd.Flags(), option)
+			o.options = append(o.options, optionFlag{option, cmd.Flags().Lookup(option.Flag()), value})
+		}
+	}
+	cmd.Flags().BoolVar(&o.noCache, "no-cache", false, "run the task even if there is a result of an equal call")
+}
+
+// addOptionFlag adds the flag of an option, and returns a pointer to its variable.
+func addOptionFlag(flags *pflag.FlagSet, o *wire.Option) any {
+	name, text := o.Flag(), new(string)
+	number, _ := strconv.ParseFloat(o.Default, 64) // only for the help text
+	switch o.Kind {
+	case wire.KindInt:
+		return flags.Int(name, int(number), o.Usage)
+	case wire.KindBool:
+		return flags.Bool(name, false, o.Usage)
+	case wire.KindCPU:
+		cpus := flags.Float64(name, number, o.Usage)
+		rewriteFlag(flags.Lookup(name), portableCPU)
+		return cpus
+	case wire.KindList:
+		return flags.StringArray(name, nil, o.Usage)
+	case wire.KindFailures, wire.KindLabels:
+		return flags.StringSlice(name, nil, o.Usage)
+	case wire.KindDuration:
+		d := new(time.Duration)
+		config.DurationVar(flags, d, name, o.Usage)
+		return d
+	case wire.KindTime:
+		formVar(flags, text, name, o.Usage, func(text string) (string, error) { return forms.PortableTime(text, time.Local) })
+	case wire.KindMoment:
+		momentVar(flags, text, name, o.Usage)
+	case wire.KindAge:
+		formVar(flags, text, name, o.Usage, forms.PortableAge)
+	case wire.KindSize:
+		formVar(flags, text, name, o.Usage, forms.PortableSize)
+	default:
+		flags.StringVar(text, name, "", o.Usage)
+	}
+	return text
+}
+
+// submission returns a task with the options that the user has set. It has no args yet.
+func (o *taskOptions) submission(taskType string) (*client.Submission, error) {
+	task := &client.Submission{Type: taskType}
+	for _, f := range o.options {
+		if !f.flag.Changed || f.flag.Value.String() == "" {
+			continue
+		}
+		if err := f.set(task); err != nil {
+			return nil, err
+		}
+	}
+	if o.noCache {
+		task.Cache = "false"
+	}
+	return task, nil
+}
+
+// set sets the field of a task that has the JSON name of the option.
+func (f *optionFlag) set(task *client.Submission) (err error) {
+	value := f.value
+	switch f.Kind {
+	case wire.KindDuration:
+		value = value.(*time.Duration).String()
+	case wire.KindLimit:
+		value = portableLimit(*value.(*string))
+	case wire.KindLabels:
+		if value, err = readLabels(f.flag.Name, *value.(*[]string)); err != nil {
+			return err
+		}
+	}
+	body := map[string]any{f.Name: value}
+	if parent, part, isPart := strings.Cut(f.Path, "."); isPart {
+		body = map[string]any{parent: map[string]any{part: value}}
+	}
+	text, err := json.Marshal(body)
+	if err == nil {
+		err = json.Unmarshal(text, task)
+	}
+	if err != nil {
+		return fmt.Errorf("--%s: %w", f.flag.Name, err)
+	}
+	return nil
+}
+
+// portableLimit converts KEY=3,10/m to JSON that nodes of every release read.
+func portableLimit(text string) json.RawMessage {
+	return rawjson.Replace(httpapi.LimitObject(text), func(key string, value []byte) []byte {
+		if rate, _ := rawjson.Text(value); key == "rate" {
+			return rawjson.Quote(httpapi.PortableRate(string(rate)))
+		}
+		return value
+	})
+}
+
+// readLabels parses the labels of a flag such as --where.
+func readLabels(flag string, texts []string) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, text := range texts {
+		key, value, ok := strings.Cut(text, "=")
+		if !ok || !fsm.ValidLabel(key) || !fsm.ValidLabel(value) {
+			return nil, usagef("--%s %s is not a label; write KEY=VALUE, such as zone=eu", flag, text)
+		}
+		labels[key] = value
+	}
+	return labels, nil
+}
+
+// localScript is a Python file to run on the cluster, with the modules that it imports from its folder.
+type localScript struct {
+	Name    string // of its pack on the cluster
+	Release string
+	file    string // as the user has written it
+	archive []byte
+
+	warnings string // what the Python client has printed about it
+}
+
+// scriptFile splits an argument such as sim.py::simulate. ok is false if it is a task type.
+func scriptFile(arg string) (file, function string, ok bool) {
+	file, function, _ = strings.Cut(arg, "::")
+	if strings.HasSuffix(file, ".py") {
+		return file, function, true
+	}
+	// These may also be the end of a task type, so they count only if there is such a file.
+	info, err := os.Stat(file)
+	ending := strings.ToLower(filepath.Ext(file))
+	return file, function, (ending == ".py" || ending == ".pyw") && err == nil && !info.IsDir()
+}
+
+// readScript packs a script and the modules that it needs. It uses the Python client for this, so that
+// `pytasks run sim.py` and `python3 sim.py` create the same release. If version is not empty, the cluster
+// installs the archive like any other pack.
+func readScript(ctx context.Context, file, version string) (*localScript, error) {
+	if _, err := os.Stat(file); err != nil {
+		return nil, err
+	}
+	python, err := exec.LookPath("python3")
+	if err != nil {
+		return nil, fmt.Errorf("to find out what %s imports, this machine needs Python 3.8 or later: %w", file, err)
+	}
+	dir, err := os.MkdirTemp("", "pytasks-script-")
+	if err != nil {
+		return nil, fmt.Errorf("read the script: %w", err)
+	}
+	defer os.RemoveAll(dir)
+	if err := writeClient(dir); err != nil {
+		return nil, err
+	}
+	const program = "import sys; sys.path.insert(0, sys.argv[1]); " +
+		"from pytasks._program.script import main; main(*sys.argv[2:])"
+	cmd := exec.CommandContext(ctx, python, "-I", "-B", "-c", program, dir, file, version)
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if err := cmd.Run(); err != nil {
+		return nil, errors.New(cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
+	}
+	s := &localScript{file: file, warnings: strings.TrimSpace(stderr.String())}
+	header, archive, _ := bytes.Cut(stdout.Bytes(), []byte("\n"))
+	if err := json.Unmarshal(header, s); err != nil {
+		return nil, fmt.Errorf("read the script: %w", err)
+	}
+	s.archive = archive
+	return s, nil
+}
+
+// send sends a script to the cluster, unless the cluster has it already, and returns its pack.
+func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*httpapi.PackView, error) {
+	p, err := api.Release(ctx, s.Name, s.Release)
+	if !isNotFound(err) {
+		return p, err
+	}
+	b := c.progressBar("sending " + s.Name)
+	defer b.Close()
+	p, err = api.InstallArchive(ctx, s.archive, archiveType(s.archive), url.Values{}, b.Upload(s.Name, len(s.archive)))
+	if err != nil {
+		return nil, err
+	}
+	var warnings []string
+	for _, text := range p.Warnings {
+		if strings.HasPrefix(text, python.RequirementsWarning) { // the others are advice for installed packs
+			warnings = append(warnings, text)
+		}
+	}
+	for _, t := range p.Tasks {
+		if t.Schedule != nil {
+			warnings = append(warnings, fmt.Sprintf(
+				"%s has a schedule, which works only if you install the script: pytasks pack install %s", t.Type, s.file))
+		}
+	}
+	b.Close()
+	c.printWarnings(warnings)
+	return p, nil
+}
+
+// runScript sends a script, sets the type and release of the task, and returns the JSON Schema of its
+// arguments. If function is empty, it uses the script's only task, or lists the tasks and returns nil if
+// there are several.
+func (c *cli) runScript(
+	ctx context.Context, api *client.Client, task *client.Submission, file, function string,
+) (json.RawMessage, error) {
+	s, err := readScript(ctx, file, "")
+	if err != nil {
+		return nil, err
+	}
+	if s.warnings != "" {
+		c.printWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
+	}
+	p, err := c.send(ctx, api, s)
+	if err != nil {
+		return nil, err
+	}
+	task.Release = s.Release
+	// Leave out the tasks of imported modules. Users run those from their own files: dice.py::roll.
+	prefix := s.Name + ".main."
+	own := slices.DeleteFunc(p.Tasks, func(t httpapi.PackTask) bool { return !strings.HasPrefix(t.Type, prefix) })
+	if len(own) == 0 {
+		return nil, usagef("%s only imports tasks: name the file that defines them", file)
+	}
+	var names []string
+	for _, t := range own {
+		name := strings.TrimPrefix(t.Type, prefix)
+		if name == function || function == "" && len(own) == 1 {
+			task.Type = t.Type
+			return t.Schema, nil
+		}
+		names = append(names, name)
+	}
+	if function != "" {
+		return nil, usagef("%s has no task %s; its tasks are %s", file, function, strings.Join(names, ", "))
+	}
+	if c.json {
+		return nil, c.printJSON(own)
+	}
+	table := c.table("TASK", "DESCRIPTION")
+	for i, t := range own {
+		table.Row(file+"::"+names[i], t.Doc)
+	}
+	return nil, table.Flush()
 }

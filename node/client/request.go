@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"strings"
 	"time"
 
 	"pytasks/httpapi/wire"
@@ -315,3 +316,214 @@ func Pause(ctx context.Context, d time.Duration) error {
 		return nil
 	}
 }
+
+// This section decides when to send a request again, and to which node.
+
+const (
+	// slowFailure is how long a request must have lasted to count as cut off rather than refused.
+	slowFailure = time.Second
+	// typeLines is the content type of JSON lines.
+	typeLines = "application/x-ndjson"
+)
+
+// errTokenRenewed means that the token of a request has expired, and the client has a newer one.
+var errTokenRenewed = errors.New("the token has expired during the request")
+
+// tryNodes calls send for one node after another until one responds. While all of them return 503,
+// or their proxy 502 or 504, it starts over, for at most RetryFor. If a node refuses the request, the error
+// is an *APIError. If no node can be reached, it is an *UnreachableError.
+//
+// If the connection breaks after the request was sent, the node may have carried it out. Then
+// tryNodes tries again only if r is repeatable. A slow request that is cut off within its time limit
+// gets RetryFor anew, because some proxies end all requests after a while.
+func (c *Client) tryNodes(ctx context.Context, r request, send func(base string) error) error {
+	giveUp, slowUntil := time.Now().Add(c.RetryFor), time.Now().Add(r.wait+r.work)
+	for {
+		var busy *APIError
+		var last error
+		cutOff := false
+		first := int(c.preferred.Load())
+		for i := range c.Addrs {
+			at, sent := (first+i)%len(c.Addrs), time.Now()
+			err := send(c.Addrs[at])
+			for errors.Is(err, errTokenRenewed) {
+				err = send(c.Addrs[at])
+			}
+			refused, _ := errors.AsType[*APIError](err)
+			switch {
+			case err == nil:
+				c.preferred.Store(int32(at))
+				return nil
+			case ctx.Err() != nil:
+				return context.Cause(ctx)
+			case refused != nil && refused.Status == http.StatusServiceUnavailable:
+				busy = refused // there is no leader at the moment, or the node is stopping
+				continue
+			case refused != nil && !refused.fromProxy():
+				c.preferred.Store(int32(at))
+				return refused
+			case !r.repeatable() && !neverSent(err):
+				return fmt.Errorf("%s %s: lost the connection before the node responded; "+
+					"it may have carried out the request: %w", r.method, c.Addrs[at]+r.path, err)
+			case refused != nil:
+				busy = refused
+			default:
+				last = err
+			}
+			if now := time.Now(); !neverSent(err) && now.Sub(sent) >= slowFailure && now.Before(slowUntil) {
+				cutOff, giveUp = true, now.Add(c.RetryFor)
+			}
+		}
+		pause := defaultRetryAfter
+		switch {
+		case cutOff:
+		case busy == nil:
+			return &UnreachableError{c.Addrs, c.proxy.explain(last, c.Addrs)}
+		case !time.Now().Add(busy.retryAfter).Before(giveUp) || !r.repeatable() && busy.Code == "unknown":
+			return busy
+		default:
+			pause = busy.retryAfter
+		}
+		if err := Pause(ctx, pause); err != nil {
+			return err
+		}
+	}
+}
+
+// learnLongestWait shortens all later waits if a proxy has ended one.
+func (c *Client) learnLongestWait(err error, wait, took time.Duration) {
+	refused, _ := errors.AsType[*APIError](err)
+	if refused != nil && refused.Status == http.StatusGatewayTimeout && wait > 0 {
+		c.longestWait.Store(int64(max(min(wait, took)/2, followStep).Truncate(time.Millisecond)))
+	}
+}
+
+func isLines(resp *http.Response) bool {
+	return strings.HasPrefix(resp.Header.Get("Content-Type"), typeLines)
+}
+
+// lastLineError checks a slow response, which has empty lines and then one JSON object. It returns the error in
+// that object, if any.
+func lastLineError(base string, body []byte) error {
+	var last struct {
+		Status int `json:"status"`
+	}
+	if body = bytes.TrimSpace(body); json.Unmarshal(body, &last) != nil {
+		return io.ErrUnexpectedEOF // some proxies end a response properly even if the node has not
+	}
+	if last.Status < http.StatusBadRequest {
+		return nil
+	}
+	return readAPIError(base, &http.Response{StatusCode: last.Status}, body)
+}
+
+// stream is a response that may take longer than its token is valid.
+type stream struct {
+	*http.Response
+	base         string // of the node that sends it
+	stopRenewing func()
+}
+
+// openStream sends a request to the first node that responds. The caller must call close.
+func (c *Client) openStream(ctx context.Context, r request) (s *stream, err error) {
+	err = c.tryNodes(ctx, r, func(base string) error {
+		stop := c.keepRenewing(ctx, base)
+		resp, err := c.open(ctx, base, r)
+		if err != nil {
+			stop()
+			return err
+		}
+		s = &stream{resp, base, stop}
+		return nil
+	})
+	return s, err
+}
+
+func (s *stream) close() {
+	s.stopRenewing()
+	_ = s.Body.Close() // everything that matters was read
+}
+
+// readStream passes the body of a response to read. If the node cuts it off because its token has expired, and
+// the client has a newer one, readStream sends the request that next returns, and calls read again.
+func (c *Client) readStream(ctx context.Context, next func() (request, error), read func(io.Reader) error) error {
+	for {
+		r, err := next()
+		if err != nil {
+			return err
+		}
+		s, err := c.openStream(ctx, r)
+		if err != nil {
+			return err
+		}
+		var broken error
+		err = read(readerFunc(func(p []byte) (int, error) {
+			n, err := s.Body.Read(p)
+			if err != nil && err != io.EOF {
+				broken = err
+			}
+			return n, err
+		}))
+		s.close()
+		switch {
+		case broken == nil:
+			return err
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case c.hasNewerToken(ctx, s.base, s.Request):
+			continue
+		}
+		return c.whyCutOff(ctx, s.base, r, broken)
+	}
+}
+
+// whyCutOff returns the error for a response that broke off. A node cannot say why it closes a connection, but if
+// the token is the reason, it refuses the same request.
+func (c *Client) whyCutOff(ctx context.Context, base string, r request, broken error) error {
+	asking, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	resp, err := c.open(asking, base, request{method: http.MethodGet, path: r.path})
+	if isRefusal(err) {
+		return err
+	}
+	if err == nil {
+		_ = resp.Body.Close() // only the status matters
+	}
+	return fmt.Errorf("lost the connection: %w", sendError(ctx, broken))
+}
+
+// snapshotStall is how long a snapshot stream may pause before the client gives up.
+const snapshotStall = 2 * time.Minute
+
+// Snapshot opens a stream with a snapshot of the cluster and passes it to read. If the stream
+// breaks, the reader returns an error; the snapshot must then start over.
+func (c *Client) Snapshot(ctx context.Context, read func(io.Reader) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	r := request{method: http.MethodGet, path: "/snapshot"}
+	resp, err := c.openStream(ctx, r)
+	if err != nil {
+		return err
+	}
+	defer resp.close()
+	stalled := time.AfterFunc(snapshotStall, func() {
+		cancel(fmt.Errorf("received nothing for %s", forms.FormatDuration(snapshotStall)))
+	})
+	defer stalled.Stop()
+	body := readerFunc(func(p []byte) (int, error) {
+		n, err := resp.Body.Read(p)
+		stalled.Reset(snapshotStall)
+		if err != nil && !errors.Is(err, io.EOF) {
+			err = fmt.Errorf("lost the connection while receiving the snapshot: %w", sendError(ctx, err))
+			if c.hasNewerToken(ctx, resp.base, resp.Request) {
+				err = fmt.Errorf("%w; if its token has expired, raise --token-ttl", err)
+			}
+		}
+		return n, err
+	})
+	return read(body)
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }

@@ -3,11 +3,19 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
+
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
 )
 
 const (
@@ -151,4 +159,270 @@ func withoutDigits(text string) string {
 func (c *Client) Stack(ctx context.Context, id string) (string, error) {
 	body, err := c.do(ctx, request{method: http.MethodGet, path: taskPath(id) + "/stack"})
 	return string(body), err
+}
+
+// ListPage is the size of a page of tasks, the largest that a node accepts.
+const ListPage = 1000
+
+// List returns a page of tasks, newest first, and the cursor of the next page, or "" if this is the
+// last one.
+func (c *Client) List(ctx context.Context, filter url.Values) (tasks []*Task, next string, err error) {
+	type list struct {
+		Items []json.RawMessage `json:"items"`
+		Next  string            `json:"next_cursor"`
+	}
+	page, _, err := get[list](ctx, c, "/task", filter)
+	if err != nil {
+		return nil, "", err
+	}
+	for _, raw := range page.Items {
+		t := &Task{Raw: raw}
+		if err := json.Unmarshal(raw, t); err != nil {
+			return nil, "", fmt.Errorf("decode the list of tasks: %w", err)
+		}
+		tasks = append(tasks, t)
+	}
+	return tasks, page.Next, nil
+}
+
+// Counts says how many tasks match a filter.
+type Counts struct {
+	Total  int    `json:"total"`
+	More   bool   `json:"more"`   // there may be more, because the node stopped counting
+	Cursor string `json:"cursor"` // with this cursor, a list leaves out tasks created after the count; "" from older nodes
+}
+
+// Count counts the tasks that match a filter.
+func (c *Client) Count(ctx context.Context, filter url.Values) (*Counts, error) {
+	return withoutRaw(get[Counts](ctx, c, "/tasks/count", filter))
+}
+
+// Failures are failed tasks in groups that have the same cause.
+type Failures struct {
+	Raw      json.RawMessage `json:"-"`
+	Failures []struct {
+		Cause  string    `json:"cause"` // the parameter cause of GET /task and POST /tasks/retry
+		Type   string    `json:"type"`
+		Error  taskError `json:"error"`
+		Count  int       `json:"count"`
+		LastAt string    `json:"last_at"`
+		Task   string    `json:"task"` // id of the newest one
+	} `json:"failures"`
+	More bool `json:"more"` // there may be more tasks or groups
+}
+
+// Failures returns why the tasks that match a filter have failed.
+func (c *Client) Failures(ctx context.Context, filter url.Values) (*Failures, error) {
+	f, raw, err := get[Failures](ctx, c, "/tasks/failures", filter)
+	f.Raw = raw
+	return f, err
+}
+
+// Changed is the response to a request that retries, cancels or deletes a page of tasks.
+type Changed struct {
+	IDs            []string `json:"ids"`             // the new tasks of a retry
+	AlreadyRetried int      `json:"already_retried"` // tasks that had a retry before
+	Cancelled      int      `json:"cancelled"`
+	Deleted        int      `json:"deleted"`
+	Skipped        []struct {
+		ID      string `json:"id"`
+		Message string `json:"message"`
+	} `json:"skipped"`
+	Next     string   `json:"next_cursor"`
+	Warnings []string `json:"warnings"`
+}
+
+// Total returns how many tasks the page had.
+func (c *Changed) Total() int {
+	return len(c.IDs) + c.AlreadyRetried + c.Cancelled + c.Deleted + len(c.Skipped)
+}
+
+// ChangeAll retries, cancels or deletes all tasks that match a filter. If limit is not 0, it changes only that
+// many of the newest tasks. action is "retry", "cancel" or "delete". ChangeAll calls done after each page.
+func (c *Client) ChangeAll(
+	ctx context.Context, action string, filter url.Values, limit int, done func(*Changed) error,
+) error {
+	filter.Set("all", "true") // without this, the node refuses an empty filter
+	for left := limit; ; {
+		if limit > 0 {
+			filter.Set("limit", strconv.Itoa(min(left, ListPage)))
+		}
+		r := request{method: http.MethodPost, path: "/tasks/" + action, query: filter, idempotent: true}
+		page, _, err := call[Changed](ctx, c, r)
+		if err != nil {
+			return err
+		}
+		if err := done(page); err != nil {
+			return err
+		}
+		left -= page.Total()
+		if page.Next == "" || limit > 0 && left <= 0 {
+			return nil
+		}
+		filter.Set("cursor", page.Next)
+	}
+}
+
+// Limits returns the limits of task types.
+func (c *Client) Limits(ctx context.Context) ([]wire.TypeLimit, json.RawMessage, error) {
+	list, raw, err := get[wire.LimitList](ctx, c, "/limits", nil)
+	return list.Limits, raw, err
+}
+
+// ChangeLimit changes the limit of a task type. The keys of change are running, rate and paused. A nil
+// value removes that part of the limit.
+func (c *Client) ChangeLimit(ctx context.Context, taskType string, change map[string]any) error {
+	return c.exec(ctx, request{method: http.MethodPut, path: "/limits/" + url.PathEscape(taskType), json: change})
+}
+
+// RemoveLimit removes the limit of a task type.
+func (c *Client) RemoveLimit(ctx context.Context, taskType string) error {
+	return c.exec(ctx, request{method: http.MethodDelete, path: "/limits/" + url.PathEscape(taskType)})
+}
+
+// SubmitBatch queues all tasks or none. The idempotency key can be empty.
+func (c *Client) SubmitBatch(ctx context.Context, tasks []Submission, key string) (*wire.BatchQueued, error) {
+	return withoutRaw(call[wire.BatchQueued](ctx, c, request{
+		method: http.MethodPost, path: "/tasks/batch", json: wire.Batch{Tasks: tasks}, key: key, work: RequestWait,
+	}))
+}
+
+// AwaitSome calls finished for each of up to 10,000 tasks as soon as it ends. For a task that the node cannot
+// show, it passes an *APIError instead. AwaitSome returns after RequestWait at the latest, so call it again with
+// the remaining ids.
+func (c *Client) AwaitSome(ctx context.Context, ids []string, finished func(id string, t *Task, err error)) error {
+	body, err := json.Marshal(wire.Wait{IDs: ids})
+	if err != nil {
+		return err
+	}
+	r := request{
+		method: http.MethodPost, path: "/tasks/wait", query: url.Values{"timeout": {RequestWait.String()}}, body: body,
+		idempotent: true, work: RequestWait,
+	}
+	seen := map[string]bool{} // the next node starts over
+	return c.tryNodes(ctx, r, func(base string) error {
+		ctx, cancel := context.WithTimeout(ctx, RequestWait+responseTimeout)
+		defer cancel()
+		defer c.keepRenewing(ctx, base)()
+		sent := time.Now()
+		resp, err := c.open(ctx, base, r)
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		for lines := json.NewDecoder(resp.Body); len(seen) < len(ids); {
+			var line struct {
+				Task
+				Code, Message string
+			}
+			switch err := lines.Decode(&line); {
+			case err == io.EOF, err == nil && line.Code == wire.CodeUnfinished:
+				return pauseIfEarly(ctx, sent, RequestWait)
+			case err != nil:
+				return sendError(ctx, err)
+			case line.ID == "":
+				return &APIError{
+					Addr: base, Status: http.StatusServiceUnavailable, Code: line.Code, Message: line.Message,
+					retryAfter: defaultRetryAfter,
+				}
+			case seen[line.ID]:
+			case line.Code != "":
+				finished(line.ID, nil, &APIError{Addr: base, Code: line.Code, Message: line.Message})
+			default:
+				finished(line.ID, &line.Task, nil)
+			}
+			seen[line.ID] = true
+		}
+		return nil
+	})
+}
+
+// HasFile reports whether the cluster has a file with this SHA-256 that the caller may use.
+func (c *Client) HasFile(ctx context.Context, digest string) (bool, error) {
+	err := c.exec(ctx, request{method: http.MethodHead, path: "/files/" + url.PathEscape(digest), idempotent: true})
+	if refused, ok := errors.AsType[*APIError](err); ok && refused.Status == http.StatusNotFound {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// fileStall is how long a download may pause before the client gives up. The node may first have to get the
+// file from another one.
+const fileStall = 2 * time.Minute
+
+// CopyFile writes the file of a task with this SHA-256 to w, without the first skip bytes. It returns how many bytes
+// it has written, so that the caller can continue after an error.
+func (c *Client) CopyFile(ctx context.Context, id, digest string, skip int64, w io.Writer) (written int64, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stalled := time.AfterFunc(fileStall, func() { cancel(fmt.Errorf("received nothing for %s", fileStall)) })
+	defer stalled.Stop()
+	next := func() (request, error) {
+		return request{method: http.MethodGet, path: taskPath(id) + "/files/" + url.PathEscape(digest), from: skip + written}, nil
+	}
+	err = c.readStream(ctx, next, func(body io.Reader) error {
+		n, err := io.Copy(w, readerFunc(func(p []byte) (int, error) {
+			stalled.Reset(fileStall)
+			defer stalled.Stop() // a slow writer is no stall
+			return body.Read(p)
+		}))
+		written += n
+		return err
+	})
+	return written, err
+}
+
+// slowestTransfer is the slowest upload, in bytes per second, that does not time out.
+const slowestTransfer = 1 << 20
+
+// File is a file of a task.
+type File struct {
+	taskpacks.File
+	In  string `json:"in"` // args or result
+	URL string `json:"url"`
+}
+
+// Upload sends a file to the cluster. It returns the JSON that stands for the file in the args of a task.
+func (c *Client) Upload(ctx context.Context, path string) (json.RawMessage, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	return c.do(ctx, request{
+		method: http.MethodPost, path: "/files", query: url.Values{"name": {filepath.Base(path)}}, file: path,
+		idempotent: true, work: time.Duration(info.Size()/slowestTransfer) * time.Second,
+	})
+}
+
+// Files returns the files of a task, and the answer as JSON.
+func (c *Client) Files(ctx context.Context, id string) ([]File, json.RawMessage, error) {
+	type fileList struct {
+		Files []File `json:"files"`
+	}
+	list, raw, err := get[fileList](ctx, c, taskPath(id)+"/files", nil)
+	return list.Files, raw, err
+}
+
+// Download writes a file of a task to a folder and returns its path. An existing file with the
+// same name is replaced only after the download is complete.
+func (c *Client) Download(ctx context.Context, f File, dir string) (path string, err error) {
+	part, err := os.CreateTemp(dir, ".pytasks-")
+	if err != nil {
+		return "", err
+	}
+	defer os.Remove(part.Name()) // fails after the rename below
+	r := request{method: http.MethodGet, path: f.URL}
+	err = c.readStream(ctx, func() (request, error) { return r, nil }, func(body io.Reader) error {
+		n, err := io.Copy(part, body)
+		r.from += n
+		return err
+	})
+	if err != nil {
+		err = fmt.Errorf("receive the file %s: %w", f.Name, err)
+	}
+	path = filepath.Join(dir, taskpacks.CleanFileName(f.Name))
+	if err = errors.Join(err, part.Chmod(0o644), part.Close()); err == nil {
+		err = os.Rename(part.Name(), path)
+	}
+	return path, err
 }

@@ -3,6 +3,7 @@ package executor
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -344,4 +345,144 @@ func (e *Executor) takeWaiting() *attempt {
 		i--
 	}
 	return nil
+}
+
+// The attempts of a group share reservations; see fsm.Group. An attempt never moves to another
+// reservation, because each stands for a process.
+
+// groupKey is equal for attempts that may share a reservation.
+type groupKey struct {
+	fsm.Group
+	needs fsm.Amounts
+}
+
+// groupOf returns the group of a task. A task that has moved to another release shares a process only with as
+// many others as that release allows. code is nil if this node does not have it.
+func groupOf(t *fsm.Task, code *taskpacks.Func) groupKey {
+	key := groupKey{t.Resources.GroupFor(t.Type, t.Release), t.Resources.Needs()}
+	if code != nil && (t.Latest || t.Step != nil) && code.Concurrency < key.Size {
+		if key.Size = code.Concurrency; key.Size < 2 {
+			key.Group = fsm.Group{}
+		}
+	}
+	return key
+}
+
+// isShared reports whether the reservation belongs to a group.
+func (s *reservation) isShared() bool { return s.group.Size > 0 }
+
+// joinable returns the reservation that the next attempt of a group should join, or nil if all are
+// full. That is the fullest one, so that the others end when the load falls. One that lends its CPUs
+// comes last.
+func (r *room) joinable(group groupKey) (best *reservation) {
+	for _, s := range r.groups[group] {
+		if s.attempts < group.Size && (best == nil || best.lent && !s.lent ||
+			best.lent == s.lent && s.attempts > best.attempts) {
+			best = s
+		}
+	}
+	return best
+}
+
+// addToGroup lets other attempts join a new reservation, and gives it the lowest free number.
+func (r *room) addToGroup(s *reservation) {
+	i := slices.Index(r.numbers, false)
+	if i < 0 {
+		i, r.numbers = len(r.numbers), append(r.numbers, false)
+	}
+	r.numbers[i], s.number = true, uint64(i)+1
+	r.groups[s.group] = append(r.groups[s.group], s)
+	r.changed = r.changed || len(r.groups[s.group]) > 1
+}
+
+func (r *room) removeFromGroup(s *reservation) {
+	r.numbers[s.number-1] = false
+	others := slices.DeleteFunc(r.groups[s.group], func(other *reservation) bool { return other == s })
+	if len(others) == 0 {
+		delete(r.groups, s.group)
+		return
+	}
+	r.groups[s.group], r.changed = others, true
+}
+
+// Groups returns the groups that hold several reservations. The leader cannot derive that from the
+// number of their attempts, because each reservation may be partly empty.
+func (e *Executor) Groups() (groups []*fsm.HeldGroup) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for g, held := range e.room.groups {
+		if len(held) < 2 {
+			continue
+		}
+		groups = append(groups, &fsm.HeldGroup{Pack: g.Pack, Reservations: uint32(len(held)), Resources: &fsm.Resources{
+			CpuMilli: uint32(g.needs.CPU), Memory: g.needs.Memory, Gpus: uint32(g.needs.GPUs),
+			Concurrency: uint32(g.Size), Group: g.Key,
+		}})
+	}
+	return groups
+}
+
+const (
+	// warmFor is how long a process that has run a call is assumed to be ready for the next.
+	warmFor = 2 * time.Second
+	// maxScanned is how many attempts WarmProcesses looks at. It is called for each assignment.
+	maxScanned = 64
+)
+
+// warmKey is equal for attempts that can use the same processes.
+type warmKey struct {
+	pack string // fsm.PackKey
+	groupKey
+}
+
+// warmth counts the reservations whose code has called Call.Ready. Each has a process that has started.
+type warmth struct {
+	now    int
+	peak   int // the most at the same time, within warmFor before peakAt
+	peakAt time.Time
+}
+
+// noteReady counts the reservation of an attempt whose code is ready. mu is held.
+func (e *Executor) noteReady(a *attempt) {
+	if s := a.held; s != nil && s.pack == "" {
+		s.pack = fsm.PackKey(a.task.Type, a.task.Release)
+		e.room.countWarm(s, 1)
+	}
+}
+
+func (r *room) countWarm(s *reservation, by int) {
+	key := warmKey{s.pack, s.group}
+	w, known := r.warm[key]
+	if !known { // forget old releases
+		maps.DeleteFunc(r.warm, func(_ warmKey, w warmth) bool { return w.now == 0 && time.Since(w.peakAt) > warmFor })
+	}
+	if most := max(w.now, w.now+by); most >= w.peak || time.Since(w.peakAt) > warmFor {
+		w.peak, w.peakAt = most, time.Now()
+	}
+	w.now += by
+	r.warm[key] = w
+}
+
+// WarmProcesses returns how many processes for the tasks of a queue have most likely started already, busy or
+// not. A process counts twice while the leader still counts its last attempt, although that has ended. The
+// result is 0 while attempts wait on this node, because a new one would not start at once.
+func (e *Executor) WarmProcesses(queue fsm.QueueKey) int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	w := e.room.warm[warmKey{queue.Pack, groupKey{queue.Group, queue.Needs}}]
+	switch {
+	case len(e.waiting) > 0:
+		return 0
+	case time.Since(w.peakAt) > warmFor:
+		return w.now
+	case queue.Group.Size > 0 || len(e.attempts) > maxScanned:
+		return w.peak
+	}
+	ended := 0
+	for _, a := range e.attempts {
+		if a.state == attemptReporting && a.held == nil && a.group == (groupKey{needs: queue.Needs}) {
+			ended++
+		}
+	}
+	return w.peak + ended
 }

@@ -2,9 +2,8 @@
 //
 // Start with loader.go. The Loader opens every release that the replicated state lists, and closes
 // releases that the state no longer lists. release.go unpacks, opens and removes one release. A
-// packdir.Runtime runs the code. The Installer installs and removes packs for the whole cluster;
-// receive.go stores the archives that it gets. The Catalog lists all task types that the cluster
-// can run.
+// packdir.Runtime runs the code. The Installer installs and removes packs for the whole cluster,
+// and stores the archives that it gets. The Catalog lists all task types that the cluster can run.
 //
 // The state has a record of each node. Each node writes into its record which packs it can run; see
 // nodepacks.go. The scheduler, the Catalog and the API read that.

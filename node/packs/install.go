@@ -1,12 +1,18 @@
 package packs
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"net/http"
+	"os"
+	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"pytasks/cluster/blob"
@@ -320,4 +326,208 @@ func packError(err error) error {
 		return err
 	}
 	return &httpapi.PackError{Message: err.Error(), Traceback: packdir.Traceback(err)}
+}
+
+// receive stores the archive of a pack on this node and verifies its hash. If the pack comes from
+// an index, receive completes from.
+func (i *Installer) receive(ctx context.Context, from *httpapi.PackSource) (d blob.Digest, size int64, err error) {
+	if from.Index != "" {
+		e, err := i.cfg.Fetch.Find(ctx, i.cfg.Indexes, from.Index)
+		if err != nil {
+			return d, 0, packError(err)
+		}
+		from.URL, from.Name = e.Link, from.Index
+		if from.SHA256 == "" {
+			from.SHA256 = e.SHA256
+		}
+	}
+	var want blob.Digest
+	if from.SHA256 != "" {
+		if want, err = blob.ParseDigest(from.SHA256); err != nil {
+			return d, 0, packError(err)
+		}
+	}
+	if from.URL != "" {
+		d, size, err = i.download(ctx, from.URL)
+	} else {
+		d, size, err = i.loader.cfg.Blobs.Put(from.Archive, i.cfg.MaxSize)
+	}
+	var bodyTooLarge *http.MaxBytesError
+	switch {
+	case errors.As(err, &bodyTooLarge):
+		return d, 0, err
+	case errors.Is(err, blob.ErrTooLarge):
+		return d, 0, packError(fmt.Errorf("the archive is larger than %d bytes (--max-pack)", i.cfg.MaxSize))
+	case err != nil && from.URL != "":
+		return d, 0, packError(err)
+	case err != nil:
+		return d, 0, packError(fmt.Errorf("could not receive the archive: %w", err))
+	case from.SHA256 != "" && d != want:
+		return d, 0, packError(fmt.Errorf("the archive has the SHA-256 %s, but %s was expected; "+
+			"it was changed, or it is a different archive", d, want))
+	}
+	return d, size, nil
+}
+
+// download stores the file at a URL.
+func (i *Installer) download(ctx context.Context, url string) (blob.Digest, int64, error) {
+	r, w := io.Pipe()
+	failed := make(chan error, 1)
+	go func() { // ends at the latest when r is closed
+		_, err := i.cfg.Fetch.Get(ctx, url, w)
+		failed <- err // before closing the pipe, so that the error is available when Put returns
+		w.CloseWithError(err)
+	}()
+	d, size, err := i.loader.cfg.Blobs.Put(r, i.cfg.MaxSize)
+	_ = r.CloseWithError(err)
+	if err == nil || errors.Is(err, blob.ErrTooLarge) {
+		return d, size, err
+	}
+	select {
+	case err = <-failed: // the cause; the error of Put only says that the pipe was closed
+	default:
+	}
+	return d, 0, err
+}
+
+// upload is an archive that is about to be installed, and its files.
+type upload struct {
+	packArchive
+	*unpacked
+	warnings []string
+}
+
+// unpackNew unpacks an archive for its installation. If it has a project as its author keeps it, unpackNew packs that
+// as `pytasks pack install DIR` does, and returns the new archive. So the other nodes never get its .env.
+func (i *Installer) unpackNew(ctx context.Context, a packArchive) (*upload, error) {
+	u, refusal := i.loader.unpack(ctx, a.digest, a.size)
+	if _, ok := errors.AsType[*archive.Error](refusal); refusal != nil && !ok {
+		return nil, refusal
+	}
+	if refusal == nil {
+		if isPackedApplication(u.dir) {
+			return &upload{packArchive: a, unpacked: u}, nil
+		}
+		is, declared, err := packdir.IsApplication(u.dir)
+		if !is && err == nil {
+			return &upload{packArchive: a, unpacked: u}, nil
+		}
+		if !declared && i.isInstalledPlain(u, a.name) {
+			return &upload{packArchive: a, unpacked: u, warnings: []string{staysPlain}}, nil
+		}
+		u.discard()
+	}
+	repacked, err := i.repack(ctx, a)
+	if repacked == nil && err == nil {
+		err = refusal
+	}
+	return repacked, err
+}
+
+const staysPlain = "the pack looks like an application, but stays a plain pack like its current release, so its " +
+	"tasks keep their names; to change that, set application = true under [tool.pytasks]"
+
+// isInstalledPlain reports whether the cluster has a Python pack with the name of an archive that is no application.
+func (i *Installer) isInstalledPlain(u *unpacked, name string) bool {
+	m, err := taskpacks.ReadManifest(u.dir, name, packdir.NameOf(u.root))
+	if err != nil {
+		return false
+	}
+	v, ok := i.Release(m.Name, i.loader.cfg.State.Pack(m.Name).GetCurrent())
+	return ok && v.Kind == taskpacks.PackPython && !v.Script && !v.Application
+}
+
+// awaitLevel gives a new cluster a moment to reach a level, which it does shortly after it starts to answer.
+func (i *Installer) awaitLevel(ctx context.Context, level uint32) (reached bool) {
+	const patience, pause = 3 * time.Second, 20 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for i.cfg.Level() < level && ctx.Err() == nil {
+		time.Sleep(pause)
+	}
+	return i.cfg.Level() >= level
+}
+
+// repack returns nil and no error if the archive has no application.
+func (i *Installer) repack(ctx context.Context, a packArchive) (*upload, error) {
+	f, err := i.loader.cfg.Blobs.Open(ctx, a.digest, a.size)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	dir, err := os.MkdirTemp(i.loader.cfg.Dir, ".new-")
+	if err != nil {
+		return nil, fmt.Errorf("unpack: %w", err)
+	}
+	defer os.RemoveAll(dir)
+	project, err := archive.UnpackProject(f, a.size, dir)
+	if err != nil {
+		return nil, err
+	}
+	body := &limitedBuffer{left: i.cfg.MaxSize}
+	packed, err := packdir.PackApplication(body, dir, packdir.ApplicationOptions{Tracked: project.FromGit})
+	if errors.Is(err, blob.ErrTooLarge) {
+		return nil, fmt.Errorf("with copies of the files that its links lead to, the archive is larger than %d bytes "+
+			"(--max-pack)", i.cfg.MaxSize)
+	}
+	if packed == nil {
+		return nil, err
+	}
+	u := &upload{packArchive: a, warnings: append(project.Warnings, packed.Warnings...)}
+	if u.digest, u.size, err = i.loader.cfg.Blobs.Put(&body.data, i.cfg.MaxSize); err != nil {
+		return nil, err
+	}
+	if u.unpacked, err = i.loader.unpack(ctx, u.digest, u.size); err != nil {
+		return nil, err
+	}
+	u.root = project.Root
+	return u, nil
+}
+
+// limitedBuffer refuses more than left bytes with blob.ErrTooLarge.
+type limitedBuffer struct {
+	data bytes.Buffer
+	left int64
+}
+
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	if b.left -= int64(len(p)); b.left < 0 {
+		return 0, blob.ErrTooLarge
+	}
+	return b.data.Write(p)
+}
+
+// maxNamedFiles is how many files a warning names.
+const maxNamedFiles = 5
+
+// isDotenv reports whether a file has a name that people give files with passwords in environment variables.
+func isDotenv(name string) bool {
+	name = strings.ToLower(name)
+	if slices.Contains([]string{".example", ".sample", ".template", ".dist"}, path.Ext(name)) {
+		return false
+	}
+	return name == ".envrc" || strings.HasPrefix(name, ".env.") || strings.HasPrefix(name, ".env-") ||
+		strings.HasSuffix(name, ".env")
+}
+
+// dotenvWarnings returns a warning if the files of a pack include a .env. It is installed all the same, because
+// the pack may read it.
+func dotenvWarnings(files fs.FS) []string {
+	var found []string
+	_ = fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error { // unreadable parts are skipped
+		if err == nil && !d.IsDir() && isDotenv(d.Name()) {
+			found = append(found, name)
+		}
+		return nil
+	})
+	if len(found) == 0 {
+		return nil
+	}
+	names := strings.Join(found[:min(len(found), maxNamedFiles)], ", ")
+	if len(found) > maxNamedFiles {
+		names += fmt.Sprintf(" and %d more", len(found)-maxNamedFiles)
+	}
+	return []string{fmt.Sprintf("the pack was uploaded with %s, which all nodes and snapshots store unencrypted. "+
+		"To leave out such a file, add its name to a file %s in the pack's folder, or remove it from the archive. "+
+		"For passwords and keys, use `pytasks env`", names, archive.IgnoreFile)}
 }

@@ -78,7 +78,7 @@ type Blobs struct {
 	wake    chan struct{}              // capacity 1: a blob is missing
 	reset   chan struct{}              // capacity 1: a snapshot replaced the state
 
-	freed        map[blob.Digest]freedBlob // see sweep.go; guarded by mu
+	freed        map[blob.Digest]freedBlob // see removeFreed; guarded by mu
 	freedBytes   atomic.Int64              // their size
 	sweeps       int                       // how many there have been; used by runSweeps only
 	lastArchives map[blob.Digest]int64     // of the packs at the last sweep; used by runSweeps only

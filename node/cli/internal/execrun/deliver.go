@@ -3,11 +3,19 @@ package execrun
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path"
+	"slices"
 	"strings"
 	"syscall"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
@@ -245,4 +253,193 @@ func (r *run) summarize(stopped bool) {
 		r.Say(fmt.Sprintf("pytasks: %d of %d commands %s; add --resume-failed to run only those again",
 			r.report.failures, len(r.jobs), how))
 	}
+}
+
+// maxFetchAhead limits the files of one job that are downloaded into memory, in bytes.
+const maxFetchAhead = 2 << 20
+
+// fetchAhead passes the jobs on in order. Meanwhile it reads the outcomes of those that are next.
+func (r *run) fetchAhead(ctx context.Context, g *errgroup.Group, queued <-chan *job, next chan<- *job) error {
+	defer close(next)
+	for j := range queued {
+		j.fetched = make(chan struct{})
+		g.Go(func() error {
+			select {
+			case <-j.finished:
+				r.fetch(ctx, j)
+				close(j.fetched)
+			case <-ctx.Done():
+			}
+			return nil
+		})
+		select {
+		case next <- j:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// fetch sets the outcome of a finished job, and downloads its small files.
+func (r *run) fetch(ctx context.Context, j *job) {
+	var text json.RawMessage
+	switch {
+	case j.err != nil || j.isDropped:
+		return
+	case j.task.Status == "SUCCESS":
+		text = j.task.Result
+	case j.task.Error != nil && j.task.Error.Exception != nil:
+		text = *j.task.Error.Exception
+	default:
+		return
+	}
+	j.outcome, j.contents = &command.Outcome{}, map[string][]byte{}
+	if err := json.Unmarshal(text, j.outcome); err != nil {
+		j.outcome, j.err = nil, fmt.Errorf("read the result: %w", err)
+		return
+	}
+	room := int64(maxFetchAhead)
+	_, _ = taskpacks.ReplaceFiles(text, func(f taskpacks.File) (json.RawMessage, error) {
+		if f.Size < 0 || f.Size > room || j.contents[f.Digest] != nil {
+			return nil, nil
+		}
+		room -= f.Size
+		var content bytes.Buffer
+		err := r.download(ctx, j, f, &content)
+		if err == nil { // otherwise, open tries again and reports the error
+			j.contents[f.Digest] = content.Bytes()
+		}
+		return nil, err
+	})
+}
+
+// open returns the content of a file in the outcome of a job.
+func (r *run) open(ctx context.Context, j *job, f taskpacks.File) io.ReadCloser {
+	if content, ok := j.contents[f.Digest]; ok {
+		return io.NopCloser(bytes.NewReader(content))
+	}
+	ctx, stop := context.WithCancel(ctx)
+	from, to := io.Pipe()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		to.CloseWithError(r.download(ctx, j, f, to))
+	}()
+	return &closer{from, func() {
+		stop()
+		from.Close()
+		<-done
+	}}
+}
+
+type closer struct {
+	io.Reader
+	close func()
+}
+
+func (c *closer) Close() error {
+	c.close()
+	return nil
+}
+
+// download writes a file to w and checks it. If a node is lost, it continues with another.
+func (r *run) download(ctx context.Context, j *job, f taskpacks.File, w io.Writer) error {
+	sum, size := sha256.New(), int64(0)
+	err := patiently(ctx, func() error {
+		if size > 0 && size >= f.Size {
+			return nil
+		}
+		n, err := r.API.CopyFile(ctx, j.id, f.Digest, size, io.MultiWriter(w, sum))
+		size += n
+		return err
+	})
+	switch {
+	case err != nil:
+		return fmt.Errorf("receive %s: %w", f.Name, err)
+	case hex.EncodeToString(sum.Sum(nil)) != f.Digest:
+		return fmt.Errorf("%s was damaged on its way", f.Name)
+	}
+	return nil
+}
+
+// This section finds the signs that a command has missed a file that did not go along.
+
+// sent has the paths of a job's inputs. The value says whether the paths below one went along, too.
+type sent map[string]bool
+
+func (j *job) sent() sent {
+	s := sent{}
+	for _, in := range j.inputs {
+		e := in.entries[0]
+		s[string(e.Path)] = s[string(e.Path)] || in.isTree || e.Kind == command.KindLink
+	}
+	return s
+}
+
+// path reports whether a clean, relative path is on the node.
+func (s sent) path(name string) bool {
+	_, ok := s[name]
+	for !ok && name != "." && name != "/" {
+		name = path.Dir(name)
+		ok = s[name]
+	}
+	return ok
+}
+
+// appendsBlindly returns a function that reports whether a job may have appended to a file that it did not get.
+func (j *job) appendsBlindly() func(name string) bool {
+	if len(j.appenders) == 0 {
+		return nil
+	}
+	has := j.sent()
+	return func(name string) bool {
+		isWritten := func(all []cmdline.Mention) bool { return mentions(all, cmdline.Writes, name) }
+		return !has.path(name) && !slices.ContainsFunc(j.appenders, isWritten) &&
+			slices.ContainsFunc(slices.Concat(j.appenders...), func(m cmdline.Mention) bool {
+				return m.Use == cmdline.Appends && m.Matches(name)
+			})
+	}
+}
+
+// excerpt keeps the start and the end of what is written to it.
+type excerpt struct{ start, end []byte }
+
+func (e *excerpt) Write(p []byte) (int, error) {
+	const size = 16 << 10
+	n := min(len(p), size-len(e.start))
+	e.start, e.end = append(e.start, p[:n]...), append(e.end, p[n:]...)
+	e.end = e.end[max(0, len(e.end)-size):]
+	return len(p), nil
+}
+
+func (e *excerpt) String() string { return string(e.start) + string(e.end) }
+
+// missedFile returns a file that is here, and that the error output of a job reports as missing; or "".
+func missedFile(dir string, j *job, stderr string) string {
+	endsName := func(r rune) bool { return strings.ContainsRune(":'\"`‘’()\n", r) }
+	var has sent
+	for line := range strings.Lines(stderr) {
+		before, after, ok := strings.Cut(line, "No such file")
+		if !ok {
+			continue
+		}
+		if has == nil {
+			has = j.sent()
+		}
+		if _, rest, _ := strings.Cut(before, ": "); strings.Contains(rest, ":") {
+			before = rest // without the name of the program
+		}
+		for text := range strings.FieldsFuncSeq(before+":"+after, endsName) {
+			text = strings.TrimSpace(text)
+			for _, name := range []string{text, text[strings.LastIndexByte(text, ' ')+1:]} {
+				name = path.Clean(name)
+				_, err := os.Stat(dir + "/" + name)
+				if err == nil && !path.IsAbs(name) && !isAncestor(name) && !has.path(name) {
+					return name
+				}
+			}
+		}
+	}
+	return ""
 }

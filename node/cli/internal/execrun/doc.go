@@ -3,8 +3,8 @@
 // Each command is a task of a small pack that is sent like a script; package command runs it on the node. A run
 // has three stages that work at the same time:
 //
-//	submit.go    uploads the input files (inputs.go, scripts.go, upload.go), queues the tasks and waits for them
-//	fetch.go     downloads small outputs ahead of their turn
+//	submit.go    uploads the input files (inputs.go, scripts.go), queues the tasks and waits for them
+//	deliver.go   downloads small outputs ahead of their turn
 //	run.go       prints the outputs in order, saves the files (target.go) and writes the log (joblog.go)
 //
 // Start reading at Run.
