@@ -43,5 +43,5 @@
 // call before it is queued.
 //
 // Start reading in define.go for what the author of a func writes, in spec.go for how arguments are
-// checked, in type.go and parse.go for types, and in manifest.go for packs in folders.
+// checked, in type.go for types, and in manifest.go for packs in folders.
 package taskpacks

@@ -18,6 +18,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"pytasks/taskpacks/rawjson"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -380,3 +381,88 @@ func suggestName(name string) string {
 }
 
 var versionText = regexp.MustCompile(`^[A-Za-z0-9._+-]+$`)
+
+// The archive of an application has a folder that says what was found out when the project was packed. Nodes
+// read only this folder, so they agree about an application whatever their version.
+const (
+	ApplicationDir          = ".pytasks-application"
+	ApplicationFile         = ApplicationDir + "/manifest.json" // an Application
+	ApplicationRequirements = ApplicationDir + "/requirements.txt"
+	ApplicationConstraints  = ApplicationDir + "/constraints.txt"
+)
+
+// Application describes a Python project that is installed as it is. Its tasks keep the real names of their
+// modules, and get all variables of the pack. The runner receives this JSON as the options of the pack.
+type Application struct {
+	Name           string `json:"name,omitempty"` // "" if the project has none
+	Version        string `json:"version,omitempty"`
+	Description    string `json:"description,omitempty"`
+	RequiresPython string `json:"requires_python,omitempty"` // such as ">=3.11"
+
+	Path    []string `json:"path"`              // the folders for sys.path, with /; "." is the top
+	Modules []string `json:"modules,omitempty"` // imported to find the functions with @task
+	Celery  string   `json:"celery,omitempty"`  // such as "shop.celery:app"
+	Django  string   `json:"django,omitempty"`  // the settings module
+
+	Concurrency int               `json:"concurrency,omitempty"` // the default of its tasks; 0 means none
+	Env         map[string]string `json:"env,omitempty"`         // the pack's variables win over these
+	Queues      map[string]any    `json:"queues,omitempty"`      // for the Celery adapter, which checks it
+	Priorities  string            `json:"priorities,omitempty"`  // likewise
+}
+
+// readApplication returns the manifest of the application in dir, or nil if dir has another kind of pack.
+func readApplication(dir string) (*Manifest, error) {
+	text, err := readFile(filepath.Join(dir, ApplicationFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	app := &Application{}
+	if err == nil {
+		err = json.Unmarshal(text, app)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", ApplicationFile, err)
+	}
+	return &Manifest{Name: app.Name, Version: app.Version, Description: app.Description, Application: app}, nil
+}
+
+// npmKeys are keys of npm's package.json that mean nothing to us.
+var npmKeys = []string{
+	"dependencies", "devDependencies", "peerDependencies", "optionalDependencies", "scripts", "private", "main", "type",
+	"exports", "bin", "workspaces", "engines", "packageManager", "browserslist", "repository",
+}
+
+// NeedsLevel4 reports whether the manifest has values of npm that nodes below cluster level 4 refuse.
+func (m *Manifest) NeedsLevel4() bool { return m.hasNPMValues }
+
+// withoutNPM returns a package.json that belongs to npm without the values that only npm allows, such as the name
+// "@shop/web". It keeps those that we allow too, because installed packs have their names from them.
+func (m *Manifest) withoutNPM(text []byte) []byte {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(text, &fields) != nil {
+		return text
+	}
+	has := func(key string) bool { return fields[key] != nil }
+	if !slices.ContainsFunc(npmKeys, has) && !strings.HasPrefix(string(fields["name"]), `"@`) {
+		return text
+	}
+	return rawjson.Replace(text, func(key string, value []byte) []byte {
+		raw, fits := rawjson.Text(value)
+		switch key {
+		case "name":
+			fits = fits && CheckName("pack", string(raw)) == nil
+		case "version":
+			fits = fits && len(raw) <= maxText && versionText.Match(raw)
+		case "author", "license", "description":
+		case "tasks":
+			fits = has("kind")
+		default:
+			fits = true
+		}
+		if fits || string(value) == "null" {
+			return value
+		}
+		m.hasNPMValues = m.hasNPMValues || key != "name"                                 // nodes get the name from the log
+		return []byte("null" + strings.Repeat("\n", strings.Count(string(value), "\n"))) // errors name lines
+	})
+}

@@ -7,8 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"maps"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,7 +24,7 @@ import (
 	"pytasks/taskpacks/process"
 )
 
-// This file lets a program ask for checkpoints. snapshot.go has their content.
+// This file lets a program ask for checkpoints. A snapshot is their content.
 
 // The names in the folder of a resumable.
 const (
@@ -182,4 +185,171 @@ func (r *resumable) serve(ctx context.Context, requests io.Reader, save func() e
 		io.WriteString(reply, text[:min(len(text), maxReply)]+"\n")
 		reply.Close()
 	}
+}
+
+// snapshot is the checkpoint of a program.
+type snapshot struct {
+	Folder  Tree   `json:"folder"`
+	Changed Tree   `json:"changed,omitzero"`  // in the working directory
+	Deleted []Text `json:"deleted,omitempty"` // input files
+	Printed Text   `json:"printed,omitempty"` // process.Output.Stdout
+	Stdout  Stream `json:"stdout,omitzero"`
+	Stderr  Stream `json:"stderr,omitzero"`
+}
+
+var errChanged = errors.New("the folder changed while it was being saved; finish writing before you save")
+
+// save stores a checkpoint. ctx ends with the program, or before it gets a signal to stop: a script may go on
+// after that signal has interrupted the command that was writing its files.
+func (r *resumable) save(ctx context.Context, hold process.HoldOutput) error {
+	if ctx.Err() != nil {
+		return errors.New("the attempt is being stopped")
+	}
+	entries, before, err := r.list()
+	if call, _ := taskpacks.CallFrom(ctx); err != nil || call.Save == nil || call.Files == nil {
+		return err
+	}
+	var (
+		s                    snapshot
+		stdoutErr, stderrErr error
+	)
+	hold(func(stdout []byte) {
+		s.Printed = Text(r.printed) + Text(stdout)
+		s.Stdout, stdoutErr = r.stdout.soFar()
+		s.Stderr, stderrErr = r.stderr.soFar()
+	})
+	s.Folder, err = r.own.saveTree(entries)
+	if _, after, _ := r.list(); !maps.Equal(before, after) {
+		return errChanged
+	}
+	if err == nil && r.returnsFiles {
+		err = s.addChanges(r.work)
+	}
+	if err := errors.Join(err, stdoutErr, stderrErr, ctx.Err()); err != nil {
+		return err
+	}
+	return taskpacks.Save(ctx, &s)
+}
+
+// list returns what is in the folder for checkpoints. It refuses what would not be the same on another node.
+func (r *resumable) list() (entries []Entry, stamps map[string]stamp, err error) {
+	if info, err := r.own.Root.Lstat(checkpointDir); err != nil || !info.IsDir() {
+		return nil, nil, errors.New("$PYTASKS_CHECKPOINT is no longer a folder")
+	}
+	stamps = map[string]stamp{}
+	err = r.own.WalkIn(checkpointDir, func(name string, info fs.FileInfo) error {
+		stamps[name] = r.own.stampOf(name, info)
+		inside := strings.TrimPrefix(name, checkpointDir+"/")
+		switch {
+		case len(entries) == MaxEntries:
+			return fmt.Errorf("the folder has more than %d files; put them into an archive", MaxEntries)
+		case info.IsDir() || info.Mode().IsRegular():
+			entries = append(entries, NewEntry(inside, info))
+			return nil
+		case info.Mode()&fs.ModeSymlink == 0:
+			return fmt.Errorf("%q is a socket, a named pipe or a device; remove it", inside)
+		}
+		target, err := r.own.Root.Readlink(name)
+		if err == nil && (path.IsAbs(target) || !filepath.IsLocal(path.Join(path.Dir(inside), target))) {
+			return fmt.Errorf("the link %q is absolute or leads out of the folder; copy the file instead", inside)
+		}
+		entries = append(entries, Entry{Path: Text(inside), Kind: KindLink, Target: Text(target)})
+		return err
+	})
+	return entries, stamps, err
+}
+
+// addChanges stores what the program has changed in its working directory.
+func (s *snapshot) addChanges(w *workdir) error {
+	entries, _, err := w.changes()
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if e.Kind == KindDeleted {
+			s.Deleted = append(s.Deleted, e.Path)
+		}
+	}
+	s.Changed, err = w.saveTree(slices.DeleteFunc(entries, func(e Entry) bool { return e.Kind == KindDeleted }))
+	return err
+}
+
+// restore puts the files and the output of a checkpoint in place, and gives the working directory to p.
+func (r *resumable) restore(ctx context.Context, s *snapshot, p *process.Program) error {
+	r.printed = []byte(s.Printed)
+	err := errors.Join(r.own.fill(ctx, &s.Folder), r.stdout.add(s.Stdout), r.stderr.add(s.Stderr))
+	if err != nil || r.work == nil {
+		return err
+	}
+	return r.work.resume(ctx, s, p)
+}
+
+// resume is giveTo with the changes of earlier attempts. They still count as changes afterwards.
+func (w *workdir) resume(ctx context.Context, s *snapshot, p *process.Program) error {
+	inputs, changed := map[string]stamp{}, map[string]bool{}
+	err := w.Walk(func(name string, _ fs.FileInfo) error {
+		inputs[name] = stamp{size: -1} // differs from that of any file
+		return nil
+	})
+	for _, deleted := range s.Deleted {
+		err = errors.Join(err, w.Root.RemoveAll(w.name(Entry{Path: deleted})))
+	}
+	if err != nil {
+		return err
+	}
+	err = s.Changed.Each(w.store.Open, func(e Entry, content io.Reader) error {
+		name := w.name(e)
+		changed[name] = true
+		if old, err := w.Root.Lstat(name); err == nil && (!old.IsDir() || e.Kind != KindFolder) {
+			if err := w.Root.RemoveAll(name); err != nil {
+				return err
+			}
+		}
+		return errors.Join(w.create(e, content), ctx.Err())
+	})
+	if err == nil {
+		err = w.giveTo(p)
+	}
+	for name, now := range w.before {
+		if !changed[name] {
+			inputs[name] = now
+		}
+	}
+	w.before = inputs
+	return err
+}
+
+// soFar returns the output until now. The spool goes on with a copy of it. s may be nil.
+func (s *spool) soFar() (Stream, error) {
+	if s == nil {
+		return Stream{}, nil
+	}
+	stream, err := s.stream(true)
+	if stream.File == nil {
+		return stream, err
+	}
+	stream.File = new(*stream.File) // it points into s
+	*s = spool{store: s.store, name: s.name}
+	return stream, s.add(stream)
+}
+
+// add writes earlier output. If that fails, so does the spool, because its content is incomplete. s may be nil.
+func (s *spool) add(earlier Stream) error {
+	if s == nil {
+		return nil
+	}
+	if earlier.File == nil {
+		_, err := io.WriteString(s, string(earlier.Text))
+		return err
+	}
+	s.begin()
+	content, err := s.store.Open(*earlier.File)
+	if err == nil {
+		defer content.Close()
+		_, err = io.Copy(s, content)
+	}
+	if err != nil {
+		s.pipe.CloseWithError(err)
+	}
+	return err
 }

@@ -2,18 +2,29 @@ package command
 
 import (
 	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/program"
 )
 
-// This file has what pytasks exec and the nodes send to each other.
+// This file has what pytasks exec and the nodes send to each other, and the shell that runs a job.
 
 const (
 	// MaxCommand limits Job.Command, in bytes. Linux allows 128 KiB for one argument of a program.
@@ -221,4 +232,206 @@ func eachInArchive(r io.Reader, visit func(Entry, io.Reader) error) error {
 			return err
 		}
 	}
+}
+
+// linger is how long a job waits for processes that outlive bash. In `tee >(gzip >a.gz)`, gzip usually does.
+const linger = 5 * time.Second
+
+// shell runs each Job with bash. Other shells read the same command differently, so there is no fallback.
+type shell struct {
+	host *process.Host
+	bash string // an absolute path
+
+	mu      sync.Mutex
+	locales []string // those of this machine, as plainLocale writes them; nil until known; guarded by mu
+}
+
+// openShell returns a pack that runs the commands of its callers. A task's type ends in the name of its program.
+func openShell(m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, error) {
+	bash, err := findProgram(nil, "bash")
+	if err != nil {
+		return taskpacks.Pack{}, fmt.Errorf("pack %s: %w", m.Name, err)
+	}
+	spec := taskpacks.Spec{
+		Name: m.Name + ".call.*", RunsCode: true, Doc: "Run a shell command for pytasks exec.",
+		Params: []taskpacks.Param{{Name: "command", Type: taskpacks.Type{Kind: taskpacks.KindAny}, Required: true}},
+	}
+	for _, name := range []string{"dir", "files", "stdin", "env", "locale", "umask"} {
+		spec.Params = append(spec.Params, taskpacks.Param{Name: name, Type: taskpacks.Type{Kind: taskpacks.KindAny}})
+	}
+	s := &shell{host: h, bash: bash}
+	return taskpacks.Pack{Name: m.Name, Version: m.Version, Funcs: []taskpacks.Func{taskpacks.NewFunc(spec, s.run)}}, nil
+}
+
+var umaskText = regexp.MustCompile(`^[0-7]{0,4}$`)
+
+func readJob(args json.RawMessage) (*Job, error) {
+	job := &Job{}
+	if err := json.Unmarshal(args, job); err != nil {
+		return nil, fmt.Errorf("read the arguments: %w", err)
+	}
+	isWrong := func(v Text) bool { return strings.Index(string(v), "=") < 1 || strings.Contains(string(v), "\x00") }
+	switch {
+	case len(job.Command) > MaxCommand:
+		return nil, fmt.Errorf("the command has %d bytes, but the limit is %d", len(job.Command), MaxCommand)
+	case strings.Contains(string(job.Command), "\x00"):
+		return nil, errors.New("a command cannot contain the character NUL")
+	case job.Dir != "" && !filepath.IsLocal(string(job.Dir)):
+		return nil, fmt.Errorf("dir %q: use a relative path that stays inside its folder", job.Dir)
+	case slices.ContainsFunc(job.Env, isWrong) || slices.ContainsFunc(job.Locale, isWrong):
+		return nil, errors.New("write environment variables as KEY=value")
+	case !umaskText.MatchString(job.Umask):
+		return nil, fmt.Errorf("umask %q: use an octal number, such as 022", job.Umask)
+	}
+	return job, nil
+}
+
+// run implements taskpacks.Run.
+func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage, error) {
+	job, err := readJob(args)
+	if err != nil {
+		return nil, taskpacks.Permanent(err)
+	}
+	w, err := newWorkdir(ctx, s.host, string(job.Dir))
+	if err != nil {
+		return nil, err
+	}
+	defer w.Remove()
+	if err := w.fill(ctx, &job.Files); err != nil {
+		return nil, err
+	}
+	p, notes := s.program(ctx, job)
+	stdout, stderr := &spool{store: w.store, name: "stdout"}, &spool{store: w.store, name: "stderr"}
+	defer stdout.discard()
+	defer stderr.discard()
+	streams := process.Streams{Stdout: io.MultiWriter(stdout, textOnly{taskpacks.Log(ctx)}), Stderr: stderr}
+	if job.Stdin != nil {
+		stdin, err := w.store.Open(*job.Stdin)
+		if err != nil {
+			return nil, err
+		}
+		defer stdin.Close()
+		streams.Stdin = stdin
+	}
+	r := &resumable{host: s.host, work: w, returnsFiles: true, stdout: stdout, stderr: stderr}
+	out, err := r.run(ctx, p, streams)
+	if _, notPrepared := errors.AsType[*prepareError](err); notPrepared || errors.Is(err, taskpacks.ErrMove) {
+		return nil, err
+	}
+	if _, notStarted := errors.AsType[*process.StartError](err); notStarted || errors.Is(err, taskpacks.ErrClosed) ||
+		errors.Is(ctx.Err(), context.Canceled) {
+		return nil, cmp.Or(err, ctx.Err())
+	}
+	if err == nil && out.Exit != 0 {
+		err = exitError(out)
+	}
+	if out.CutShort {
+		notes = append(notes, Text(fmt.Sprintf("processes in the background were killed %v after their command had "+
+			"ended, so their output may be incomplete; end the command with wait, or stop them", linger)))
+	}
+	o := &Outcome{Exit: out.Exit, Signal: out.Signal, Notes: notes}
+	if o.Signal != 0 {
+		o.Exit = 128 + o.Signal
+	}
+	// The node hides secrets in the texts of an error, so a failure has its exact output only in files.
+	if lost := o.collect(w, stdout, stderr, err == nil); lost != nil {
+		err = fileError(lost)
+	}
+	result, _ := json.Marshal(o) // cannot fail
+	if err != nil {
+		return nil, withOutcome(err, result)
+	}
+	return result, nil
+}
+
+// program returns the process for a job, and how it differs from what the caller has asked for.
+func (s *shell) program(ctx context.Context, job *Job) (p process.Program, notes []Text) {
+	script := string(job.Command)
+	if job.Umask != "" {
+		script = "umask " + job.Umask + "; " + script
+	}
+	p.Argv = []string{s.bash, "--norc", "-c", "--", script, "bash"}
+	p.Linger = linger
+	call, _ := taskpacks.CallFrom(ctx)
+	for _, v := range job.Locale {
+		if _, name, _ := strings.Cut(string(v), "="); s.hasLocale(ctx, name) {
+			p.Env = append(p.Env, string(v))
+		} else {
+			notes = append(notes, Text(fmt.Sprintf("node %s does not have the locale of %s, so commands may sort and "+
+				"format text differently; install it there, or set LC_ALL=C.UTF-8 here", call.Node, v)))
+		}
+	}
+	for _, v := range job.Env {
+		p.Env = append(p.Env, string(v))
+	}
+	p.Env = append(p.Env, callEnv(call)...)
+	return p, notes
+}
+
+// hasLocale reports whether programs on this machine can use a locale.
+func (s *shell) hasLocale(ctx context.Context, name string) bool {
+	if name = plainLocale(name); name == "c" || name == "posix" || name == "c.utf8" {
+		return true
+	}
+	s.mu.Lock()
+	locales := s.locales
+	s.mu.Unlock()
+	if locales == nil {
+		path, err := exec.LookPath("locale")
+		if err != nil {
+			return false
+		}
+		out, err := s.host.RunOnce(ctx, process.Program{Argv: []string{path, "-a"}, Stdout: true}, nil)
+		if err != nil {
+			return false
+		}
+		locales = strings.Fields(plainLocale(string(out.Stdout)))
+		s.mu.Lock()
+		s.locales = locales
+		s.mu.Unlock()
+	}
+	return slices.Contains(locales, name)
+}
+
+// plainLocale returns the same text for en_US.UTF-8 and en_US.utf8.
+func plainLocale(name string) string { return strings.ToLower(strings.ReplaceAll(name, "-", "")) }
+
+// collect stores the output and the files of a command. It keeps what it can, even if it returns an error.
+func (o *Outcome) collect(w *workdir, stdout, stderr *spool, allowText bool) error {
+	entries, special, err := w.changes()
+	for _, path := range special[:min(len(special), maxListed)] {
+		o.Notes = append(o.Notes, Text(path+" is a socket or a named pipe, so it does not come back"))
+	}
+	var filesErr, stdoutErr, stderrErr error
+	o.Files, filesErr = w.saveTree(entries)
+	allowText = allowText && err == nil && filesErr == nil
+	o.Stdout, stdoutErr = stdout.stream(allowText)
+	o.Stderr, stderrErr = stderr.stream(allowText && stdoutErr == nil)
+	return errors.Join(err, filesErr, stdoutErr, stderrErr)
+}
+
+// exitError describes a command that has failed. Unlike in a pack, no status has a special meaning: the
+// task's options decide whether it runs again.
+func exitError(out process.Output) error {
+	failure, _ := errors.AsType[*taskpacks.Error](program.ExitError("the command", out.Exit, string(out.Stderr)))
+	return failure
+}
+
+// withOutcome returns err with an Outcome as its exception.
+func withOutcome(err error, outcome json.RawMessage) error {
+	if failure, ok := errors.AsType[*taskpacks.Error](err); ok {
+		failure.Exception = outcome
+		return err
+	}
+	return &taskpacks.Error{Reason: taskpacks.ReasonError, Type: "ExitStatus", Message: err.Error(), Exception: outcome}
+}
+
+// textOnly keeps binary output out of a log.
+type textOnly struct{ log io.Writer }
+
+func (w textOnly) Write(p []byte) (int, error) {
+	if bytes.IndexByte(p, 0) < 0 {
+		_, _ = w.log.Write(p) // the command does not depend on its log
+	}
+	return len(p), nil
 }

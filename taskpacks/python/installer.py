@@ -20,8 +20,8 @@ import sys
 import sysconfig
 from typing import Any
 
-CLIENT_NAMES = ("pytasks", "pytasks-cluster")  # as clientNames in ownclient.go
-CLIENT_FILE = "client.txt"  # as clientFile in ownclient.go
+CLIENT_NAMES = ("pytasks", "pytasks-cluster")  # as clientNames in requirements.go
+CLIENT_FILE = "client.txt"  # as clientFile in requirements.go
 
 
 def is_client(requirement: str | None) -> bool:

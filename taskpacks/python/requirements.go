@@ -1,11 +1,16 @@
 package python
 
 import (
+	"archive/zip"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"math"
+	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,9 +21,12 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/internal/tomlfile"
+	"pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -259,6 +267,206 @@ func (i *interpreter) satisfies(who, versions string) error {
 	} else if !ok {
 		return fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
 			taskpacks.ErrNotEligible, who, versions, i.Version)
+	}
+	return nil
+}
+
+// Nodes bring the client, and on the public index the name pytasks belongs to another project. So
+// installers must never look for it. DECISIONS.md describes how this file and installer.py do that.
+
+// clientFile, in an environment, lists the requirements on the client that the installation came
+// across. Each line has their source, a tab and the requirement.
+const clientFile = "client.txt"
+
+// clientNames are the normalized names of the client's distributions.
+var clientNames = []string{"pytasks", "pytasks-cluster"}
+
+const clientName = `pytasks(?:[-_.]+cluster)?`
+
+var (
+	// clientByVersion matches a name with optional extras, versions, markers and options.
+	clientByVersion = regexp.MustCompile(`(?i)^(` + clientName + `)\s*(?:\[[^\]]*\])?` +
+		`\s*\(?\s*([<>=!~][^;)]*?)?\s*\)?\s*(?:;.*|\s--.*)?$`)
+	// clientByLocation matches "name @ URL", "URL#egg=name" and the file of a wheel.
+	clientByLocation = regexp.MustCompile(`(?i)^(?:(?:-e|--editable)[\s=]*)?(?:` +
+		`(` + clientName + `)\s*(?:\[[^\]]*\])?\s*@` +
+		`|[^-\s]\S*[#&]egg=(` + clientName + `)(?:$|[\s&\[;])` +
+		`|(?:[^-\s]\S*/)?(` + clientName + `)-\d[^/\s]*\.whl(?:$|[\s#\[;]))`)
+	// editableClient matches the comment that pip freeze writes above "-e FOLDER".
+	editableClient = regexp.MustCompile(`(?i)^# Editable .*\((` + clientName + `)==`)
+)
+
+// clientRequirement is a requirement on the client.
+type clientRequirement struct {
+	source   string // such as "requirements.txt" or "the package shapes"
+	name     string // as it is written
+	versions string // such as ">=1,<2"; may be empty
+	located  bool   // it names a URL or a path. That is not kept, because it may contain a password
+}
+
+// parseClientRequirement reports whether a requirement is about the client. above is the comment
+// above it.
+func parseClientRequirement(text, above string) (clientRequirement, bool) {
+	if m := clientByVersion.FindStringSubmatch(text); m != nil {
+		return clientRequirement{name: m[1], versions: m[2]}, true
+	}
+	m := clientByLocation.FindStringSubmatch(text)
+	if m == nil && strings.HasPrefix(text, "-e") {
+		m = editableClient.FindStringSubmatch(above)
+	}
+	if m == nil {
+		return clientRequirement{}, false
+	}
+	return clientRequirement{name: strings.Join(m[1:], ""), located: true}, true
+}
+
+func isClient(requirement string) bool {
+	_, ok := parseClientRequirement(requirement, "")
+	return ok
+}
+
+// readClientFile returns what the clientFile of an environment lists.
+func readClientFile(env *os.Root) (all []clientRequirement) {
+	text, _ := env.ReadFile(clientFile) // most environments have none
+	for line := range strings.Lines(string(text)) {
+		source, requirement, _ := strings.Cut(strings.TrimSpace(line), "\t")
+		if required, ok := parseClientRequirement(requirement, ""); ok {
+			required.source = source
+			all = append(all, required)
+		}
+	}
+	return all
+}
+
+// clientWarnings returns a warning for each requirement that the node's client does not satisfy.
+func clientWarnings(all []clientRequirement) (warnings []string) {
+	version := client.PackageVersion()
+	for _, c := range all {
+		wanted := c.name + c.versions
+		if c.located {
+			wanted = c.name + " from a URL or a path"
+		} else if ok, _ := pep440.Matches(version, c.versions); ok {
+			continue
+		}
+		text := fmt.Sprintf("%s asks for %s, but tasks always use the client of their node, which is %s here; "+
+			"require just %s, or run nodes of the version that you need", c.source, wanted, version, c.name)
+		if !slices.Contains(warnings, text) {
+			warnings = append(warnings, text)
+		}
+	}
+	return warnings
+}
+
+// writeClientRules writes two files for installers into dir, and returns their URLs. The overrides
+// make uv ignore the client. The constraints point to wheels of the node's client, for packages
+// that need it to be built: overrides do not apply there.
+func writeClientRules(dir string) (overrides, constraints string, err error) {
+	var ignored, located []byte
+	for _, name := range clientNames {
+		file, content, err := client.PlainWheel(name)
+		if err != nil {
+			return "", "", err
+		}
+		file = filepath.Join(dir, file)
+		if err := writePublic(file, content); err != nil {
+			return "", "", err
+		}
+		ignored = fmt.Appendf(ignored, "%s ; python_version < '0'\n", name)
+		located = fmt.Appendf(located, "%s @ %s\n", name, fileURL(file))
+	}
+	overrides, constraints = filepath.Join(dir, "client-overrides.txt"), filepath.Join(dir, "client-constraints.txt")
+	if err := writePublic(overrides, ignored); err != nil {
+		return "", "", err
+	}
+	return fileURL(overrides), fileURL(constraints), writePublic(constraints, located)
+}
+
+const (
+	maxScriptSize  = 64 << 20  // bytes
+	maxScriptLines = 2_000_000 // of a script with a header
+	maxHeader      = 256 << 10 // bytes
+	maxWheelFiles  = 200_000   // of one wheel
+	maxWheelBytes  = 64 << 20  // of the metadata of all wheels
+	maxWheelLines  = 1_000_000 // of the same
+)
+
+// CheckNew returns an error if a file that Open or an installer reads is beyond a limit, or if nodes may install other
+// packages than the author's own tool. Open does not check that, so that installed packs always load.
+func CheckNew(dir string, m *taskpacks.Manifest) error {
+	if m.Application != nil { // packing has applied the rule about packages
+		_, err := readRequirements(dir, taskpacks.ApplicationRequirements, &pep508.Budget{})
+		_, otherErr := readRequirements(dir, taskpacks.ApplicationConstraints, &pep508.Budget{})
+		return cmp.Or(err, otherErr, checkWheels(dir))
+	}
+	listed, err := readRequirements(dir, requirementsFile, &pep508.Budget{})
+	var header metadata
+	if err == nil && m.Script != "" {
+		header, err = readMetadata(filepath.Join(dir, m.Script), true)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // which Open reports
+		return err
+	}
+	var table map[string]any
+	if len(header.Dependencies) > 0 { // they replace the requirements file
+		listed.all, table = header.Dependencies, map[string]any{"tool": header.Tool}
+	}
+	return cmp.Or(project.CheckPack(dir, m.Script, listed.all, table), checkWheels(dir))
+}
+
+// requiresDist matches a requirement in the metadata of a wheel, with the lines that continue it.
+var requiresDist = regexp.MustCompile(`(?mi)^Requires-Dist:.*(\n[ \t].*)*`)
+
+// checkWheels limits the metadata of the wheels in a pack. Installers read it into memory, and have no limits.
+func checkWheels(dir string) error {
+	var used wheelBudget
+	return fs.WalkDir(os.DirFS(dir), ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || !d.Type().IsRegular() || path.Ext(name) != ".whl" {
+			return nil
+		}
+		if err := used.add(filepath.Join(dir, name)); err != nil && !errors.Is(err, zip.ErrFormat) { // it may be unused
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		return nil
+	})
+}
+
+// wheelBudget counts the files in the .dist-info folders of wheels.
+type wheelBudget struct{ size, lines int }
+
+func (b *wheelBudget) add(wheel string) error {
+	f, err := os.Open(wheel)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	size, _ := f.Seek(0, io.SeekEnd)
+	z, err := archive.OpenZip(f, size, maxWheelFiles)
+	if err != nil {
+		return err
+	}
+	for _, entry := range z.File {
+		if ok, _ := path.Match("*.dist-info/*", entry.Name); !ok {
+			continue
+		}
+		var text []byte
+		r, err := entry.Open()
+		if err == nil { // the size in the entry may be wrong
+			text, err = io.ReadAll(io.LimitReader(r, maxWheelBytes+1))
+		}
+		if err != nil {
+			return fmt.Errorf("%s is damaged: %v", entry.Name, err) // not zip.ErrFormat
+		}
+		b.size += len(text)
+		b.lines += max(bytes.Count(text, []byte("\n")), bytes.Count(text, []byte("\r")))
+		if b.size > maxWheelBytes || b.lines > maxWheelLines {
+			return textfile.Limitf("the wheels have more than %d MiB or %d lines of metadata",
+				maxWheelBytes>>20, maxWheelLines)
+		}
+		for _, requirement := range requiresDist.FindAll(text, -1) {
+			if err := pep508.CheckSize(string(requirement)); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

@@ -3,13 +3,19 @@ package project
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/textfile"
 )
 
 // Options configure Pack. Those with the names of keys under [tool.pytasks] win over these keys, unless they are zero.
@@ -117,4 +123,96 @@ func (p *project) describe() error {
 			fmt.Sprintf("Metadata-Version: 2.1\nName: %s\nVersion: %s", about.Name, version))
 	}
 	return nil
+}
+
+var (
+	importsPytasks = regexp.MustCompile(`(?m)^\s*(from|import)\s+pytasks\b`)
+	otherKind      = regexp.MustCompile(`"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"`)
+	// declares matches a pyproject.toml that is meant for an application, even if it is not valid.
+	declares = regexp.MustCompile(`(?s)\[tool\.pytasks\].*\n\s*(application|celery|django|modules)\s*=`)
+)
+
+// IsApplication reports whether a folder is an application. pytasks/_source/application.py has the same rule, of which the
+// first part that applies decides:
+//
+//  1. No, if package.json describes a script, a command or a WebAssembly module.
+//  2. What the key application under [tool.pytasks] says. Yes, if celery, django or modules is there.
+//  3. No, if the folder has the marks of other Python packs; see isPlainPack.
+//  4. Yes, if it has a manage.py, or its pyproject.toml describes a project or has other options than exact.
+//
+// declared is true if the second part has decided.
+func IsApplication(dir string) (is, declared bool, err error) {
+	if otherKind.Match(readManifest(dir)) {
+		return false, false, nil
+	}
+	file, text, err := readPyproject(dir)
+	if err != nil {
+		if !errors.Is(err, textfile.ErrLimit) && isPlainPack(dir) && !declares.Match(text) {
+			return false, false, nil
+		}
+		return false, false, err
+	}
+	options := file.Tool.Pytasks
+	if options["application"] != nil || options["celery"] != nil || options["django"] != nil || options["modules"] != nil {
+		return options["application"] != false, true, nil
+	}
+	delete(options, "exact")
+	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
+	return isProject && !isPlainPack(dir), false, nil
+}
+
+func readManifest(dir string) []byte {
+	text, _ := readRegular(filepath.Join(dir, taskpacks.ManifestFile))
+	return textfile.DecodeASCII(text)
+}
+
+// IgnoredOptions returns warnings about what has no effect in the pyproject.toml of a pack that is no application.
+func IgnoredOptions(dir string) (warnings []string) {
+	file, _, err := readPyproject(dir)
+	if err != nil || file.Tool.Pytasks["application"] == false {
+		return nil
+	}
+	warnings = file.misspeltTables()
+	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
+	for _, key := range []string{"exact", "indexes", "lock"} { // these count in all packs
+		delete(file.Tool.Pytasks, key)
+	}
+	if len(file.Tool.Pytasks) > 0 {
+		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
+		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
+	}
+	if len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) {
+		warnings = append(warnings, fmt.Sprintf("%s: nodes do not install its dependencies, %s", pyprojectFile, fix))
+	}
+	return warnings
+}
+
+// isPlainPack reports whether the top of a folder has a main.py, an __init__.py, or a module that imports pytasks.
+// Tests and tools may import it for other reasons.
+func isPlainPack(dir string) bool {
+	entries, _ := os.ReadDir(dir) // packing reports an error
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		name := e.Name()
+		if name == "main.py" || name == "__init__.py" {
+			return true
+		}
+		if !strings.HasSuffix(name, ".py") || name[0] == '.' || strings.HasPrefix(name, "test_") || name == "conftest.py" {
+			return false
+		}
+		text, _ := readRegular(filepath.Join(dir, name))
+		text = textfile.DecodeASCII(text)
+		return importsPytasks.Match(text) && (!isTool(name) || hasDecorator.Match(text))
+	})
+}
+
+// hasManage reports whether a folder, or one directly in it, has a manage.py.
+func hasManage(dir string) bool {
+	entries, _ := os.ReadDir(dir)
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		if !e.IsDir() {
+			return e.Name() == manageFile
+		}
+		_, err := os.Lstat(filepath.Join(dir, e.Name(), manageFile))
+		return err == nil && !isOtherCode(e.Name())
+	})
 }
