@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Option is one row of TaskOptions.
@@ -21,6 +22,9 @@ type Option struct {
 	Rules   string // members of a JSON Schema, in addition to those of the kind
 	Doc     string // for OpenAPI, Python and the reference page
 	Without string // what applies if nobody sets it, for the reference page
+
+	Shortest, Longest time.Duration // the range of a duration, which Rules cannot state; zero if it has none
+	OnlyRuns          bool          // in @task, it decides when and where the function runs, not what it gets
 
 	Usage       string // of the flag
 	Label, Hint string // of the field in the dashboard
@@ -234,6 +238,9 @@ const (
 	MaxRunning  = 1_000_000
 	MaxAfter    = 100_000 // ids
 
+	// MaxDuration limits the options that are durations to ten years.
+	MaxDuration = 87_600 * time.Hour
+
 	// DefaultAttempts is max_attempts of a retry option without it.
 	DefaultAttempts = 3
 )
@@ -307,20 +314,21 @@ var TaskOptions = [...]Option{
 	},
 	OptionTimeout: {
 		Name: "timeout", Kind: KindDuration, In: anyCall | anyPlan | InRetry | anyType, Example: `"90s"`,
+		Shortest: time.Millisecond, Longest: MaxDuration, OnlyRuns: true,
 		Doc:     "Time limit of an attempt.",
 		Without: "the node's `--task-timeout`",
 		Usage:   "stop an attempt that runs longer than this",
 		Label:   "Time limit of an attempt", Hint: "such as 30s or 5m",
 	},
 	OptionExpires: {
-		Name: "expires", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"10m"`,
+		Name: "expires", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"10m"`, OnlyRuns: true,
 		Doc:     "Revoke the task, with the reason `expired`, if its first attempt has not started by then.",
 		Without: "never",
 		Usage:   "revoke the task if it has not started by then: 10m, or a time",
 		Label:   "Give up unless it starts within", Hint: "such as 10m, or a time",
 	},
 	OptionDeadline: {
-		Name: "deadline", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"1d"`,
+		Name: "deadline", Kind: KindMoment, In: anyCall | anyPlan | InRetry | anyType, Example: `"1d"`, OnlyRuns: true,
 		Doc: "Time limit for the whole task, including all attempts and waiting times. " +
 			"After that, the task fails with the reason `deadline`.",
 		Without: "no limit",
@@ -328,7 +336,7 @@ var TaskOptions = [...]Option{
 		Label:   "Give up unless it ends within", Hint: "such as 2h, or a time",
 	},
 	OptionCache: {
-		Name: "cache", Kind: KindAge, In: anyCall | anyPlan | anyType, Example: `"7d"`,
+		Name: "cache", Kind: KindAge, In: anyCall | anyPlan | anyType, Example: `"7d"`, OnlyRuns: true,
 		Doc: "With `true`, the task gets the result of an equal call, if there is one, and does not run. " +
 			"A time, such as `7d`, is how old that result may be. With `false`, the task always runs.",
 		Without: "each call runs",
@@ -337,7 +345,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionMaxAttempts: {
 		Name: "max_attempts", Path: "retry.max_attempts", Kind: KindInt, In: anyCall | anyPlan | InRetry | anyType,
-		Example: `4`, Rules: fmt.Sprintf(`"minimum":1,"maximum":%d`, MaxAttempts),
+		Example: `4`, Rules: fmt.Sprintf(`"minimum":1,"maximum":%d`, MaxAttempts), OnlyRuns: true,
 		Doc:     "How often to try the task if it fails, including the first attempt.",
 		Without: "1; 3 with `retry` or `retry_on`, and for command and WASM packs",
 		Usage:   "how many times to try the task",
@@ -345,7 +353,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionRetryOn: {
 		Name: "retry_on", Path: "retry.on", Kind: KindFailures, In: anyCall | anyPlan | InRetry | anyType,
-		Example: `["timeout","crash"]`, Rules: fmt.Sprintf(`"maxItems":%d`, MaxRetryOn),
+		Example: `["timeout","crash"]`, Rules: fmt.Sprintf(`"maxItems":%d`, MaxRetryOn), OnlyRuns: true,
 		Doc:     retryOnDoc,
 		Without: "all failures",
 		Usage:   "try again only after these failures, such as ConnectionError,timeout",
@@ -376,7 +384,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionWhere: {
 		Name: "where", Kind: KindLabels, In: anyCall | anyPlan | InRetry | anyType, Example: `{"zone":"eu"}`,
-		Rules:   `"maxProperties":8`,
+		Rules: `"maxProperties":8`, OnlyRuns: true,
 		Doc:     "Run the task only on a node with these labels. It waits until there is one.",
 		Without: "any node",
 		Usage:   "run only on nodes with these labels: KEY=VALUE[,...]",
@@ -384,13 +392,14 @@ var TaskOptions = [...]Option{
 	},
 	OptionCPU: {
 		Name: "cpu", Kind: KindCPU, In: anyCall | anyPlan | InRetry | anyType, Example: `0.5`, Default: `1`,
-		Doc:     "How many CPUs the task needs.",
-		Without: "1",
-		Usage:   "how many CPUs the task needs, such as 2 or 0.5",
-		Label:   "CPUs", Hint: "such as 2 or 0.5",
+		OnlyRuns: true,
+		Doc:      "How many CPUs the task needs.",
+		Without:  "1",
+		Usage:    "how many CPUs the task needs, such as 2 or 0.5",
+		Label:    "CPUs", Hint: "such as 2 or 0.5",
 	},
 	OptionMemory: {
-		Name: "memory", Kind: KindSize, In: anyCall | anyPlan | InRetry | anyType, Example: `"256MiB"`,
+		Name: "memory", Kind: KindSize, In: anyCall | anyPlan | InRetry | anyType, Example: `"256MiB"`, OnlyRuns: true,
 		Doc:     "How much memory the task needs.",
 		Without: "no limit",
 		Usage:   "how much memory the task needs, such as 4GB",
@@ -398,7 +407,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionGPU: {
 		Name: "gpu", Kind: KindInt, In: anyCall | anyPlan | InRetry | anyType, Example: `1`, Default: `0`,
-		Rules:   `"minimum":0,"maximum":1000`,
+		Rules: `"minimum":0,"maximum":1000`, OnlyRuns: true,
 		Doc:     "How many GPUs the task needs.",
 		Without: "0",
 		Usage:   "how many GPUs the task needs",
@@ -448,6 +457,7 @@ var TaskOptions = [...]Option{
 	},
 	OptionLostAfter: {
 		Name: "lost_after", Kind: KindDuration, In: anyCall | anyPlan | InRetry | anyType, Example: `"5m"`,
+		Shortest: 15 * time.Second, Longest: 24 * time.Hour, OnlyRuns: true,
 		Doc: "How long an attempt runs on while its node has no contact with the cluster, from 15 seconds to 24 hours. " +
 			"Then it is stopped, and given to another node. If a machine loses power, its tasks wait that long.",
 		Without: "15 s, growing with the time that the attempt has run, up to 10 min",
@@ -457,7 +467,7 @@ var TaskOptions = [...]Option{
 
 	// Only the author of a task can set the others.
 	OptionProtected: {
-		Name: "protected", Kind: KindBool, In: anyType, Example: `true`,
+		Name: "protected", Kind: KindBool, In: anyType, Example: `true`, OnlyRuns: true,
 		Doc:     "Callers need a token that allows this task.",
 		Without: "no such token is needed",
 	},
@@ -473,11 +483,12 @@ var TaskOptions = [...]Option{
 	},
 	OptionSchedule: {
 		Name: "schedule", Kind: KindSchedule, In: anyType, Example: `{"cron":"0 3 * * *","timezone":"Europe/Berlin"}`,
-		Doc:     "When the task runs by itself, while its pack is installed. All its parameters need defaults.",
-		Without: "only when called",
+		OnlyRuns: true,
+		Doc:      "When the task runs by itself, while its pack is installed. All its parameters need defaults.",
+		Without:  "only when called",
 	},
 	OptionVersion: {
-		Name: "version", Kind: KindVersion, In: InDecorator, Example: `"2"`,
+		Name: "version", Kind: KindVersion, In: InDecorator, Example: `"2"`, OnlyRuns: true,
 		Doc:     "With a version, the cache ignores changes of the code: results stay valid until you change the version.",
 		Without: "each change of the code counts",
 	},
@@ -488,7 +499,7 @@ var TaskOptions = [...]Option{
 		Without: "`exact` under `[tool.pytasks]`, or else `false`",
 	},
 	OptionConcurrency: {
-		Name: "concurrency", Kind: KindInt, In: InDecorator, Example: `200`,
+		Name: "concurrency", Kind: KindInt, In: InDecorator, Example: `200`, Rules: `"minimum":1,"maximum":10000`,
 		Doc: "Up to this many calls, at most 10,000, share one process and one reservation of CPUs, memory and GPUs. " +
 			"They run in threads, or on one event loop if the function is async.",
 		Without: "1",
@@ -505,8 +516,8 @@ var retryRules = fmt.Sprintf(`"additionalProperties":false,"properties":{
 	"max_attempts":{"type":"integer","minimum":1,"maximum":%d,"default":%d},
 	"on":{"type":"array","items":{"type":"string"},"maxItems":%d,"description":%q},
 	"initial":{%s,"default":"1s","description":"Wait before the second attempt. In seconds, or with a unit."},
-	"max":{%[5]s,"default":"5m0s","description":"Longest wait. In seconds, or with a unit."},
 	"factor":{"type":"number","minimum":1,"maximum":%d,"default":2},
+	"max":{%[5]s,"default":"5m0s","description":"Longest wait. In seconds, or with a unit."},
 	"jitter":{"type":"number","minimum":0,"maximum":1,"default":0.2}}`,
 	MaxAttempts, DefaultAttempts, MaxRetryOn, retryOnDoc, numberOrText, MaxFactor)
 

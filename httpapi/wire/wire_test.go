@@ -1,8 +1,10 @@
 package wire
 
 import (
+	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"pytasks/fsm"
@@ -16,6 +18,12 @@ func TestSameAsFSM(t *testing.T) {
 	}
 	if !slices.Equal(statuses, want) {
 		t.Errorf("got the statuses %v, want %v", statuses, want)
+	}
+	if o := TaskOptions[OptionLostAfter]; o.Shortest != fsm.MinLostAfter || o.Longest != fsm.MaxLostAfter {
+		t.Errorf("lost_after is from %v to %v, want %v to %v", o.Shortest, o.Longest, fsm.MinLostAfter, fsm.MaxLostAfter)
+	}
+	if rules := TaskOptions[OptionConcurrency].Rules; !strings.HasSuffix(rules, fmt.Sprint(":", fsm.MaxConcurrency)) {
+		t.Errorf("concurrency has the rules %s, want the maximum %d", rules, fsm.MaxConcurrency)
 	}
 	if MaxParts != fsm.MaxParts {
 		t.Errorf("got MaxParts %d, want %d", MaxParts, fsm.MaxParts)

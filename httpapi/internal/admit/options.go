@@ -23,7 +23,7 @@ import (
 )
 
 // MaxDuration limits the options that are durations to ten years.
-const MaxDuration = 87_600 * time.Hour
+const MaxDuration = wire.MaxDuration
 
 // optionParser parses the options of a task and collects everything that is wrong with them.
 type optionParser struct{ faults []taskpacks.Fault }

@@ -6,17 +6,22 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"go/format"
 	"log"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"text/template"
+	"time"
 
 	"pytasks/httpapi/wire"
 )
@@ -27,7 +32,7 @@ var outputs = []string{
 	"httpapi/internal/site/dashboard/pages/run/optiontable.js",
 	"taskpacks/taskmanifest.go",
 	"taskpacks/python/client/pytasks/_api/decorator.py",
-	"taskpacks/python/client/pytasks/_calls/option_table.py",
+	"taskpacks/python/client/pytasks/_base/option_table.py",
 	"taskpacks/python/client/pytasks/_typed.pyi",
 }
 
@@ -80,6 +85,7 @@ var functions = template.FuncMap{
 	"wrap":    wrap,
 	"python":  strings.NewReplacer("true", "True", "false", "False").Replace,
 	"goName":  goName,
+	"rules":   rules,
 	// These are fields of taskpacks.Resources, which Spec and TaskManifest embed.
 	"isResource": func(o *wire.Option) bool { return slices.Contains([]string{"cpu", "memory", "gpu", "where"}, o.Name) },
 	"goType":     byKind(func(t types) string { return t.manifest }),
@@ -120,6 +126,50 @@ func byKind(choose func(types) string) func(*wire.Option) (string, error) {
 		}
 		return "", fmt.Errorf("the option %s has the kind %q, which has no type for this place", o.Name, o.Kind)
 	}
+}
+
+// rule is the JSON Schema of an option, or of a part such as retry.on, as far as Python checks it.
+type rule struct {
+	Name, Type, Pattern                string
+	Minimum, Maximum                   json.Number
+	MaxLength, MaxItems, MaxProperties json.Number
+	Items                              json.RawMessage
+	Properties                         map[string]json.RawMessage
+	Fields                             []string // the keys of Properties, in order
+}
+
+// Length returns the most characters, items or members that a value may have, or "".
+func (r rule) Length() json.Number { return cmp.Or(r.MaxLength, r.MaxItems, r.MaxProperties) }
+
+// rules returns the rule of an option, and then those of its parts.
+func rules(o *wire.Option) ([]rule, error) {
+	r := rule{Name: o.Name, Type: string(o.Kind)}
+	if o.Longest > 0 {
+		seconds := func(d time.Duration) json.Number { return json.Number(strconv.FormatFloat(d.Seconds(), 'f', -1, 64)) }
+		r.Minimum, r.Maximum = seconds(o.Shortest), seconds(o.Longest)
+	}
+	return r.read("{" + o.Rules + "}")
+}
+
+func (r rule) read(schema string) ([]rule, error) {
+	if err := json.Unmarshal([]byte(schema), &r); err != nil {
+		return nil, fmt.Errorf("read the rules of %s: %w", r.Name, err)
+	}
+	position := func(field string) int { return strings.Index(schema, `"`+field+`":{`) }
+	r.Fields = slices.SortedFunc(maps.Keys(r.Properties), func(a, b string) int { return position(a) - position(b) })
+	list := []rule{r}
+	var failed error
+	add := func(name string, schema json.RawMessage) {
+		parts, err := rule{Name: name}.read(string(schema))
+		list, failed = append(list, parts...), errors.Join(failed, err)
+	}
+	for _, field := range r.Fields {
+		add(r.Name+"."+field, r.Properties[field])
+	}
+	if r.Items != nil {
+		add(r.Name+"[]", r.Items)
+	}
+	return list, failed
 }
 
 // which lists those of the named places that have an option.

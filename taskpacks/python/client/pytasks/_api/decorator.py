@@ -97,7 +97,7 @@ def task(
         "secrets": ("list", secrets),
         "cpu": ("cpu", cpu),
         "memory": ("size", memory),
-        "gpu": ("int", gpu),
+        "gpu": ("int", gpu, 0, 1000),
         "where": ("labels", where),
         "retry_on": ("failures", retry_on),
         "expires": ("moment", expires),
@@ -106,12 +106,12 @@ def task(
         "cache": ("age", cache),
         "version": ("version", version),
         "exact": ("bool", exact),
-        "priority": ("int", priority),
+        "priority": ("int", priority, 0, 9),
         "limit": ("limit", limit),
         "release": ("text", release),
         "on_abort": ("text", on_abort),
-        "lost_after": ("duration", lost_after),
-        "concurrency": ("int", concurrency),
+        "lost_after": ("duration", lost_after, 15, 86400),
+        "concurrency": ("int", concurrency, 1, 10000),
     })
 
 

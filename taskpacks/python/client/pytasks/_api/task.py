@@ -10,7 +10,7 @@ client_of = None  # imported by the first call; repeating the statement would sl
 
 
 def decorate(fn, unknown, options):
-    """Does the work of @task. options has the kind and the value of each option, by its name."""
+    """Does the work of @task. options has the kind and the value of each option by its name, and its range if any."""
     if unknown:
         from .._calls.options import replacement
 
@@ -71,11 +71,11 @@ class Task:
         self.is_copy = False
         self._client = None
         self._spec = {}
-        for option, (kind, value) in options.items():
+        for option, (kind, value, *limits) in options.items():
             if value is None and kind != "list":  # the default of a list is ()
                 continue
             try:
-                converted = (READERS.get(option) or READERS[kind])(value)
+                converted = within(kind, value, *limits) if limits else (READERS.get(option) or READERS[kind])(value)
             except ValueError as err:
                 raise ValueError("task %s: %s=%r: %s" % (fn.__name__, option, value, err)) from None
             if converted or kind == "failures" or option in ("exact", "priority"):  # otherwise, empty means the default
@@ -145,13 +145,24 @@ class Task:
 
 # ---- Options ----
 
-# These functions import _forms only when a task has such an option. They raise a ValueError that says what to use.
+# These functions import _base.forms only when a task has such an option. They raise a ValueError that says what to use.
 
 
 def nanoseconds(duration):
     from .._base.forms import parse_nanoseconds
 
     return parse_nanoseconds(duration)
+
+
+def within(kind, value, least, most):
+    """Converts a whole number, or a duration whose range is in seconds."""
+    if kind == "duration":
+        if not least * 1e9 <= nanoseconds(value) <= most * 1e9:
+            raise ValueError("use a time from %gs to %gh" % (least, most / 3600))
+        return nanoseconds(value)
+    if type(value) is not int or not least <= value <= most:
+        raise ValueError("use a whole number from {:,} to {:,}".format(least, most))
+    return value
 
 
 def cache_age(cache):
@@ -252,14 +263,10 @@ def checked(is_valid, use, convert=lambda value: value):
 
 
 READERS = {  # by the name of an option, or else by its kind
-    "concurrency": checked(lambda n: type(n) is int and 1 <= n <= 10_000, "a whole number from 1 to 10,000"),
     "exact": checked(lambda value: type(value) is bool, "True or False"),
-    "gpu": checked(lambda n: type(n) is int and 0 <= n <= 1000, "a whole number"),
-    "lost_after": checked(lambda time: 15e9 <= nanoseconds(time) <= 86_400e9, "a time from 15s to 24h", nanoseconds),
     "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
     "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),
     "on_abort": handler,
-    "priority": checked(lambda n: type(n) is int and 0 <= n <= 9, "a whole number from 0 to 9"),
     "release": checked(lambda release: release == "latest", '"latest", or leave it out'),
 
     "age": cache_age,

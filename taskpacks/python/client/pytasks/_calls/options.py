@@ -12,9 +12,9 @@ from typing import Any, Callable, Container, Mapping, Sequence
 
 from .._base.errors import REASONS, failure_names
 from .._base.forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
+from .._base.option_table import KINDS, PATHS
 from .._values.failures import InvalidCall
 from .future import TaskFuture
-from .option_table import KINDS, PATHS
 
 STEP_OPTIONS = ("name", "after", "when", "on_failure")  # only in workflows, except after
 MAP_OPTIONS = ("ordered", "errors", "unpack", "window", "progress")  # only for map

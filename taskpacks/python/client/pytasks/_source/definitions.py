@@ -9,12 +9,6 @@ from typing import AbstractSet, Iterator, Mapping
 
 from .used_names import has_docstring, split_attributes
 
-# The options of @task that decide when and where a function runs, but not what it gets.
-RUN_OPTIONS = frozenset((
-    "timeout", "max_attempts", "protected", "cpu", "memory", "gpu", "where", "retry_on", "expires", "deadline",
-    "schedule", "cache", "version", "lost_after",
-))
-
 
 def is_main_check(test: ast.expr) -> bool:
     """Reports whether a condition is __name__ == "__main__". The code below it runs only on the user's machine. It
@@ -97,6 +91,8 @@ class Definitions:
         if not isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             return node
         node = copy.copy(node)
+        from .._base.option_table import RUN_OPTIONS  # workers load this file for other reasons
+
         node.decorator_list = list(node.decorator_list)
         for i, call in enumerate(node.decorator_list):
             if isinstance(call, ast.Call) and self.is_task(call):

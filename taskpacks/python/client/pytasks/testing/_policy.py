@@ -8,22 +8,12 @@ import re
 from typing import Any, Callable, Iterator
 
 from .._base.errors import REASONS
+from .._base.option_table import FIELDS, LENGTHS, PATTERNS, RANGES
 from .._transport.tracing import TRACEPARENT
 
 DEFAULT_ATTEMPTS = 3  # of a retry policy that names no number
 ASKED_ATTEMPTS = 10  # of a task without a policy that raises Retry
 TIMEOUT_CLASSES = ["TimeoutError", "OSError", "TaskStopped", "Exception", "BaseException"]
-
-
-def whole(least: int, most: int) -> tuple[Callable[[Any], object], str]:
-    return lambda value: type(value) is int and least <= value <= most, "a whole number from %d to %d" % (least, most)
-
-
-def number(least: float, most: float, want: str = "") -> tuple[Callable[[Any], object], str]:
-    def is_valid(value: Any) -> bool:
-        return type(value) in (int, float) and bool(least <= value <= most)
-
-    return is_valid, want or "a number from %s to %s" % (least, most)
 
 
 def is_text(pattern: str) -> Callable[[Any], object]:
@@ -34,44 +24,39 @@ def is_list(is_item: Callable[[Any], object], most: int) -> Callable[[Any], obje
     return lambda value: isinstance(value, list) and len(value) <= most and all(map(is_item, value))
 
 
-is_id = is_text(r"(?!\.\.?\Z)[A-Za-z0-9._:-]{1,128}")
+is_id = is_text(r"(?!\.\.?\Z)" + PATTERNS["id"])
 is_label = is_text(r"[A-Za-z0-9._/-]{1,63}")
 
-RULES = {  # the client has checked the form of durations, times and sizes
-    "priority": whole(0, 9),
-    "timeout": number(0.001, 87_600 * 3600, 'a time from 1ms to 87600h, in seconds (1.5) or with a unit ("1.5s")'),
-    "retry.max_attempts": whole(1, 100),
+FORMS = {  # the client has checked the form of durations, times and sizes
     "retry.on": (
-        is_list(is_text(r"[^\W\d][\w.]{0,199}"), 32),
-        'a list of at most 32 exceptions, such as "ConnectionError", or of ' + ", ".join(REASONS),
+        is_list(is_text(r"[^\W\d][\w.]{0,199}"), LENGTHS["retry.on"]),
+        'a list of at most %d exceptions, such as "ConnectionError", or of ' % LENGTHS["retry.on"] + ", ".join(REASONS),
     ),
-    "retry.factor": number(1, 1000),
-    "retry.jitter": number(0, 1),
     "id": (is_id, "1 to 128 characters of A-Z a-z 0-9 . _ : -, and not . or .."),
-    "tags": (is_list(is_text(".{1,64}"), 16), "a list of at most 16 strings of 1 to 64 characters"),
-    "where": (
-        lambda value: isinstance(value, dict) and is_list(is_label, 16)([*value, *value.values()]),
-        'an object of at most 8 node labels, such as {"zone": "eu"}: keys and values have 1 to 63 characters of'
-        " A-Z a-z 0-9 . _ / -",
+    "tags": (
+        is_list(is_text(".{1,%d}" % LENGTHS["tags[]"]), LENGTHS["tags"]),
+        "a list of at most %d strings of 1 to %d characters" % (LENGTHS["tags"], LENGTHS["tags[]"]),
     ),
-    "gpu": whole(0, 1000),
+    "where": (
+        lambda value: isinstance(value, dict) and is_list(is_label, 2 * LENGTHS["where"])([*value, *value.values()]),
+        'an object of at most %d node labels, such as {"zone": "eu"}: keys and values have 1 to 63 characters of'
+        " A-Z a-z 0-9 . _ / -" % LENGTHS["where"],
+    ),
     "limit": (
         lambda value: "key" in value,
         'an object with a key, such as {"key": "customer-42", "running": 3}: tasks with the same key share the limit',
     ),
-    "limit.key": (is_text(r"[^\x00-\x1f\x7f-\x9f]{1,128}"), "a string of 1 to 128 characters"),
-    "limit.running": whole(1, 1_000_000),
-    "limit.rate": (is_text(r"\d+/.+"), 'a number of tasks and a period, such as "10/m" or "5/30s"'),
-    "lost_after": (
-        lambda seconds: 15 <= seconds <= 86_400, 'a time from 15s to 24h, in seconds (300) or with a unit ("5m")',
+    "limit.key": (
+        is_text(r"[^\x00-\x1f\x7f-\x9f]{1,%d}" % LENGTHS["limit.key"]),
+        "a string of 1 to %d characters" % LENGTHS["limit.key"],
     ),
-    "after": (is_list(is_id, 100_000), "a list of at most 100000 ids of tasks"),
+    "limit.rate": (is_text(r"\d+/.+"), 'a number of tasks and a period, such as "10/m" or "5/30s"'),
+    "after": (is_list(is_id, LENGTHS["after"]), "a list of at most %d ids of tasks" % LENGTHS["after"]),
     "traceparent": (
         is_text(TRACEPARENT.pattern),
         '"00-", 32 hex digits, "-", 16 hex digits, "-" and 2 hex digits, in lower case, and with ids that are not zero',
     ),
 }
-FIELDS = {"retry": ("max_attempts", "on", "initial", "factor", "max", "jitter"), "limit": ("key", "running", "rate")}
 
 
 def option_faults(options: dict[str, Any], spec: dict[str, Any]) -> list[dict[str, str]]:
@@ -82,6 +67,13 @@ def option_faults(options: dict[str, Any], spec: dict[str, Any]) -> list[dict[st
     ]
 
 
+def describe_range(name: str, kind: str, least: float, most: float) -> str:
+    if kind == "duration":
+        forms = '(1.5) or with a unit ("1.5s")' if name == "timeout" else '(300) or with a unit ("5m")'
+        return "a time from %s to %dh, in seconds %s" % (duration_text(least), most // 3600, forms)
+    return "%s from %s to %s" % ("a whole number" if kind == "int" else "a number", least, most)
+
+
 def broken_rules(options: dict[str, Any], spec: dict[str, Any]) -> Iterator[tuple[str, str]]:
     values = dict(options)
     for option, fields in FIELDS.items():
@@ -90,7 +82,11 @@ def broken_rules(options: dict[str, Any], spec: dict[str, Any]) -> Iterator[tupl
             if field not in fields:
                 known = "%s and %s" % (", ".join(fields[:-1]), fields[-1])
                 yield "%s.%s" % (option, field), "left out: %s has %s" % (option, known)
-    for name, (is_valid, want) in RULES.items():
+    for name, (kind, least, most) in RANGES.items():
+        types = (int,) if kind == "int" else (int, float)
+        if name in values and not (type(values[name]) in types and least <= values[name] <= most):
+            yield name, describe_range(name, kind, least, most)
+    for name, (is_valid, want) in FORMS.items():
         if name in values and not is_valid(values[name]):
             yield name, want
     if "id" in options and options["id"] in options.get("after", ()):
