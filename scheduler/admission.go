@@ -93,10 +93,11 @@ func (t *term) checkQueue(a admission, e *entry) *fsm.Outcome {
 	p := t.portions.Queued(owner)
 	tasks := budget{
 		limit: int64(t.cfg.MaxQueued), own: p.Own.Count, total: p.Total.Count, users: p.Users,
-		totalFlying: int64(t.flight.submittedTasks() + e.submitted), unit: "tasks", flag: " (--max-queued)",
+		totalFlying: int64(e.submitted + t.flight.sum(func(e *entry) int { return e.submitted })),
+		unit:        "tasks", flag: " (--max-queued)",
 	}
 	if tasks.total+tasks.totalFlying+n > tasks.limit {
-		tasks.ownFlying = int64(t.flight.submittedBy(owner) + e.submittedBy(owner))
+		tasks.ownFlying = int64(e.submittedBy(owner) + t.flight.sum(func(e *entry) int { return e.submittedBy(owner) }))
 	}
 	counted := tasks.check(a, n)
 	sized := budget{
@@ -153,7 +154,7 @@ func (t *term) checkNeeds(a admission) *fsm.Outcome {
 			pending = t.state.PendingCounts()
 			ready = len(pending)
 		}
-		queue := t.queueOf(n)
+		queue := t.placer.QueueOf(n)
 		if pending[queue]++; pending[queue] > 1 {
 			continue
 		}

@@ -189,3 +189,59 @@ func testBuildDiskFull(t *testing.T) {
 	d.apply(&fsm.Command{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{NodeBoot: &fsm.NodeBoot{Node: 2, Boot: 1}}}})
 	submitted(fsm.Code_OK, 0)
 }
+
+// TestTooManyQueues checks that tasks which need a new queue are refused while there are too many,
+// and that other tasks are accepted.
+func TestTooManyQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 4)
+		var different []*fsm.NewTask
+		for i := range maxQueues + 1 {
+			n := d.task("p.f", where(fmt.Sprint("k=", i)))
+			n.Key[0], n.Key[1] = byte(i), byte(i>>8)
+			different = append(different, n)
+		}
+		batch := asked(submit(different...))
+		term.commit(batch)
+		if got := batch.outs[0].GetCode(); got != fsm.Code_QUEUE_FULL {
+			t.Errorf("a batch that needs %d queues: got %v, want %v", len(different), got, fsm.Code_QUEUE_FULL)
+		}
+		for i := range maxQueues / 50 {
+			var tasks []*fsm.NewTask
+			for k := range 50 {
+				n := d.task("p.f", where(fmt.Sprintf("k=%d.%d", i, k)))
+				n.Key[0], n.Key[1] = byte(i), byte(k)
+				tasks = append(tasks, n)
+			}
+			d.queue(tasks...)
+		}
+		requests := asked(
+			submit(d.task("p.f", where("k=v"))), submit(d.task("p.f", where("k=0.0"))), submit(d.task("p.f")))
+		term.commit(requests)
+		for i, want := range []fsm.Code{fsm.Code_QUEUE_FULL, fsm.Code_OK, fsm.Code_OK} {
+			if got := requests.outs[i].GetCode(); got != want {
+				t.Errorf("request %d: got %v, want %v", i, got, want)
+			}
+		}
+	})
+}
+
+// TestTooManyLaterQueues checks that the queues of delayed tasks are limited, too.
+func TestTooManyLaterQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 4)
+		later := func(n *fsm.NewTask) { n.DelayMs = 1000_000 }
+		var tasks []*fsm.NewTask
+		for i := range maxAllQueues {
+			n := d.task("p.f", where(fmt.Sprint("k=", i)), later)
+			n.Key[0], n.Key[1] = byte(i), byte(i>>8)
+			tasks = append(tasks, n)
+		}
+		d.queue(tasks...)
+		requests := asked(submit(d.task("p.f", where("k=v"), later)), submit(d.task("p.f", where("k=1"), later)))
+		term.commit(requests)
+		if requests.outs[0].Code != fsm.Code_QUEUE_FULL || requests.outs[1].Code != fsm.Code_OK {
+			t.Errorf("got %v, want QUEUE_FULL for other labels, and OK for those of another task", requests.outs)
+		}
+	})
+}

@@ -2,13 +2,14 @@ package scheduler
 
 import (
 	"bytes"
-	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/internal/schedules"
 )
 
@@ -19,27 +20,21 @@ const (
 	maxEntryBytes    = 256 << 10
 	// tickLimit is how many due tasks one entry makes pending.
 	tickLimit = 1000
-	// Every oldestEvery-th assignment is for the oldest pending task, whatever its priority, so
-	// that no task waits forever.
-	oldestEvery = 16
 )
 
 // entry is a log entry that the leader builds.
 type entry struct {
+	placement.Plan
 	now         int64 // the cluster's time
 	clock       int64 // the time by the members' clocks
 	cmds        []*fsm.Command
 	requests    []*request
-	origins     []origin          // of each command
-	assignments []assignment      // tasks that start on a node with this entry
-	pending     []fsm.PendingTask // the assigned tasks that were pending before
-	slots       []limitID         // the limits of the tasks in pending, once for each task
-	submitted   int               // number of tasks that it queues
-	submissions []submission      // the same by user
-	ticks       []schedules.Tick  // ticks of schedules that it ends
-	firstTick   int               // index of their first command
+	origins     []origin         // of each command
+	submitted   int              // number of tasks that it queues
+	submissions []submission     // the same by user
+	ticks       []schedules.Tick // ticks of schedules that it ends
+	firstTick   int              // index of their first command
 	hasTick     bool
-	isPaused    bool // it starts no tasks; see isFlooded
 	bytes       int
 }
 
@@ -48,30 +43,6 @@ type entry struct {
 type origin struct {
 	request *request
 	index   int
-}
-
-// assignment is a new attempt of a task on a node.
-type assignment struct {
-	nodeID string
-	fsm.Assignment
-	needs    fsm.Amounts
-	group    fsm.Group
-	priority uint8
-}
-
-// assign chooses a node for the next attempt of a task, nil if none has room. The caller must add
-// the command that assigns the task.
-func (e *entry) assign(nodes *assigner, queue fsm.QueueKey, a fsm.Assignment, want wishes) *fsm.NodeBoot {
-	if e.isPaused {
-		return nil
-	}
-	w := nodes.pick(queue, a.Type, want)
-	if w == nil {
-		return nil
-	}
-	a.NodeBoot = &fsm.NodeBoot{Node: w.Number, Boot: w.Boot}
-	e.assignments = append(e.assignments, assignment{w.ID, a, queue.Needs, queue.Group, uint8(want.priority)})
-	return a.NodeBoot
 }
 
 // answer answers all requests of the entry, with the outcomes or an error.
@@ -86,15 +57,26 @@ func (e *entry) answer(outs []*fsm.Outcome, err error) {
 	}
 }
 
+// requested iterates over the commands of the entry's requests.
+func (e *entry) requested(yield func(*fsm.Command) bool) {
+	for _, r := range e.requests {
+		for _, c := range r.cmds {
+			if !yield(c) {
+				return
+			}
+		}
+	}
+}
+
 // grow makes room for the requested commands, and for the assignments of their batches.
-func (e *entry) grow() {
+func (e *entry) grow(plan *placement.Plan) {
 	cmds, weight := 0, 0
 	for _, r := range e.requests {
 		cmds, weight = cmds+len(r.cmds), weight+int(r.weight)
 	}
 	e.cmds, e.origins = slices.Grow(e.cmds, cmds), slices.Grow(e.origins, cmds)
 	if weight > cmds {
-		e.assignments = slices.Grow(e.assignments, weight-cmds+2*len(e.requests))
+		plan.Assignments = slices.Grow(plan.Assignments, weight-cmds+2*len(e.requests))
 	}
 }
 
@@ -104,10 +86,13 @@ func (e *entry) add(c *fsm.Command, o origin) {
 	e.bytes += c.ApproxSize()
 }
 
+func (e *entry) isFull() bool { return len(e.cmds) >= maxEntryCommands || e.bytes >= maxEntryBytes }
+
 // build builds the next entry. It has the requested commands, completed with what only the leader
 // decides, and assigns pending tasks to nodes that have room.
 func (t *term) build(rs []*request) *entry {
-	e := &entry{now: t.clock.now(), requests: rs, isPaused: t.isFlooded()}
+	e := &entry{now: t.clock.now(), requests: rs}
+	isPaused := t.isFlooded()
 	offset := t.state.ClockOffset()
 	if newOffset, ok := t.clock.stepped(); ok && t.workers.heardFromMost() {
 		t.log.Warn("the nodes' clocks were set; delays, retries and retention are not affected",
@@ -116,56 +101,33 @@ func (t *term) build(rs []*request) *entry {
 		e.add(&fsm.Command{Kind: &fsm.Command_ClockStep{ClockStep: &fsm.ClockStep{OffsetMs: newOffset}}}, origin{})
 	}
 	e.clock = e.now - offset
-	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !t.flight.hasTick() {
+	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !t.flight.has(func(e *entry) bool { return e.hasTick }) {
 		e.hasTick = true
 		e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
 	}
 	t.endTicks(e)
 	defer t.flight.add(e)
 	if len(rs) == 0 && len(t.state.PendingCounts()) == 0 {
-		t.turns.forget(nil)
+		t.placer.Skip()
 		return e
 	}
-	ended := t.readFinishes(rs)
-	nodes := t.newAssigner()
-	waiting := maps.Clone(nodes.pending)
-	e.grow()
-	nodes.replace(ended)
+	at := placement.Entry{Now: time.Now(), NowMs: e.now, ClockMs: e.clock, Paused: isPaused}
+	round := t.placer.Begin(t.workers.list(), at, e.requested)
+	e.grow(&round.Plan)
 	for _, r := range rs {
 		for i, c := range r.cmds {
-			t.addRequested(e, nodes, c, origin{r, i})
+			t.addRequested(e, round, c, origin{r, i})
 		}
 	}
-	t.assignPending(e, nodes)
-	if len(e.pending) > 0 && e.submitted > 0 {
-		t.assignRest(e, nodes, waiting)
+	add := func(a *fsm.Assign) { e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: a}}, origin{}) }
+	if searchMore := round.AssignPending(e.isFull, add); searchMore {
+		t.notify()
 	}
-	return e
-}
-
-// assignRest assigns the new short tasks of an entry that has emptied their queue. Otherwise they would wait, the
-// next ones would wait behind them, and a steady stream would need an Assign for every task. waiting counts the
-// pending tasks before the entry.
-func (t *term) assignRest(e *entry, nodes *assigner, waiting map[fsm.QueueKey]int) {
-	for _, r := range e.pending {
-		waiting[r.Queue]--
-	}
-	nodes.pending = waiting
-	assigned := len(e.assignments)
-	for _, c := range e.cmds {
-		for _, n := range c.GetSubmit().GetTasks() {
-			switch {
-			case n.NodeBoot != nil:
-			case nodes.paceOf(n.Type).ahead > 0:
-				t.assignNow(e, nodes, n)
-			default:
-				nodes.addWaiting(t.queueOf(n))
-			}
-		}
-	}
-	if len(e.assignments) > assigned {
+	if e.submitted > 0 && round.AssignRest(e.cmds) {
 		e.putSubmitsLast() // nodes start tasks in the order of the log
 	}
+	e.Plan = round.Plan
+	return e
 }
 
 // putSubmitsLast moves the Submits to the end of the entry, in their order.
@@ -182,7 +144,7 @@ func (e *entry) putSubmitsLast() {
 }
 
 // addRequested adds a requested command to the entry.
-func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin) {
+func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o origin) {
 	if t.state.CheckLevel(c) != nil { // a newer node sent it
 		o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_UPGRADE_NEEDED}
 		return
@@ -203,23 +165,26 @@ func (t *term) addRequested(e *entry, nodes *assigner, c *fsm.Command, o origin)
 	switch k := c.Kind.(type) {
 	case *fsm.Command_Submit:
 		for _, n := range k.Submit.Tasks {
-			n.NodeBoot = nil // a repeated command may still have the node of the first try
-			t.assignNow(e, nodes, n)
+			round.AssignNew(n)
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)
-		t.addFirstSteps(e, nodes, k.WorkflowStart)
+		t.addFirstSteps(e, round, k.WorkflowStart)
 		return
 	case *fsm.Command_StepRun:
-		t.assignStep(e, nodes, k.StepRun)
+		if parts := len(k.StepRun.NewParts); parts > 0 && len(k.StepRun.Key) == len(fsm.Key{}) {
+			step, _ := t.state.TaskByKey(fsm.Key(k.StepRun.Key)) // Apply reports a damaged record
+			e.countSubmitted(step.GetOwner(), parts)
+		}
+		round.AssignStep(k.StepRun)
 	case *fsm.Command_Finish:
 		t.prepareFinish(k.Finish)
-		t.noteResultFiles(nodes, k.Finish)
+		round.NoteResult(k.Finish)
 		e.add(c, o)
-		t.addNextSteps(e, nodes, k.Finish)
+		t.addNextSteps(e, round, k.Finish)
 		return
 	case *fsm.Command_FilePut:
-		t.locality.noteUpload(nodes.workers, k.FilePut)
+		round.NoteUpload(k.FilePut)
 	case *fsm.Command_SchedulePut:
 		if !t.agenda.SetFirstTick(k.SchedulePut, e.clock) {
 			o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_INVALID}
@@ -257,7 +222,7 @@ func submitOf(c *fsm.Command) *fsm.Submit {
 func (t *term) isRepeated(c *fsm.Command, e *entry) bool {
 	// Check the entries in flight before the state: an entry that is applied in between is found in
 	// one of them.
-	if e.hasSubmit(c) || t.flight.hasSubmit(c) {
+	if e.hasSubmit(c) || t.flight.has(func(e *entry) bool { return e.hasSubmit(c) }) {
 		return true
 	}
 	out, err := t.state.RepeatedSubmit(&fsm.Command{Actor: c.Actor, Kind: &fsm.Command_Submit{Submit: submitOf(c)}})
@@ -284,163 +249,12 @@ func (e *entry) hasSubmit(c *fsm.Command) bool {
 	return false
 }
 
-// queueOf returns the queue in which a new task waits.
-func (t *term) queueOf(n *fsm.NewTask) fsm.QueueKey {
-	return newQueueKey(t.packKeys.key(n.Type, n.Release), n)
-}
-
-// placeable is a new task or the record of one.
-type placeable interface {
-	GetType() string
-	GetRelease() string
-	GetWhere() string
-	GetResources() *fsm.Resources
-}
-
-// newQueueKey returns the queue of a task whose fsm.PackKey is pack.
-func newQueueKey(pack string, task placeable) fsm.QueueKey {
-	r := task.GetResources()
-	return fsm.QueueKey{
-		Pack: pack, Where: task.GetWhere(), Needs: r.Needs(), Group: r.GroupFor(task.GetType(), task.GetRelease()),
-	}
-}
-
-// assignNow assigns a new task in the entry that queues it, if the task is ready, a node has room,
-// and no other task waits in the queue.
-func (t *term) assignNow(e *entry, nodes *assigner, n *fsm.NewTask) {
-	isReady := n.DelayMs <= 0 && n.EtaMs <= e.clock && len(n.After) == 0
-	if isReady && n.Cache == nil && !nodes.isLimited(n.Type, n.Limit) { // the others wait, or get a cached result
-		want := wishes{timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority}
-		n.NodeBoot = e.assignFirst(nodes, t.queueOf(n), n.Key, n.Type, want)
-	}
-	n.Unconfirmed = n.NodeBoot != nil && t.mustConfirm(nodes, t.queueOf(n), n.NodeBoot, n.Retry)
-}
-
-// assignFirst chooses a node for a task that has just become ready, nil if it must wait.
-func (e *entry) assignFirst(
-	nodes *assigner, queue fsm.QueueKey, key []byte, taskType string, want wishes,
-) *fsm.NodeBoot {
-	if len(key) != len(fsm.Key{}) || nodes.hasWaiting(queue) {
-		return nil
-	}
-	boot := e.assign(nodes, queue, fsm.Assignment{Key: fsm.Key(key), Type: taskType, Attempt: 1}, want)
-	if boot == nil {
-		nodes.addWaiting(queue)
-	}
-	return boot
-}
-
-// assignPending fills the entry with assignments of pending tasks: those of the highest priority
-// first, and now and then the oldest task of all. See pendingTasks.next.
-func (t *term) assignPending(e *entry, nodes *assigner) {
-	q := newPendingTasks(t.state, nodes, t.flight, t.turns, t.tooLong)
-	defer func() {
-		t.turns.remember()
-		if q.passedOver >= maxPassedOver {
-			t.notify() // the search continues with the next entry
-		}
-	}()
-	for !e.isPaused && len(e.cmds) < maxEntryCommands && e.bytes < maxEntryBytes {
-		r, ok := q.next((t.assigned+1)%oldestEvery == 0)
-		if !ok {
-			return
-		}
-		task, err := t.state.TaskByKey(r.Key)
-		if err != nil || task == nil || task.Status != fsm.Status_PENDING || task.IsOver(e.now) {
-			continue // it changed in the meantime, or a Tick ends it
-		}
-		next := fsm.Assignment{Key: r.Key, Type: r.Type, Attempt: task.Attempt + 1}
-		boot := e.assign(nodes, r.Queue, next, t.wishesOf(task))
-		if boot == nil {
-			continue
-		}
-		t.assigned++
-		assign := &fsm.Assign{Key: task.Key, Attempt: next.Attempt, NodeBoot: boot}
-		assign.Unconfirmed = t.mustConfirm(nodes, r.Queue, boot, task.Retry)
-		if task.Latest { // a Tick may move it to a release that the node does not have
-			assign.Pack = r.Queue.Pack
-		}
-		e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: assign}}, origin{})
-		e.pending = append(e.pending, r)
-		if r.Limited {
-			for _, u := range t.state.LimitsOf(r.Key) {
-				e.slots = append(e.slots, limitOf(u))
-			}
-		}
-	}
-}
-
-// mustConfirm reports whether a node must confirm an attempt before it runs the code. That costs a write, so it
-// is only for tasks that would fail with their node: they must not if they have only been assigned to it.
-// nodes must count the attempt already.
-func (t *term) mustConfirm(nodes *assigner, queue fsm.QueueKey, node *fsm.NodeBoot, r *fsm.Retry) bool {
-	if r.Allows(fsm.ReasonWorkerLost, "WorkerLost") || t.state.Level() < fsm.Level3 {
-		return false
-	}
-	// If the code starts as soon as this node has applied the assignment, that is as good as a confirmation.
-	return !slices.ContainsFunc(nodes.workers, func(w *Worker) bool {
-		return w.Number == node.Node && w.ID == t.cfg.Self && w.Used.FitsIn(w.Capacity) &&
-			t.cfg.WarmProcesses != nil && w.cpuOf(groupOf(queue)) <= queue.Needs.Times(t.cfg.WarmProcesses(queue)).CPU
-	})
-}
-
-// endedWork is a number of equal attempts that a log entry ends on a node.
-type endedWork struct {
-	node uint32
-	fsm.Work
-	runs
-}
-
-// readFinishes returns the attempts that the requests end, and records how long they took.
-func (t *term) readFinishes(rs []*request) (ended []endedWork) {
-	for _, r := range rs {
-		for _, c := range r.cmds {
-			f := c.GetFinish()
-			if len(f.GetKey()) != len(fsm.Key{}) || f.RunUs <= 0 {
-				continue
-			}
-			task, _ := t.state.TaskByKey(fsm.Key(f.Key)) // Apply reports a damaged record
-			if task.GetStatus() != fsm.Status_STARTED || task.Attempt != f.Attempt {
-				continue
-			}
-			node, needs := task.NodeBoot.GetNode(), task.Resources
-			work := fsm.Work{Type: task.Type, Needs: needs.Needs(), Group: needs.GroupFor(task.Type, task.Release)}
-			if n := len(ended); n == 0 || ended[n-1].node != node || ended[n-1].Work != work {
-				ended = append(ended, endedWork{node: node, Work: work})
-			}
-			ended[len(ended)-1].add(time.Duration(f.RunUs) * time.Microsecond)
-		}
-	}
-	for _, e := range ended {
-		t.durations.recordRuns(e.Type, e.runs)
-	}
-	return ended
-}
-
-// replace lets the entry that ends short tasks also assign those that wait at the node in their place. That saves
-// every second entry. The CPUs themselves are free only when the state says so.
-func (a *assigner) replace(ended []endedWork) {
-	for _, e := range ended {
-		if e.Group.Size > 0 || a.paceOf(e.Type).ahead == 0 {
-			continue
-		}
-		for _, w := range a.workers {
-			if w.Number == e.node && w.Used.CPU > w.total().CPU {
-				w.Used.CPU = max(w.total().CPU, w.Used.CPU-e.Needs.Times(e.count).CPU)
-			}
-		}
-	}
-}
-
 // prepareFinish sets the delay before a failed attempt is retried.
 func (t *term) prepareFinish(f *fsm.Finish) {
-	if len(f.Key) != len(fsm.Key{}) {
+	if len(f.Key) != len(fsm.Key{}) || f.Error == nil || f.Permanent || f.Again != nil {
 		return
 	}
 	key := fsm.Key(f.Key)
-	if f.Error == nil || f.Permanent || f.Again != nil {
-		return
-	}
 	if f.RetryAfterMs > 0 {
 		f.RetryInMs = f.RetryAfterMs
 		return
@@ -474,4 +288,59 @@ func backoff(r *fsm.Retry, n uint32, random float64) int64 {
 	}
 	ms *= 1 + r.Jitter*(2*random-1)
 	return int64(max(0, min(ms, float64(math.MaxInt64/4))))
+}
+
+// inFlight has the log entries that the leader has proposed and the state may not show yet. An
+// entry is removed when it has been applied or has failed. From then on only the state counts.
+type inFlight struct {
+	placer  *placement.Placer
+	mu      sync.Mutex
+	entries []*entry // guarded by mu; a few at most
+}
+
+func (f *inFlight) add(e *entry) {
+	f.placer.Add(e.Plan)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.entries = append(f.entries, e)
+}
+
+func (f *inFlight) remove(e *entry) {
+	f.placer.Remove(e.Plan)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.entries = slices.DeleteFunc(f.entries, func(other *entry) bool { return other == e })
+}
+
+// has reports whether one of the entries matches.
+func (f *inFlight) has(match func(*entry) bool) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.entries, match)
+}
+
+// sum adds up a number of each entry.
+func (f *inFlight) sum(of func(*entry) int) (n int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.entries {
+		n += of(e)
+	}
+	return n
+}
+
+// retryOf returns the retry policy of a task that an entry queues, nil if it has none.
+func (f *inFlight) retryOf(k fsm.Key) *fsm.Retry {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.entries {
+		for _, c := range e.cmds {
+			for _, n := range c.GetSubmit().GetTasks() {
+				if bytes.Equal(n.Key, k[:]) {
+					return n.Retry
+				}
+			}
+		}
+	}
+	return nil
 }

@@ -38,7 +38,7 @@ func (t *term) commit(rs ...*request) *entry {
 // places returns the node of each task that an entry assigns.
 func (e *entry) places() map[byte]uint32 {
 	places := map[byte]uint32{}
-	for _, p := range e.assignments {
+	for _, p := range e.Assignments {
 		places[p.Key[15]] = p.NodeBoot.Node
 	}
 	return places
@@ -58,8 +58,8 @@ func TestBuildAssignsAtOnce(t *testing.T) {
 			c.Actor = &fsm.Actor{User: "ann"}
 		}
 		e := term.commit(r)
-		if len(e.cmds) != 2 || len(e.assignments) != 2 || r.err != nil || len(r.outs[1].Ids) != 2 {
-			t.Fatalf("got %d commands, %d placed, %v %v", len(e.cmds), len(e.assignments), r.outs, r.err)
+		if len(e.cmds) != 2 || len(e.Assignments) != 2 || r.err != nil || len(r.outs[1].Ids) != 2 {
+			t.Fatalf("got %d commands, %d placed, %v %v", len(e.cmds), len(e.Assignments), r.outs, r.err)
 		}
 		d.is(fsm.Status_STARTED, keysOf(tasks[:2]...)...)
 		d.is(fsm.Status_PENDING, keysOf(tasks[2])...)
@@ -210,7 +210,7 @@ func TestBuildCountsInFlight(t *testing.T) {
 		placed := d.task("q.f")
 		first := term.build(nil)
 		second := term.build([]*request{asked(submit(placed))})
-		if len(first.cmds) != 2 || len(second.assignments) != 0 {
+		if len(first.cmds) != 2 || len(second.Assignments) != 0 {
 			t.Fatalf("%d were assigned, then %v, want 2 and none", len(first.cmds), second.places())
 		}
 		d.apply(nodeUp(2, 8))
@@ -235,23 +235,23 @@ func TestBuildCountsInFlight(t *testing.T) {
 func TestBuildAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, term := lead(t, Config{}, 1)
-		term.durations.record("p.short", time.Millisecond)
+		d.teach(term, "p.short", time.Millisecond)
 		var short []*fsm.NewTask
 		for range 160 {
 			short = append(short, d.task("p.short"))
 		}
 		e := term.build([]*request{asked(submit(short...), submit(d.task("p.long")))})
-		if got := len(e.assignments); got != 151 {
+		if got := len(e.Assignments); got != 151 {
 			t.Errorf("%d tasks of 1 ms were given to one slot, want 151: one and 150 ms ahead", got)
 		}
 		term.flight.remove(e)
 		e = term.build([]*request{asked(submit(d.task("p.long"), d.task("p.short")))})
-		if len(e.assignments) != 1 || e.assignments[0].Type != "p.long" {
+		if len(e.Assignments) != 1 || e.Assignments[0].Type != "p.long" {
 			t.Errorf("%v were given to one slot, want the long task alone", e.places())
 		}
 		term.flight.remove(e)
 		d.queue(d.task("p.long", placed(1)))
-		if e := term.build([]*request{asked(submit(d.task("p.short")))}); len(e.assignments) != 0 {
+		if e := term.build([]*request{asked(submit(d.task("p.short")))}); len(e.Assignments) != 0 {
 			t.Errorf("%v went behind a long task, want none", e.places())
 		}
 	})
@@ -263,7 +263,7 @@ func TestBuildAhead(t *testing.T) {
 func TestBuildNothingAheadOfStuckSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, term := lead(t, Config{}, 1)
-		term.durations.record("p.short", time.Millisecond)
+		d.teach(term, "p.short", time.Millisecond)
 		var tasks []*fsm.NewTask
 		for range 10 {
 			tasks = append(tasks, d.task("p.short"))
@@ -274,7 +274,7 @@ func TestBuildNothingAheadOfStuckSlots(t *testing.T) {
 		for _, k := range keys[1:] {
 			d.apply(&fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{Key: k[:], Attempt: 1, Reason: fsm.ReasonNotStarted}}})
 		}
-		if e := term.commit(); len(e.assignments) != 0 {
+		if e := term.commit(); len(e.Assignments) != 0 {
 			t.Errorf("%v were given again to the node that had no slot for them, want none", e.places())
 		}
 		d.apply(finish(keys[0], 1, time.Second))
@@ -290,7 +290,7 @@ func TestBuildNeedsHeartbeat(t *testing.T) {
 		d, _ := lead(t, Config{}, 1)
 		term := newTerm(d.Scheduler, 2)
 		keys := d.queue(d.task("p.f"))
-		if e := term.build(nil); len(e.assignments) != 0 {
+		if e := term.build(nil); len(e.Assignments) != 0 {
 			t.Errorf("%v were given to a node that may be dead", e.places())
 		}
 		d.Scheduler.term.Store(term)

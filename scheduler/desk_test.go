@@ -291,3 +291,40 @@ func runWithFakeTime(t *testing.T, name string, test func(*testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
+
+// amounts returns some CPUs, memory in GB, and GPUs.
+func amounts(cpus, memory float64, gpus int64) fsm.Amounts {
+	return fsm.Amounts{CPU: int64(1000 * cpus), Memory: int64(1e9 * memory), GPUs: gpus}
+}
+
+// bigNode registers a node with some resources.
+func bigNode(number int, has fsm.Amounts) *fsm.Command {
+	c := nodeUp(number, 1)
+	c.GetNodeUp().Resources = resources(has)
+	return c
+}
+
+func resources(a fsm.Amounts) *fsm.Resources {
+	return &fsm.Resources{CpuMilli: uint32(a.CPU), Memory: a.Memory, Gpus: uint32(a.GPUs)}
+}
+
+func needing(a fsm.Amounts) func(*fsm.NewTask) {
+	return func(n *fsm.NewTask) { n.Resources = resources(a) }
+}
+
+func where(text string) func(*fsm.NewTask) { return func(n *fsm.NewTask) { n.Where = text } }
+
+// label sets a label of a node. The value "-" removes it.
+func label(node uint32, key, value string) *fsm.Command {
+	return &fsm.Command{Kind: &fsm.Command_NodeLabel{NodeLabel: &fsm.NodeLabel{
+		NodeBoot: &fsm.NodeBoot{Node: node}, Labels: []*fsm.Label{{Key: key, Value: value, Removed: value == "-"}},
+	}}}
+}
+
+// teach lets the leader see a task of some type take some time.
+func (d *desk) teach(t *term, taskType string, takes time.Duration) {
+	key := fsm.NewKey(time.Now())
+	d.apply(submit(&fsm.NewTask{Key: key[:], Type: taskType, NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}}))
+	t.flight.remove(t.build([]*request{asked(finish(key, 1, takes))}))
+	d.apply(finish(key, 1, takes))
+}

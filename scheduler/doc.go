@@ -3,18 +3,17 @@
 // state and the log, so that a new leader can continue where the old one stopped. On followers it
 // does nothing.
 //
-// Start with term.go, which has the main loop. build.go builds log entries, and assigner.go chooses
-// nodes for tasks. groups.go adds the rules for calls that share a process.
+// Start with term.go, which has the main loop. build.go builds log entries, and workers.go and lease.go
+// know which nodes are alive.
 //
 //	Do ──▶ request ──▶ build entry ──▶ Propose ──▶ outcomes, notices to nodes
 //	                     ▲
-//	     state:          │ pending tasks, load of the nodes
-//	     workers:        │ nodes that are alive
-//	     taskDurations:  │ how long tasks of each type take
-//	     locality:       │ which nodes have large files
+//	     admission.go:   │ whether the queue has room
+//	     placement:      │ which task starts next, and on which node
+//	     schedules:      │ which schedules are due
 //
-// Package workflows decides about the steps of workflows. It sends its commands like any other
-// caller.
+// The packages below internal decide without I/O: this one gives them the state, the nodes and the time.
+// Package workflows decides about the steps of workflows. It sends its commands like any other caller.
 //
 // The scheduler does not run tasks, and it does not replicate the log.
 package scheduler

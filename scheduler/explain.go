@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 )
 
 // Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil
@@ -54,32 +55,16 @@ func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
 	return nil
 }
 
-// candidate is a node that might run a task, with what an explanation needs to know about it.
-type candidate struct {
-	*fsm.Node
-	worker    *Worker
-	load      fsm.Load
-	timeoutMs int64 // of the task
-}
-
 func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
-	queue := newQueueKey(fsm.PackKey(task.Type, task.Release), task)
-	assigner, load := t.newAssigner(), t.state.Load()
-	var nodes []candidate
-	for _, n := range t.state.Nodes() {
-		i := slices.IndexFunc(assigner.workers, func(w *Worker) bool { return w.Number == n.Number })
-		if i >= 0 {
-			nodes = append(nodes, candidate{n, assigner.workers[i], load[n.Number], task.TimeoutMs})
-		}
-	}
-	e := explain(nodes, queue, assigner.paceOf(task.Type))
+	queue, nodes := t.placer.Fits(t.workers.list(), time.Now(), task)
+	e := explain(nodes, queue, task)
 	if limited := t.explainLimits(t.state.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
 		e = limited
 	} else if before := t.waitingBefore(task, queue); before != "" && e.Advice == "" {
 		e.Reason += "; " + before + " before it"
 	}
 	for _, n := range nodes {
-		e.Nodes = append(e.Nodes, &fsm.NodeReason{Node: n.Name, Reason: n.obstacle(queue, assigner.paceOf(task.Type))})
+		e.Nodes = append(e.Nodes, &fsm.NodeReason{Node: n.Record.Name, Reason: obstacle(n, queue, task)})
 	}
 	return e
 }
@@ -128,65 +113,51 @@ func (t *term) waitingBefore(task *fsm.Task, queue fsm.QueueKey) string {
 }
 
 // explain says why no node runs a pending task yet.
-func explain(nodes []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation {
-	records := make([]*fsm.Node, len(nodes))
-	for i, n := range nodes {
-		records[i] = n.Node
+func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Explanation {
+	var records []*fsm.Node
+	var withPack, able []placement.Fit // of the nodes that are large enough
+	for _, n := range nodes {
+		if records = append(records, n.Record); n.Record.Down || !n.CanRun {
+			continue
+		}
+		withPack = append(withPack, n)
+		if n.Alive && n.HasTime {
+			able = append(able, n)
+		}
 	}
 	if reason := WhyNoNode(records, queue.Where, queue.Needs); reason != "" {
 		return &fsm.Explanation{Reason: reason, Advice: adviceForMissing(records, queue.Where)}
 	}
-	var withPack, able []candidate // of the nodes that are large enough
-	for _, n := range nodes {
-		if n.Down || !n.worker.canRun(queue) {
-			continue
-		}
-		withPack = append(withPack, n)
-		if n.worker.Alive && n.lacksTime() == "" {
-			able = append(able, n)
-		}
+	if able != nil {
+		return explainBusy(able, queue)
 	}
-	pack, _, _ := strings.Cut(queue.Pack, "@")
-	switch {
-	case withPack == nil:
+	if withPack == nil {
+		pack, _, _ := strings.Cut(queue.Pack, "@")
 		return &fsm.Explanation{
 			Reason: "no node that could run it has the pack " + queue.Pack + " yet",
 			Advice: "`pytasks pack show " + pack + "` says what each node does about it.",
 		}
-	case able == nil:
-		if i := slices.IndexFunc(withPack, func(n candidate) bool { return n.worker.Alive }); i >= 0 {
-			return &fsm.Explanation{
-				Reason: "node " + withPack[i].Name + " could run it, but " + withPack[i].lacksTime(),
-				Advice: "Give the task a shorter timeout, or start a node with a longer --time-limit.",
-			}
-		}
-		n := withPack[0]
-		if n.Drain != nil {
-			return &fsm.Explanation{
-				Reason: "node " + n.Name + " could run it, but is draining",
-				Advice: "To give it tasks again, use `pytasks node resume " + n.Name + "`.",
-			}
-		}
-		return &fsm.Explanation{Reason: "node " + n.Name + " could run it, but " + n.obstacle(queue, p)}
 	}
-	return explainBusy(able, queue, p)
+	n := withPack[max(0, slices.IndexFunc(withPack, func(n placement.Fit) bool { return n.Alive }))]
+	e := &fsm.Explanation{Reason: "node " + n.Record.Name + " could run it, but " + obstacle(n, queue, task)}
+	if n.Alive {
+		e.Advice = "Give the task a shorter timeout, or start a node with a longer --time-limit."
+	} else if n.Record.Drain != nil {
+		e.Advice = "To give it tasks again, use `pytasks node resume " + n.Record.Name + "`."
+	}
+	return e
 }
 
 // explainBusy says what must end before a task can start on one of the nodes that can run it.
-func explainBusy(able []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation {
+func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 	enough, running := 0, 0 // tasks that leave enough room when they end, and all tasks
 	for _, n := range able {
-		if n.worker.hasRoom(queue, p) {
+		if n.HasRoom {
 			return &fsm.Explanation{Reason: "starts in a moment"}
 		}
-		for work, count := range n.load {
-			running += count
-			if n.worker.hasRoomAfter(work, queue) {
-				enough += count
-			}
-		}
+		enough, running = enough+n.Enough, running+n.Running
 	}
-	if !slices.ContainsFunc(able, func(n candidate) bool { return n.worker.canFree(queue) }) {
+	if !slices.ContainsFunc(able, func(n placement.Fit) bool { return n.CanFree }) {
 		return &fsm.Explanation{
 			Reason: fmt.Sprintf(
 				"needs %s, but running tasks keep too much while they wait for other tasks", formatNeeds(queue.Needs)),
@@ -194,13 +165,15 @@ func explainBusy(able []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation 
 		}
 	}
 	for _, n := range able {
-		if n.worker.ReservedFor != nil && *n.worker.ReservedFor == queue {
+		if n.IsReserved {
 			return &fsm.Explanation{Reason: fmt.Sprintf(
 				"starts on node %s, which is reserved for it, when enough of the %s there have ended",
-				n.Name, countTasks(n.load))}
+				n.Record.Name, plural(strconv.Itoa(n.Running), "task"))}
 		}
-		if n.worker.yields(queue) {
-			return &fsm.Explanation{Reason: "starts on node " + n.Name + " when the calls that share a process there have ended"}
+		if n.Yields {
+			return &fsm.Explanation{
+				Reason: "starts on node " + n.Record.Name + " when the calls that share a process there have ended",
+			}
 		}
 	}
 	switch {
@@ -213,40 +186,32 @@ func explainBusy(able []candidate, queue fsm.QueueKey, p pace) *fsm.Explanation 
 		"needs %s: starts when enough of %d running tasks have ended", formatNeeds(queue.Needs), running)}
 }
 
-func countTasks(load fsm.Load) string {
-	count := 0
-	for _, n := range load {
-		count += n
-	}
-	return plural(strconv.Itoa(count), "task")
-}
-
 // obstacle says why a node does not run a task.
-func (n *candidate) obstacle(queue fsm.QueueKey, p pace) string {
-	w, free := n.worker, n.worker.total().Minus(n.worker.Used)
+func obstacle(n placement.Fit, queue fsm.QueueKey, task *fsm.Task) string {
 	switch {
-	case n.Down:
+	case n.Record.Down:
 		return "is down"
-	case !hasLabels(w.Labels, queue.Where):
-		return "does not have " + andList(missingLabels(w.Labels, queue.Where))
-	case !queue.Needs.FitsIn(w.Capacity):
-		return "has " + formatLack(queue.Needs, w.Capacity)
-	case !w.Packs[queue.Pack]:
+	case !placement.HasLabels(n.Labels, queue.Where):
+		return "does not have " + andList(missingLabels(n.Labels, queue.Where))
+	case !queue.Needs.FitsIn(n.Capacity):
+		return "has " + formatLack(queue.Needs, n.Capacity)
+	case !n.Packs[queue.Pack]:
 		return "does not have the pack yet"
-	case n.Drain != nil:
+	case n.Record.Drain != nil:
 		return "is draining"
-	case n.Draining:
+	case n.Record.Draining:
 		return "is shutting down"
-	case !w.Alive:
+	case !n.Alive:
 		return "does not answer"
-	case n.lacksTime() != "":
-		return n.lacksTime()
-	case w.hasRoom(queue, p):
+	case !n.HasTime:
+		return "stops tasks for its time limit in " + formatDuration(n.TimeLeft) +
+			", too soon for the task's timeout of " + (time.Duration(task.TimeoutMs) * time.Millisecond).String()
+	case n.HasRoom:
 		return "has room"
-	case queue.Needs.FitsIn(free) || w.hasSeat(groupOf(queue)):
+	case queue.Needs.FitsIn(n.Free) || n.HasSeat:
 		return "is reserved for a task that has waited longer"
 	}
-	return "has " + formatLack(queue.Needs, free) + " free"
+	return "has " + formatLack(queue.Needs, n.Free) + " free"
 }
 
 // WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""
@@ -254,7 +219,7 @@ func (n *candidate) obstacle(queue fsm.QueueKey, p pace) string {
 func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {
 	var live []*fsm.Node // with the labels
 	for _, n := range nodes {
-		if !n.Down && !n.Gone && (where == "" || hasLabels(n.AllLabels(), where)) {
+		if !n.Down && !n.Gone && (where == "" || placement.HasLabels(n.AllLabels(), where)) {
 			live = append(live, n)
 		}
 	}
@@ -290,7 +255,7 @@ func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {
 // adviceForMissing says what to do if no live node could run a task.
 func adviceForMissing(nodes []*fsm.Node, where string) string {
 	for _, n := range nodes {
-		if !n.Down && (where == "" || hasLabels(n.AllLabels(), where)) {
+		if !n.Down && (where == "" || placement.HasLabels(n.AllLabels(), where)) {
 			return "Ask for less, or start a larger node."
 		}
 	}
@@ -355,7 +320,7 @@ func formatLack(needs, has fsm.Amounts) string {
 
 func missingLabels(labels map[string]string, where string) (missing []string) {
 	for label := range strings.SplitSeq(where, ",") {
-		if !hasLabels(labels, label) {
+		if !placement.HasLabels(labels, label) {
 			missing = append(missing, label)
 		}
 	}

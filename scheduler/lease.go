@@ -29,7 +29,8 @@ func Suspended() time.Duration { return suspended() }
 // silentNode is a node whose shortest leases have ended.
 type silentNode struct {
 	*fsm.Node
-	since time.Time // its last heartbeat, or the start of the term
+	member *member   // guarded by workers.mu
+	since  time.Time // its last heartbeat, or the start of the term
 }
 
 // silent returns the nodes that have been silent for longer than the shortest lease, except those whose tasks
@@ -38,8 +39,8 @@ func (w *workers) silent() (nodes []silentNode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, n := range w.nodes {
-		if since := w.lastHeartbeat[n.Number]; !n.Down && !w.moving[n.Number] && time.Since(since) > w.cfg.Lease {
-			nodes = append(nodes, silentNode{n, since})
+		if !n.Down && !n.isMoving && time.Since(n.lastHeartbeat) > w.cfg.Lease {
+			nodes = append(nodes, silentNode{n.Node, n, n.lastHeartbeat})
 		}
 	}
 	return nodes
@@ -49,8 +50,8 @@ func (w *workers) silent() (nodes []silentNode) {
 func (w *workers) silentFor(number uint32) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if since, ok := w.lastHeartbeat[number]; ok {
-		return time.Since(since)
+	if m := w.byNumber[number]; m != nil {
+		return time.Since(m.lastHeartbeat)
 	}
 	return 0
 }
@@ -60,17 +61,17 @@ func (w *workers) silentFor(number uint32) time.Duration {
 func (w *workers) beginMove(n silentNode) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.lastHeartbeat[n.Number].Equal(n.since) {
+	if w.byNumber[n.Number] != n.member || !n.member.lastHeartbeat.Equal(n.since) {
 		return false
 	}
-	w.moving[n.Number] = true
+	n.member.isMoving = true
 	return true
 }
 
 func (w *workers) endMove(n silentNode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.moving, n.Number)
+	n.member.isMoving = false
 }
 
 // leaseOf returns the lease of a task's current attempt.

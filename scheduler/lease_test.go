@@ -126,9 +126,7 @@ func TestTemporaryNodeIsLostQuietly(t *testing.T) {
 		r.do(submit(r.task("p.f"), r.task("p.f")))
 		r.beatFor(20*time.Second, 1)
 		synctest.Wait()
-		term := r.Scheduler.term.Load()
-		w := term.workers
-		if n := max(len(w.lastHeartbeat), len(w.parsed), len(w.lastPicked), len(term.flight.assignedByNode)); n != 1 {
+		if n := len(r.Scheduler.term.Load().workers.byNumber); n != 1 {
 			t.Errorf("the leader remembers %d nodes, want 1", n)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 )
 
 // metrics are the leader's metrics. Followers do not change them, so that a sum over all nodes
@@ -252,6 +253,11 @@ var (
 		"CPUs, bytes of memory and GPUs that the tasks on these nodes asked for. "+
 			"Short tasks that wait there count, too, so there can be more CPUs than the capacity."+leaderOnly,
 		[]string{"resource"}, nil)
+	// demandDesc is what more machines would have to offer, for autoscalers.
+	demandDesc = prometheus.NewDesc("pytasks_resource_demand",
+		"CPUs, bytes of memory and GPUs that pending tasks need, as far as their limits would let them start now. "+
+			"They wait for room on a node that is busy, or for a node that could run them."+leaderOnly,
+		[]string{"resource", "waits_for"}, nil)
 )
 
 // queueCollector reads the state of the queue for each scrape, on the leader only.
@@ -301,23 +307,18 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	for status, n := range schedules {
 		gauge(schedulesDesc, float64(n), status)
 	}
-	nodes := t.newAssigner()
-	waitsFor := map[bool]int{} // the key says whether a live node could run the tasks
-	for queue, n := range nodes.pending {
-		waitsFor[len(nodes.ableTo(queue)) > 0] += n
-	}
-	gauge(pendingDesc, float64(waitsFor[true]), "room")
-	gauge(pendingDesc, float64(waitsFor[false]), "node")
-	held := counts.Tasks[fsm.Status_PENDING] - waitsFor[true] - waitsFor[false] - t.flight.assigningTasks()
-	gauge(pendingDesc, float64(max(0, held)), "limit")
-	c.collectDemand(ch, nodes)
-	var capacity, used fsm.Amounts
-	for _, w := range nodes.workers {
-		if w.Alive {
-			capacity, used = capacity.Plus(w.Capacity), used.Plus(w.Used)
+	load := t.placer.Summarize(t.workers.list(), time.Now())
+	for waitsFor, d := range map[string]placement.Demand{"room": load.Room, "node": load.Node} {
+		gauge(pendingDesc, float64(d.Tasks), waitsFor)
+		if load.HasNeeds {
+			gauge(demandDesc, d.MilliCPUs/1000, "cpus", waitsFor)
+			gauge(demandDesc, d.Memory, "memory_bytes", waitsFor)
+			gauge(demandDesc, d.GPUs, "gpus", waitsFor)
 		}
 	}
-	for desc, a := range map[*prometheus.Desc]fsm.Amounts{capacityDesc: capacity, usedDesc: used} {
+	held := counts.Tasks[fsm.Status_PENDING] - load.Room.Tasks - load.Node.Tasks - load.Assigning
+	gauge(pendingDesc, float64(max(0, held)), "limit")
+	for desc, a := range map[*prometheus.Desc]fsm.Amounts{capacityDesc: load.Capacity, usedDesc: load.Used} {
 		gauge(desc, float64(a.CPU)/1000, "cpus")
 		gauge(desc, float64(a.GPUs), "gpus")
 		if a.Memory < fsm.UnknownMemory { // otherwise, some node does not know how much it has
@@ -329,49 +330,9 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if since, err := c.state.WaitingSince(); err != nil {
 		t.log.Warn("could not read the oldest waiting task", "err", err)
+	} else if since == 0 {
+		gauge(waitingDesc, 0)
 	} else {
-		gauge(waitingDesc, waited(since, t.clock.now()-c.state.ClockOffset()).Seconds())
-	}
-}
-
-// waited returns the time from since to now, both in ms since 1970. It returns 0 if since is 0.
-func waited(since, now int64) time.Duration {
-	if since == 0 {
-		return 0
-	}
-	return time.Duration(max(0, now-since)) * time.Millisecond
-}
-
-var demandDesc = prometheus.NewDesc("pytasks_resource_demand",
-	"CPUs, bytes of memory and GPUs that pending tasks need, as far as their limits would let them start now. "+
-		"They wait for room on a node that is busy, or for a node that could run them."+leaderOnly,
-	[]string{"resource", "waits_for"}, nil)
-
-// collectDemand reports what more machines would have to offer, for autoscalers.
-func (c *queueCollector) collectDemand(ch chan<- prometheus.Metric, nodes *assigner) {
-	startable := c.state.StartableCounts()
-	if startable == nil {
-		return
-	}
-	type demand struct{ milliCPUs, memory, gpus float64 } // the sums can exceed 64 bits
-	var room, node demand
-	for queue, n := range startable {
-		if size := queue.Group.Size; size > 0 {
-			n = (n + size - 1) / size
-		}
-		d := &room
-		// If a node has room and the tasks still wait, they are too long for it, and for more of its kind.
-		tooLong := func(w *Worker) bool { return w.hasTimeLimit && w.hasRoom(queue, pace{}) }
-		if able := nodes.ableTo(queue); len(able) == 0 || slices.ContainsFunc(able, tooLong) {
-			d = &node
-		}
-		d.milliCPUs += float64(n) * float64(queue.Needs.CPU)
-		d.memory += float64(n) * float64(queue.Needs.Memory)
-		d.gpus += float64(n) * float64(queue.Needs.GPUs)
-	}
-	for waitsFor, d := range map[string]demand{"room": room, "node": node} {
-		ch <- prometheus.MustNewConstMetric(demandDesc, prometheus.GaugeValue, d.milliCPUs/1000, "cpus", waitsFor)
-		ch <- prometheus.MustNewConstMetric(demandDesc, prometheus.GaugeValue, d.memory, "memory_bytes", waitsFor)
-		ch <- prometheus.MustNewConstMetric(demandDesc, prometheus.GaugeValue, d.gpus, "gpus", waitsFor)
+		gauge(waitingDesc, seconds(since, t.clock.now()-c.state.ClockOffset()))
 	}
 }

@@ -40,8 +40,7 @@ func (w *workers) smallestBudget() (smallest diskBudget, node string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, n := range w.nodes {
-		b := w.budgets[n.Number]
-		if b.bytes > 0 && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
+		if b := n.budget; b.bytes > 0 && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
 			smallest, node = b, n.Name
 		}
 	}

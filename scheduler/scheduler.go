@@ -215,8 +215,8 @@ func (s *Scheduler) Observe(c fsm.Changes) {
 		t.packsChanged.Store(true)
 	}
 	t.agenda.Observe(c)
-	t.workers.refresh(c.Nodes)
 	if c.Nodes {
+		t.workers.refresh()
 		t.progress.removeDownNodes(t.state.Nodes())
 	}
 	t.workers.observe(c.Tasks)

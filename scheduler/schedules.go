@@ -59,8 +59,6 @@ func (t *term) admitTick(e *entry, f *fsm.ScheduleFire, owner string) bool {
 	return out == nil || out.TooLarge
 }
 
-func (e *entry) isFull() bool { return len(e.cmds) >= maxEntryCommands || e.bytes >= maxEntryBytes }
-
 // settleTicks passes the outcomes of an entry's ticks to the agenda, and counts them. outs is nil if the entry failed.
 func (t *term) settleTicks(e *entry, outs []*fsm.Outcome) {
 	if len(e.ticks) == 0 {

@@ -6,6 +6,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/fsm/results"
+	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/workflows"
 )
 
@@ -76,7 +77,7 @@ func (t *term) wantsParts(task *fsm.Task) bool {
 
 // addFirstSteps starts the steps of a new workflow that wait for nothing, in the entry that creates
 // them.
-func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
+func (t *term) addFirstSteps(e *entry, round *placement.Round, w *fsm.WorkflowStart) {
 	if len(w.Key) != len(fsm.Key{}) {
 		return
 	}
@@ -86,11 +87,7 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 			continue
 		}
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
-		run := &fsm.StepRun{Key: key[:]}
-		if !nodes.isLimited(s.Task.Type, s.Task.Limit) && s.Task.Cache == nil {
-			want := wishes{timeoutMs: s.Task.TimeoutMs, files: s.Task.Files, priority: s.Task.Priority}
-			run.NodeBoot = e.assignFirst(nodes, t.queueOf(s.Task), key[:], s.Task.Type, want)
-		}
+		run := &fsm.StepRun{Key: key[:], NodeBoot: round.AssignReady(key[:], s.Task)}
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
 	}
 }
@@ -98,7 +95,7 @@ func (t *term) addFirstSteps(e *entry, nodes *assigner, w *fsm.WorkflowStart) {
 // addNextSteps starts the steps that wait for nothing but this task, in the entry that finishes it.
 // That saves a write to the log for each step of a chain. If the task does not succeed after all,
 // these commands have no effect.
-func (t *term) addNextSteps(e *entry, nodes *assigner, f *fsm.Finish) {
+func (t *term) addNextSteps(e *entry, round *placement.Round, f *fsm.Finish) {
 	if f.Error != nil || len(f.Key) != len(fsm.Key{}) {
 		return
 	}
@@ -106,42 +103,8 @@ func (t *term) addNextSteps(e *entry, nodes *assigner, f *fsm.Finish) {
 		return
 	}
 	for _, c := range workflows.After(t.state, fsm.Key(f.Key)) {
-		t.assignStep(e, nodes, c)
+		round.AssignStep(c)
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: c}}, origin{})
-	}
-}
-
-// assignStep assigns the task of a step, or its new parts, in the entry that makes them ready.
-func (t *term) assignStep(e *entry, nodes *assigner, c *fsm.StepRun) {
-	c.NodeBoot = nil // a repeated command may still have the node of the first try
-	for _, n := range c.NewParts {
-		n.NodeBoot = nil
-	}
-	if len(c.Key) != len(fsm.Key{}) {
-		return
-	}
-	step, err := t.state.TaskByKey(fsm.Key(c.Key))
-	if len(c.NewParts) > 0 {
-		e.countSubmitted(step.GetOwner(), len(c.NewParts))
-	}
-	if err != nil || step == nil || nodes.isLimited(step.Type, step.Limit) || step.Cache != nil || c.Cache != nil {
-		return
-	}
-	queue := newQueueKey(t.packKeys.key(step.Type, step.Release), step)
-	if c.FirstKey == nil {
-		c.NodeBoot = e.assignFirst(nodes, queue, c.Key, step.Type, t.wishesOf(step))
-		return
-	}
-	for _, n := range c.NewParts {
-		if nodes.hasWaiting(queue) {
-			return
-		}
-		if n.Cache != nil || n.CopyOf != nil { // it may not have to run
-			continue
-		}
-		key := fsm.Key(c.FirstKey).At(n.Part)
-		want := wishes{timeoutMs: step.TimeoutMs, files: step.Files, priority: step.Priority}
-		n.NodeBoot = e.assignFirst(nodes, queue, key[:], step.Type, want)
 	}
 }
 

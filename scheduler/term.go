@@ -3,7 +3,6 @@ package scheduler
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/internal/schedules"
 	"pytasks/scheduler/workflows"
 )
@@ -29,13 +29,11 @@ const (
 // not in the log.
 type term struct {
 	*Scheduler
-	log       *slog.Logger
-	workers   *workers
-	clock     *clock
-	durations *taskDurations
-	packKeys  packKeys // used by run only
-	locality  locality // used by run only
-	progress  *progress
+	log      *slog.Logger
+	workers  *workers
+	clock    *clock
+	placer   *placement.Placer
+	progress *progress
 
 	reports       chan *request // commands with IsReport
 	newWork       chan *request // all other commands
@@ -47,13 +45,8 @@ type term struct {
 
 	workflows    *workflows.Driver
 	flight       *inFlight
-	reservations *reservations
 	agenda       *schedules.Agenda
-	turns        *turns // used by run only
-	deadlock     deadlock
-	assigned     int                      // number of assignments, for oldestEvery; used by run only
-	probedSilent time.Time                // when checkLeases last probed the silent nodes; used by run only
-	tooLong      map[*fsm.Line]passedOver // used by run only
+	probedSilent time.Time // when checkLeases last probed the silent nodes; used by run only
 
 	applied      []appliedAt               // of the last keepFresh; see nextDiskPurge
 	floodBytes   atomic.Int64              // more finished tasks than this do not fit the smallest disk; 0 if unknown
@@ -78,27 +71,26 @@ func newTerm(s *Scheduler, number uint64) *term {
 	t := &term{
 		warnOfDisk: rate.Sometimes{Interval: 10 * time.Minute},
 		Scheduler:  s, log: s.cfg.Logger.With("term", number),
-		clock:     newClock(s.cfg.Now, s.state, s.Time()),
-		durations: newTaskDurations(),
-		packKeys:  packKeys{},
-		agenda:    schedules.New(s.state, s.cfg.Schedules, s.cfg.KeepFinished),
-		progress:  newProgress(),
-		reports:   make(chan *request, 64), newWork: make(chan *request, 64),
+		clock:    newClock(s.cfg.Now, s.state, s.Time()),
+		agenda:   schedules.New(s.state, s.cfg.Schedules, s.cfg.KeepFinished),
+		progress: newProgress(),
+		reports:  make(chan *request, 64), newWork: make(chan *request, 64),
 		wake: make(chan struct{}, 1), ended: make(chan struct{}),
-		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{}, tooLong: map[*fsm.Line]passedOver{},
+		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{},
 	}
 	for _, n := range s.state.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
 	}
 	t.workers = newWorkers(&s.cfg)
 	t.clock.heardFromMost = t.workers.heardFromMost
-	t.flight, t.reservations = newInFlight(), newReservations()
+	t.placer = placement.New(placement.Config{
+		State: s.state, IsVoter: s.cfg.Cluster.IsVoter, Self: s.cfg.Self, WarmProcesses: s.cfg.WarmProcesses,
+	})
+	t.flight = &inFlight{placer: t.placer}
 	t.workflows = workflows.New(workflows.Config{
 		State: s.state, Blobs: s.cfg.Blobs, Do: t.do, MaxAheadOf: t.maxPartsAhead, Logger: t.log,
 	})
 	t.packsChanged.Store(true)
-	t.turns = newTurns()
-	t.locality.isVoter = func(id string) bool { return s.cfg.Cluster.IsVoter(id) }
 	return t
 }
 
@@ -356,7 +348,7 @@ const (
 func (t *term) mayPropose() bool {
 	n := t.entriesOut.Load()
 	few := int32(fewInFlight)
-	if t.workers.count() > fewWorkers {
+	if t.workers.count() > placement.FewWorkers {
 		few = 1 // seven disks write each entry, and requests from many nodes arrive one by one
 	}
 	return n < few || n < entriesInFlight && t.waitingWeight.Load() >= largeEntry
@@ -366,7 +358,7 @@ func (t *term) mayPropose() bool {
 // busy cluster of many nodes, that is as long as the commit took: the callers that were just answered then share
 // the next entry with those that wait, which halves the writes.
 func (t *term) gatherPause(requests int, took time.Duration) time.Duration {
-	if requests < busyEntry || t.workers.count() <= fewWorkers {
+	if requests < busyEntry || t.workers.count() <= placement.FewWorkers {
 		return 0
 	}
 	return min(took, maxGatherPause)
@@ -390,7 +382,8 @@ func (t *term) patience(cmds []*fsm.Command) time.Duration {
 	a, _, _ := t.state.CurrentAttempt(fsm.Key(cmds[0].GetFinish().Key))
 	node := t.state.Node(a.NodeBoot.GetNode())
 	running := t.state.Running(node.GetNumber())
-	if node == nil || running == 0 || each > maxShortTask || each*time.Duration(running-len(cmds)) < 2*minPatience {
+	if node == nil || running == 0 || each > placement.MaxShortTask ||
+		each*time.Duration(running-len(cmds)) < 2*minPatience {
 		return 0
 	}
 	// The needs of its tasks, as a multiple of its CPUs, say how many rounds of them it has.
@@ -406,8 +399,8 @@ func (t *term) patience(cmds []*fsm.Command) time.Duration {
 // that the state does not show as assigned: only the log decides.
 func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 	var notices map[string]*fsm.AssignmentNotice
-	for _, a := range e.assignments {
-		if a.nodeID == t.cfg.Self {
+	for _, a := range e.Assignments {
+		if a.NodeID == t.cfg.Self {
 			continue // its executor observes its own state
 		}
 		task, err := t.state.TaskByKey(a.Key)
@@ -418,10 +411,10 @@ func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 		if notices == nil {
 			notices = map[string]*fsm.AssignmentNotice{}
 		}
-		n := notices[a.nodeID]
+		n := notices[a.NodeID]
 		if n == nil {
 			n = &fsm.AssignmentNotice{Index: index}
-			notices[a.nodeID] = n
+			notices[a.NodeID] = n
 		}
 		task = forNode(task)
 		if task.Step != nil {
@@ -458,11 +451,17 @@ func (t *term) upkeep(ctx context.Context) {
 		t.packsChanged.Store(true)
 	}
 	t.agenda.Retry()
-	t.reserveNodes()
-	t.breakDeadlock(ctx)
+	t.placer.Review(t.workers.list(), time.Now(), t.clock.now()-t.state.ClockOffset())
+	if victim, cmds := t.placer.BreakDeadlock(t.workers.list(), time.Now()); victim != nil {
+		t.log.Warn("all tasks wait for others, which cannot start: one of them fails", "task", victim.ID())
+		t.wg.Go(func() {
+			if _, err := t.do(ctx, cmds); err != nil {
+				t.log.Debug("could not end a deadlock yet", "err", err)
+			}
+		})
+	}
 	t.workflows.LookForRoom()
 	t.checkLeases(ctx)
-	maps.DeleteFunc(t.tooLong, func(_ *fsm.Line, p passedOver) bool { return time.Now().After(p.until) })
 	t.startPurges(ctx)
 	if r := t.unfinishedRemoval(); r != nil && t.removing.CompareAndSwap(false, true) {
 		t.wg.Go(func() {

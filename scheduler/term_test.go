@@ -453,8 +453,8 @@ func TestOverdueTasks(t *testing.T) {
 		time.Sleep(time.Minute)
 		term := d.term()
 		e := term.build(nil)
-		if len(e.assignments) != 1 || e.assignments[0].Key != keys[2] {
-			t.Errorf("assigned %v, want only the task that has time", e.assignments)
+		if len(e.Assignments) != 1 || e.Assignments[0].Key != keys[2] {
+			t.Errorf("assigned %v, want only the task that has time", e.Assignments)
 		}
 		term.propose(t.Context(), e)
 		d.is(fsm.Status_REVOKED, keys[0])
@@ -500,6 +500,42 @@ func TestDeadlineReachesTheNode(t *testing.T) {
 		}
 		if got := len(d.cluster.nudges["id1"]); got != 1 || len(d.cluster.nudges["id1"][0].Tasks) != 2 {
 			t.Errorf("%d notices, want one with two tasks", got)
+		}
+	})
+}
+
+func TestPatience(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term, keys := busyNode(t, 0)
+		for name, c := range map[string]struct {
+			cmds []*fsm.Command
+			want time.Duration
+		}{
+			"much work left": {finishAll(keys[:2], 1), maxPatience},
+			"some work left": {finishAll(keys[:12], 1), 18 * time.Millisecond},
+			"one task left":  {finishAll(keys[:16], 1), 0},
+			"one result":     {finishAll(keys[:1], 1), 0},
+			"a failure":      {append(finishAll(keys[:2], 1), fail(keys[2], 1)), 0},
+			"unknown tasks":  {finishAll(keysOf(d.task("p.f"), d.task("p.f")), 1), 0},
+			"new tasks":      {[]*fsm.Command{submit(d.task("p.f")), submit(d.task("p.f"))}, 0},
+		} {
+			if got := term.patience(c.cmds); got != c.want {
+				t.Errorf("%s: got %v, want %v", name, got, c.want)
+			}
+		}
+	})
+}
+
+func TestPatientResultsWakeLeaderLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, term, keys := busyNode(t, 0)
+		term.notify()
+		<-term.wake // now no earlier signal is left
+		start := time.Now()
+		go term.do(t.Context(), finishAll(keys[:2], 1))
+		<-term.wake
+		if got := time.Since(start); got != maxPatience {
+			t.Errorf("the leader woke after %v, want %v", got, maxPatience)
 		}
 	})
 }

@@ -9,115 +9,70 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 )
 
 // maxHeartbeatAge is how long after its last heartbeat a node receives new tasks.
 const maxHeartbeatAge = 4 * time.Second
+
+// Worker is a node, as the scheduler sees it.
+type Worker = placement.Worker
 
 // workers has what the leader knows about the nodes: their records from the state, and the times of
 // their heartbeats. The times are not replicated, so a new leader gives every node a new lease.
 type workers struct {
 	cfg *Config
 
-	mu            sync.Mutex
-	lastHeartbeat map[uint32]time.Time        // last heartbeat, or when the lease began; guarded by mu
-	heardBoot     map[uint32]uint64           // boot that sent the last heartbeat in this term; guarded by mu
-	nodes         []*fsm.Node                 // guarded by mu
-	parsed        map[uint32]parsedRecord     // guarded by mu
-	lastPicked    map[uint32]uint64           // value of picks when the node was last picked; guarded by mu
-	picks         uint64                      // number of picks so far; guarded by mu
-	lending       map[uint32]lending          // according to the last heartbeat; guarded by mu
-	held          map[uint32]map[groupKey]int // see Worker.held; guarded by mu
-	lowDisk       map[uint32]bool             // nodes that last reported too little free disk space; guarded by mu
-	budgets       map[uint32]diskBudget       // according to the last heartbeat; guarded by mu
-	endsAt        map[uint32]time.Time        // of the nodes with a time limit; guarded by mu
-	moving        map[uint32]bool             // see beginMove; guarded by mu
-
-	// stuck has the nodes that requeued tasks because they could not start them, until another of
-	// their attempts ends. Guarded by mu.
-	stuck map[uint32]bool
+	mu       sync.Mutex
+	nodes    []*member          // guarded by mu, with all their fields
+	byNumber map[uint32]*member // the same, and those whose heartbeat came before refresh; guarded by mu
+	lowDisk  map[uint32]bool    // nodes that last reported too little free disk space; guarded by mu
 }
 
-// parsedRecord is what a node can run, according to its record.
-type parsedRecord struct {
-	record   *fsm.Node
-	packs    map[string]bool
-	labels   map[string]string
-	capacity fsm.Amounts
+// member is what the leader knows about one node.
+type member struct {
+	*fsm.Node
+	worker        Worker     // according to the record and the last heartbeat
+	lastHeartbeat time.Time  // or when the lease began
+	heardBoot     uint64     // boot that sent the last heartbeat in this term
+	budget        diskBudget // according to the last heartbeat
+	endsAt        time.Time  // its time limit, if worker.HasTimeLimit
+	isMoving      bool       // see beginMove
 }
 
 func newWorkers(cfg *Config) *workers {
-	w := &workers{
-		cfg: cfg, lastHeartbeat: map[uint32]time.Time{}, heardBoot: map[uint32]uint64{},
-		parsed: map[uint32]parsedRecord{}, lastPicked: map[uint32]uint64{}, stuck: map[uint32]bool{},
-		lowDisk: map[uint32]bool{}, lending: map[uint32]lending{}, held: map[uint32]map[groupKey]int{},
-		endsAt: map[uint32]time.Time{}, moving: map[uint32]bool{}, budgets: map[uint32]diskBudget{},
-	}
-	w.refresh(true)
+	w := &workers{cfg: cfg, lowDisk: map[uint32]bool{}}
+	w.refresh()
 	return w
 }
 
-// refresh reads the nodes' records again if they changed.
-func (w *workers) refresh(changed bool) {
-	if !changed {
-		return
-	}
-	nodes := w.cfg.State.Nodes()
+// refresh reads the nodes' records again, and drops the nodes that the cluster has forgotten.
+func (w *workers) refresh() {
+	records := w.cfg.State.Nodes()
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.forgetAllBut(nodes)
-	w.nodes = nodes
-	for _, n := range nodes {
-		p := w.parsed[n.Number]
-		if p.record == nil || p.record.Boot != n.Boot || p.record.Down && !n.Down {
-			w.lastHeartbeat[n.Number] = now // it has registered, or the term begins: its lease begins too
+	before := w.byNumber
+	w.nodes, w.byNumber = make([]*member, len(records)), make(map[uint32]*member, len(records))
+	for i, n := range records {
+		m := before[n.Number]
+		if m == nil {
+			m = &member{}
 		}
-		if p.record != n {
-			set := map[string]bool{}
-			for _, name := range w.cfg.Packs(n) {
-				set[name] = true
-			}
-			w.parsed[n.Number] = parsedRecord{n, set, n.AllLabels(), n.Capacity()}
+		w.nodes[i], w.byNumber[n.Number] = m, m
+		if m.Node == n {
+			continue
+		}
+		if m.Node == nil || m.Boot != n.Boot || m.Down && !n.Down {
+			m.lastHeartbeat = now // it has registered, or the term begins: its lease begins too
+		}
+		m.Node, m.worker.Record, m.worker.Number, m.worker.Boot, m.worker.ID = n, n, n.Number, n.Boot, n.Id
+		m.worker.Capacity, m.worker.Labels, m.worker.Packs = n.Capacity(), n.AllLabels(), map[string]bool{}
+		for _, name := range w.cfg.Packs(n) {
+			m.worker.Packs[name] = true
 		}
 	}
-}
-
-// forgetAllBut drops what is known about nodes that the cluster has forgotten. mu is held.
-func (w *workers) forgetAllBut(nodes []*fsm.Node) {
-	known := make(map[uint32]bool, len(nodes))
-	for _, n := range nodes {
-		known[n.Number] = true
-	}
-	keepOnly(w.lastHeartbeat, known)
-	keepOnly(w.heardBoot, known)
-	keepOnly(w.parsed, known)
-	keepOnly(w.lastPicked, known)
-	keepOnly(w.lending, known)
-	keepOnly(w.held, known)
-	keepOnly(w.lowDisk, known)
-	keepOnly(w.budgets, known)
-	keepOnly(w.endsAt, known)
-	keepOnly(w.stuck, known)
-}
-
-func keepOnly[V any](byNode map[uint32]V, known map[uint32]bool) {
-	maps.DeleteFunc(byNode, func(number uint32, _ V) bool { return !known[number] })
-}
-
-// lending has the resources of a node's tasks that wait for other tasks.
-type lending struct {
-	cpu   int64       // in thousandths of a CPU; other tasks may use it
-	kept  fsm.Amounts // memory and GPUs, which the tasks keep
-	types []string    // of the tasks
-}
-
-func lendingOf(h *fsm.Heartbeat) lending {
-	r := h.Lending
-	return lending{
-		cpu: int64(r.GetCpuMilli()), kept: fsm.Amounts{Memory: r.GetMemory(), GPUs: int64(r.GetGpus())},
-		types: h.LendingTypes,
-	}
+	maps.DeleteFunc(w.lowDisk, func(number uint32, _ bool) bool { return w.byNumber[number] == nil })
 }
 
 // heartbeat records a heartbeat. more is true if the node can take more tasks than before.
@@ -129,20 +84,17 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.moving[n.Number] {
+	m := w.byNumber[n.Number]
+	if m == nil {
+		m = &member{}
+		w.byNumber[n.Number] = m
+	}
+	if m.isMoving {
 		return false, fsm.ErrNoLeader // the node tries again in a moment
 	}
-	if h.TimeLeftMs > 0 {
-		w.endsAt[n.Number] = now.Add(time.Duration(h.TimeLeftMs) * time.Millisecond)
-	} else {
-		delete(w.endsAt, n.Number)
-	}
-	lent, held := lendingOf(h), heldGroups(h)
-	more = w.heardBoot[n.Number] != n.Boot || now.Sub(w.lastHeartbeat[n.Number]) >= maxHeartbeatAge ||
-		lent.cpu > w.lending[n.Number].cpu || !maps.Equal(held, w.held[n.Number])
-	w.lending[n.Number], w.held[n.Number] = lent, held
-	w.lastHeartbeat[n.Number], w.heardBoot[n.Number] = now, n.Boot
-	w.budgets[n.Number] = diskBudget{h.DiskBudget, h.DiskTight}
+	more = m.worker.Report(h) || m.heardBoot != n.Boot || now.Sub(m.lastHeartbeat) >= maxHeartbeatAge
+	m.worker.HasTimeLimit, m.endsAt = h.TimeLeftMs > 0, now.Add(time.Duration(h.TimeLeftMs)*time.Millisecond)
+	m.lastHeartbeat, m.heardBoot, m.budget = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
 	} else {
@@ -164,7 +116,7 @@ func (w *workers) heardFromMost() bool {
 		if !n.Down {
 			up++
 		}
-		if !n.Down && w.heardBoot[n.Number] == n.Boot {
+		if !n.Down && n.heardBoot == n.Boot {
 			heard++
 		}
 	}
@@ -182,19 +134,19 @@ func (w *workers) shortOfDisk() *fsm.Node {
 	}
 	for _, n := range w.nodes {
 		if w.lowDisk[n.Number] && w.isLiveVoter(n) {
-			return n
+			return n.Node
 		}
 	}
 	return nil
 }
 
 // isLiveVoter reports whether a node votes and sends heartbeats. mu is held.
-func (w *workers) isLiveVoter(n *fsm.Node) bool {
-	return !n.Down && time.Since(w.lastHeartbeat[n.Number]) < maxHeartbeatAge && w.cfg.Cluster.IsVoter(n.Id)
+func (w *workers) isLiveVoter(n *member) bool {
+	return !n.Down && time.Since(n.lastHeartbeat) < maxHeartbeatAge && w.cfg.Cluster.IsVoter(n.Id)
 }
 
 // observe finds nodes that requeue tasks without having started them. Other tasks use their
-// resources for longer than expected.
+// resources for longer than expected. Such a node is stuck until another of its attempts ends.
 func (w *workers) observe(changes []fsm.Change) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -202,11 +154,8 @@ func (w *workers) observe(changes []fsm.Change) {
 		if c.Old == nil || c.Old.Status != fsm.Status_STARTED || isSameAttempt(c) {
 			continue
 		}
-		node := c.Old.NodeBoot.GetNode()
-		if c.New.Status == fsm.Status_PENDING && len(c.New.PastAttempts) == len(c.Old.PastAttempts) {
-			w.stuck[node] = true
-		} else if w.stuck[node] {
-			delete(w.stuck, node)
+		if m := w.byNumber[c.Old.NodeBoot.GetNode()]; m != nil {
+			m.worker.Stuck = c.New.Status == fsm.Status_PENDING && len(c.New.PastAttempts) == len(c.Old.PastAttempts)
 		}
 	}
 }
@@ -221,51 +170,24 @@ func (w *workers) list() []Worker {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	out := make([]Worker, 0, len(w.nodes))
-	for _, n := range w.nodes {
-		heard := w.heardBoot[n.Number] == n.Boot && now.Sub(w.lastHeartbeat[n.Number]) < maxHeartbeatAge
-		endsAt, limited := w.endsAt[n.Number]
-		out = append(out, Worker{
-			Number: n.Number, Boot: n.Boot, ID: n.Id, upMs: n.UpMs,
-			hasTimeLimit: limited, timeLeft: endsAt.Sub(now),
-			Capacity:   w.parsed[n.Number].capacity,
-			Lending:    w.lending[n.Number],
-			Alive:      heard && n.AcceptsTasks(),
-			Packs:      w.parsed[n.Number].packs,
-			Labels:     w.parsed[n.Number].labels,
-			Pressure:   w.cfg.Cluster.Pressure(n.Id),
-			Stuck:      w.stuck[n.Number],
-			held:       w.held[n.Number],
-			lastPicked: w.lastPicked[n.Number],
-		})
+	out := make([]Worker, len(w.nodes))
+	for i, n := range w.nodes {
+		out[i] = n.worker
+		out[i].Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks()
+		out[i].Pressure, out[i].TimeLeft = w.cfg.Cluster.Pressure(n.Id), n.endsAt.Sub(now)
 	}
 	return out
-}
-
-// notePicked records that a worker was picked, so that equally loaded workers take turns.
-func (w *workers) notePicked(p *Worker) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.picks++
-	w.lastPicked[p.Number], p.lastPicked = w.picks, w.picks
-}
-
-// picked returns how many tasks this leader has given to nodes.
-func (w *workers) picked() uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.picks
 }
 
 // byID returns the record of a node, nil if it is not registered or down.
 func (w *workers) byID(id string) *fsm.Node {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	i := slices.IndexFunc(w.nodes, func(n *fsm.Node) bool { return n.Id == id })
+	i := slices.IndexFunc(w.nodes, func(n *member) bool { return n.Id == id })
 	if i < 0 || w.nodes[i].Down {
 		return nil
 	}
-	return w.nodes[i]
+	return w.nodes[i].Node
 }
 
 // count returns the number of nodes.

@@ -1,4 +1,4 @@
-package scheduler
+package placement
 
 import (
 	"cmp"
@@ -54,10 +54,10 @@ func heldGroups(h *fsm.Heartbeat) map[groupKey]int {
 }
 
 // countGroups sets w.groups, and adds the processes to w.Used that only the node knows about.
-func (w *Worker) countGroups(load fsm.Load, paceOf func(taskType string) pace) {
-	for work, n := range load {
+func (w *Worker) countGroups() {
+	for work, n := range w.load {
 		if work.Group.Size > 0 {
-			w.countCalls(groupKey{work.Group, work.Needs}, paceOf(work.Type), n)
+			w.countCalls(groupKey{work.Group, work.Needs}, w.paceOf(work.Type), n)
 		}
 	}
 	for key, g := range w.groups {
@@ -144,7 +144,7 @@ func (w *Worker) mustLeaveRoom(key groupKey, other *fsm.QueueKey, p pace) bool {
 	if other.Needs.FitsIn(w.total().Minus(used)) {
 		return false
 	}
-	return !p.brief || other.Needs.FitsIn(w.total().Minus(w.Lasting)) // as in hasRoomBeside
+	return !p.brief || w.freesSoon(*other) // as in hasRoomBeside
 }
 
 // scoreFor is score for a task in a queue. A call counts as its part of a process.
@@ -200,16 +200,16 @@ type rival struct {
 }
 
 // findRivals tells the workers which queues have waiting tasks, if a group may compete with them.
-func (a *assigner) findRivals(state State) {
-	if len(a.pending) == 0 || !slices.ContainsFunc(a.workers, func(w *Worker) bool { return len(w.groups) > 0 }) {
+func (a *assigner) findRivals() {
+	if len(a.pending) == 0 || !a.hasGroups {
 		return
 	}
 	var rivals []rival
 	for queue := range a.pending {
-		if first, ok := state.FirstPending(queue); ok {
+		if first, ok := a.state.FirstPending(queue); ok {
 			r := rival{QueueKey: queue, priority: first.Priority}
 			if a.hasTimeLimits {
-				r.timeoutMs = timeoutOf(state, first)
+				r.timeoutMs = a.timeoutOf(first)
 			}
 			rivals = append(rivals, r)
 		}
@@ -222,7 +222,7 @@ func (a *assigner) findRivals(state State) {
 // owesTurn reports whether a group must leave the worker's free resources to tasks that wait for them, have
 // less of the worker, and have no lower priority.
 func (w *Worker) owesTurn(queue fsm.QueueKey) bool {
-	key, free := groupOf(queue), w.total().Minus(w.Used)
+	key, free := groupOf(queue), w.free()
 	held, priority := w.cpuOf(key), w.priorityOf(key)
 	return held > 0 && slices.ContainsFunc(w.rivals, func(r rival) bool {
 		return r.priority >= priority && r.Needs.FitsIn(free) && w.canRun(r.QueueKey) &&
@@ -243,17 +243,17 @@ func (w *Worker) priorityOf(key groupKey) (priority uint8) {
 
 // findYields returns for each node the queue to which its groups yield. first has the first task of each
 // queue.
-func (t *term) findYields(nodes *assigner, first []fsm.PendingTask) map[uint32]fsm.QueueKey {
-	if !slices.ContainsFunc(nodes.workers, func(w *Worker) bool { return len(w.groups) > 0 }) {
+func (a *assigner) findYields(first []fsm.PendingTask, clockMs int64) map[uint32]fsm.QueueKey {
+	if !a.hasGroups {
 		return nil
 	}
 	yields := map[uint32]fsm.QueueKey{}
 	for _, task := range first {
-		if !t.hasWaited(task, yieldAfter) || nodes.hasRoom(task.Queue, nodes.paceOf(task.Type)) {
+		if !a.hasWaited(task, yieldAfter, clockMs) || a.hasRoom(task.Queue, a.paceOf(task.Type)) {
 			continue
 		}
-		isRunning := nodes.runs(task)
-		able := slices.DeleteFunc(slices.Clone(nodes.ableTo(task.Queue)), func(w *Worker) bool {
+		isRunning := a.runs(task)
+		able := slices.DeleteFunc(slices.Clone(a.ableTo(task.Queue)), func(w *Worker) bool {
 			_, isTaken := yields[w.Number]
 			return isTaken || !w.shouldYield(task, isRunning)
 		})
@@ -261,11 +261,11 @@ func (t *term) findYields(nodes *assigner, first []fsm.PendingTask) map[uint32]f
 			continue
 		}
 		// Stay with the node that has begun, unless only long calls are left there.
-		best := slices.MinFunc(able, func(a, b *Worker) int {
+		best := slices.MinFunc(able, func(v, w *Worker) int {
 			return cmp.Or(
-				trueFirst(a.freesSoon(task.Queue), b.freesSoon(task.Queue)),
-				trueFirst(a.yields(task.Queue), b.yields(task.Queue)),
-				cmp.Compare(b.heldByGroups(groupOf(task.Queue)).CPU, a.heldByGroups(groupOf(task.Queue)).CPU))
+				trueFirst(v.freesSoon(task.Queue), w.freesSoon(task.Queue)),
+				trueFirst(v.yields(task.Queue), w.yields(task.Queue)),
+				cmp.Compare(w.heldByGroups(groupOf(task.Queue)).CPU, v.heldByGroups(groupOf(task.Queue)).CPU))
 		})
 		yields[best.Number] = task.Queue
 	}
@@ -310,7 +310,7 @@ func (a *assigner) runs(task fsm.PendingTask) bool {
 func (w *Worker) shouldYield(task fsm.PendingTask, isRunning bool) bool {
 	key, needs := groupOf(task.Queue), task.Queue.Needs
 	held := w.heldByGroups(key)
-	if held.CPU == 0 || !needs.FitsIn(w.total().Minus(w.Used).Plus(held)) || !w.canFree(task.Queue) {
+	if held.CPU == 0 || !needs.FitsIn(w.free().Plus(held)) || !w.canFree(task.Queue) {
 		return false
 	}
 	for other := range w.groups {

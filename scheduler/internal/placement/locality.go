@@ -1,4 +1,4 @@
-package scheduler
+package placement
 
 import (
 	"slices"
@@ -70,10 +70,10 @@ func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) fl
 	return cost
 }
 
-// noteUpload records which node has received a file.
-func (l *locality) noteUpload(workers []*Worker, put *fsm.FilePut) {
-	if i := slices.IndexFunc(workers, func(w *Worker) bool { return w.ID == put.NodeId }); i >= 0 {
-		l.add(workers[i].Number, []*fsm.File{{Blob: put.Blob}})
+// NoteUpload records which node has received a file.
+func (r *Round) NoteUpload(put *fsm.FilePut) {
+	if i := slices.IndexFunc(r.workers, func(w *Worker) bool { return w.ID == put.NodeId }); i >= 0 {
+		r.locality.add(r.workers[i].Number, []*fsm.File{{Blob: put.Blob}})
 	}
 }
 
@@ -92,26 +92,26 @@ func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, avoid
 	return best
 }
 
-// noteResultFiles records where the files of a result are.
-func (t *term) noteResultFiles(nodes *assigner, f *fsm.Finish) {
-	if len(f.Key) != len(fsm.Key{}) || !slices.ContainsFunc(f.Files, isLarge) {
+// NoteResult records where the files of a result are.
+func (r *Round) NoteResult(f *fsm.Finish) {
+	if !slices.ContainsFunc(f.Files, isLarge) {
 		return
 	}
-	task, err := t.state.TaskByKey(fsm.Key(f.Key))
-	if err != nil || task.GetStatus() != fsm.Status_STARTED || task.Attempt != f.Attempt {
+	task := r.endedBy(f)
+	if task == nil {
 		return
 	}
-	t.locality.add(task.NodeBoot.GetNode(), f.Files)
+	r.locality.add(task.NodeBoot.GetNode(), f.Files)
 	if task.Step == nil {
 		return
 	}
-	for _, w := range nodes.workers { // the next step starts in the same entry, and may take this one's place
+	for _, w := range r.workers { // the next step starts in the same entry, and may take this one's place
 		if w.Number == task.NodeBoot.GetNode() && task.Resources.GetConcurrency() < 2 {
 			w.Used = w.Used.Minus(task.Resources.Needs())
 		}
 	}
 	workflow := fsm.Key(task.Step.Workflow)
-	steps := t.locality.results.get(workflow)
+	steps := r.locality.results.get(workflow)
 	if steps == nil {
 		steps = map[uint32][]*fsm.File{}
 	}
@@ -121,7 +121,7 @@ func (t *term) noteResultFiles(nodes *assigner, f *fsm.Finish) {
 			steps[task.Step.Step] = append(steps[task.Step.Step], &fsm.File{Blob: blob})
 		}
 	}
-	t.locality.results.put(workflow, steps)
+	r.locality.results.put(workflow, steps)
 }
 
 // maxStepFiles is how many files of a step's result the leader remembers.
@@ -129,15 +129,15 @@ const maxStepFiles = 16
 
 // filesOf returns the files that a task probably takes: those in its arguments, and for a step those in
 // the results of the steps before it. A part takes only one item of these results, so they do not count.
-func (t *term) filesOf(task *fsm.Task) []*fsm.File {
+func (r *Round) filesOf(task *fsm.Task) []*fsm.File {
 	if task.Step == nil {
 		return task.Files
 	}
-	results := t.locality.results.get(fsm.Key(task.Step.Workflow))
+	results := r.locality.results.get(fsm.Key(task.Step.Workflow))
 	if results == nil {
 		return task.Files
 	}
-	w, err := t.state.Workflow(fsm.Key(task.Step.Workflow).String())
+	w, err := r.state.Workflow(fsm.Key(task.Step.Workflow).String())
 	if err != nil || int(task.Step.Step) >= len(w.Steps) || w.Steps[task.Step.Step].Each != nil {
 		return task.Files
 	}

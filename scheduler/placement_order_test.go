@@ -37,10 +37,10 @@ func (d *desk) serve(t *term, after func(started int)) (order []byte) {
 	d.t.Helper()
 	for {
 		e := t.commit()
-		if len(e.assignments) == 0 {
+		if len(e.Assignments) == 0 {
 			return order
 		}
-		for _, a := range e.assignments {
+		for _, a := range e.Assignments {
 			order = append(order, a.Key[15])
 			after(len(order))
 			d.apply(finish(a.Key, 1, time.Second))
@@ -104,7 +104,7 @@ func TestTurnsOfScarceRoom(t *testing.T) {
 				d.apply(finish(small, 1, time.Second))
 			}
 			d.apply(finish(running, 1, time.Second))
-			for _, a := range term.commit().assignments {
+			for _, a := range term.commit().Assignments {
 				running = a.Key
 				got = append(got, owners[running])
 				delete(owners, running)
@@ -128,7 +128,7 @@ func TestLimitKey(t *testing.T) {
 		}
 		other := d.queue(d.task("p.f"), d.task("p.f", limited("b", 1)), d.task("p.f", limited("b", 1)))
 		first, second := term.build(nil), term.build(nil)
-		if len(first.assignments) != 5 || len(second.assignments) != 0 {
+		if len(first.Assignments) != 5 || len(second.Assignments) != 0 {
 			t.Fatalf("assigned %v, then %v; want five tasks, then none", first.places(), second.places())
 		}
 		term.propose(t.Context(), second)
@@ -212,6 +212,106 @@ func TestExplainLimits(t *testing.T) {
 			if got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
+		}
+	})
+}
+
+func TestUrgentTasksOvertake(t *testing.T) {
+	withPriority := func(p uint32) func(*fsm.NewTask) { return func(n *fsm.NewTask) { n.Priority = p } }
+	for name, c := range map[string]struct {
+		backlog    int           // tasks of priority 5 that were assigned as short ones
+		later      time.Duration // how long their type takes now
+		priority   uint32
+		wantPlaced int // of three tasks, on a node with one CPU
+	}{
+		"short tasks":          {100, time.Millisecond, 9, 1},
+		"they have slowed":     {100, 10 * time.Second, 9, 1},
+		"the same priority":    {100, time.Millisecond, 5, 0},
+		"a lower priority":     {100, 10 * time.Second, 1, 0},
+		"the only task is run": {1, 10 * time.Second, 9, 0},
+	} {
+		runWithFakeTime(t, name, func(t *testing.T) {
+			d, term := lead(t, Config{}, 1)
+			d.teach(term, "p.short", time.Millisecond)
+			var backlog, urgent []*fsm.NewTask
+			for range c.backlog {
+				backlog = append(backlog, d.task("p.short", withPriority(5)))
+			}
+			term.commit(asked(submit(backlog...)))
+			d.is(fsm.Status_STARTED, keysOf(backlog...)...)
+			d.teach(term, "p.short", c.later)
+			for range 3 {
+				urgent = append(urgent, d.task("p.urgent", withPriority(c.priority)))
+			}
+			d.queue(urgent[0]) // the others find a task that waits
+			placed := len(term.commit(asked(submit(urgent[1:]...))).Assignments) + len(term.commit().Assignments)
+			if placed != c.wantPlaced {
+				t.Errorf("got %d tasks assigned, want %d", placed, c.wantPlaced)
+			}
+		})
+	}
+}
+
+// busyNode returns a node with one CPU and 17 tasks of 9 ms, and the keys of these and of the pending ones.
+func busyNode(t *testing.T, pending int) (*desk, *term, []fsm.Key) {
+	d, term := lead(t, Config{}, 1)
+	d.teach(term, "p.f", 9*time.Millisecond)
+	var tasks []*fsm.NewTask
+	for range 17 + pending {
+		tasks = append(tasks, d.task("p.f"))
+	}
+	term.commit(asked(submit(tasks...)))
+	keys := keysOf(tasks...)
+	d.is(fsm.Status_STARTED, keys[:17]...)
+	d.is(fsm.Status_PENDING, keys[17:]...)
+	return d, term, keys
+}
+
+func finishAll(keys []fsm.Key, attempt uint32) (cmds []*fsm.Command) {
+	for _, k := range keys {
+		cmds = append(cmds, finish(k, attempt, 9*time.Millisecond))
+	}
+	return cmds
+}
+
+func TestResultsAndSuccessorsShareEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term, keys := busyNode(t, 10)
+		term.commit(asked(finishAll(keys[:5], 2)...)) // stale results free nothing
+		d.is(fsm.Status_PENDING, keys[17:]...)
+		term.commit(asked(finishAll(keys[:5], 1)...))
+		d.is(fsm.Status_STARTED, keys[17:22]...)
+		d.is(fsm.Status_PENDING, keys[22:]...)
+	})
+}
+
+func TestNewTasksFollowEmptiedQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term, keys := busyNode(t, 2)
+		late := []*fsm.NewTask{d.task("p.f"), d.task("p.f")}
+		r := asked(submit(late...))
+		e := term.commit(asked(finishAll(keys[:3], 1)...), r)
+		d.is(fsm.Status_STARTED, keys[17], keys[18], fsm.Key(late[0].Key))
+		d.is(fsm.Status_PENDING, fsm.Key(late[1].Key))
+		if e.cmds[len(e.cmds)-1].GetSubmit() == nil || len(r.outs[0].Ids) != 2 {
+			t.Errorf("got %v and the outcome %v, want the Submit last and its two ids", e.cmds, r.outs)
+		}
+	})
+}
+
+// TestStateOfRelease checks the order of tasks with a State that has only the methods of the interface.
+func TestStateOfRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, _ := lead(t, Config{}, 1)
+		want := d.queue(d.task("p.f"), d.task("p.g"), d.task("p.g"), d.task("p.f"))
+		term := d.leadWith(struct{ State }{d.state})
+		var got []fsm.Key
+		for range want {
+			got = append(got, term.commit().Pending[0].Key)
+			d.apply(finish(got[len(got)-1], 1, time.Second))
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
 		}
 	})
 }

@@ -1,17 +1,15 @@
-package scheduler
+package placement
 
 import (
 	"math"
 	"sync"
 	"time"
-
-	"pytasks/fsm"
 )
 
 const (
-	// maxShortTask is the duration below which tasks are short: they may wait at a node until a CPU
+	// MaxShortTask is the duration below which tasks are short: they may wait at a node until a CPU
 	// is free there.
-	maxShortTask = 20 * time.Millisecond
+	MaxShortTask = 20 * time.Millisecond
 	// maxWaitingWork is how long the tasks that wait behind each running task of a node may take,
 	// all together.
 	maxWaitingWork = 150 * time.Millisecond
@@ -42,18 +40,18 @@ func (p pace) withPriority(priority uint8) pace {
 }
 
 // taskDurations has the moving average of how long tasks of each type took in this term. Types
-// without an average count as long.
+// without an average count as long. The zero value is empty.
 type taskDurations struct {
-	mu   sync.Mutex
-	mean map[string]float64 // seconds, by type; guarded by mu
-	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
-	// change it much. Guarded by mu.
-	usual    map[string]float64
-	slowedAt map[string]time.Time // when a type last stopped being short; guarded by mu
+	mu     sync.Mutex
+	byType map[string]average // guarded by mu
 }
 
-func newTaskDurations() *taskDurations {
-	return &taskDurations{mean: map[string]float64{}, usual: map[string]float64{}, slowedAt: map[string]time.Time{}}
+type average struct {
+	mean float64 // seconds
+	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
+	// change it much.
+	usual    float64
+	slowedAt time.Time // when the type last stopped being short
 }
 
 // runs adds up the durations of attempts.
@@ -68,47 +66,34 @@ func (r *runs) add(d time.Duration) {
 }
 
 // recordRuns adds attempts that have ended together. Their order does not count.
-func (t *taskDurations) recordRuns(taskType string, r runs) {
+func (t *taskDurations) recordRuns(taskType string, r runs, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	count := float64(r.count)
 	weight := 1 - math.Pow(1-newDurationWeight, count)
-	before, known := t.mean[taskType]
+	a, known := t.byType[taskType]
 	if !known {
-		if weight = 1; len(t.mean) >= maxTaskTypes {
-			clear(t.mean) // the types in use are back after one task each
-			clear(t.usual)
-			clear(t.slowedAt)
+		if weight = 1; t.byType == nil || len(t.byType) >= maxTaskTypes {
+			t.byType = map[string]average{} // the types in use are back after one task each
 		}
 	}
-	t.mean[taskType] += weight * (r.total.Seconds()/count - t.mean[taskType])
-	t.usual[taskType] += weight * (r.cut.Seconds()/count - t.usual[taskType])
-	if short := maxShortTask.Seconds(); known && before <= short && t.mean[taskType] > short {
-		t.slowedAt[taskType] = time.Now()
+	wasShort := known && a.mean <= MaxShortTask.Seconds()
+	a.mean += weight * (r.total.Seconds()/count - a.mean)
+	a.usual += weight * (r.cut.Seconds()/count - a.usual)
+	if wasShort && a.mean > MaxShortTask.Seconds() {
+		a.slowedAt = now
 	}
+	t.byType[taskType] = a
 }
 
 // pace returns how long tasks of a type take. Unknown types count as long.
-func (t *taskDurations) pace(taskType string) pace {
+func (t *taskDurations) pace(taskType string, now time.Time) pace {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	mean, known := t.mean[taskType]
-	if !known || mean > maxShortTask.Seconds() {
-		return pace{brief: known && mean <= maxBrief.Seconds(), wasShort: time.Since(t.slowedAt[taskType]) < backlogLasts}
+	a, known := t.byType[taskType]
+	if !known || a.mean > MaxShortTask.Seconds() {
+		return pace{brief: known && a.mean <= maxBrief.Seconds(), wasShort: now.Sub(a.slowedAt) < backlogLasts}
 	}
-	ahead := int(min(maxAhead, maxWaitingWork.Seconds()/max(mean, 1e-6)))
-	return pace{ahead: ahead, brief: true, bunch: bunchOf(t.usual[taskType])}
-}
-
-// usedByLong returns what those of a node's tasks need that may run for longer than limit.
-func (t *taskDurations) usedByLong(load fsm.Load, limit time.Duration) fsm.Amounts {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	long := fsm.Load{}
-	for work, count := range load {
-		if mean, known := t.mean[work.Type]; !known || mean > limit.Seconds() {
-			long[work] = count
-		}
-	}
-	return long.Used()
+	ahead := int(min(maxAhead, maxWaitingWork.Seconds()/max(a.mean, 1e-6)))
+	return pace{ahead: ahead, brief: true, bunch: bunchOf(a.usual)}
 }

@@ -1,9 +1,10 @@
-package scheduler
+package placement
 
 import (
 	"container/heap"
 	"math"
-	"strings"
+	"slices"
+	"time"
 
 	"pytasks/fsm"
 )
@@ -20,7 +21,7 @@ import (
 // an election, all users are equal.
 type turns struct {
 	last   uint64 // number of the last turn
-	round  uint64 // counts the calls of begin
+	round  uint64 // counts the calls of beginTurns
 	queues map[fsm.QueueKey]*queueTurns
 	users  map[string]*waitingUser // those who are in any of the queues, by name
 	served []*waitingUser          // those who had a turn in this round
@@ -64,18 +65,12 @@ type waitingUser struct {
 	lines   []pendingLine // those that may still have tasks to assign
 }
 
-func newTurns() *turns {
-	return &turns{queues: map[fsm.QueueKey]*queueTurns{}, users: map[string]*waitingUser{}}
-}
-
-// begin begins a round: the turns of one log entry. Call add for each queue with room, and then rank.
-func (t *turns) begin() {
-	t.round++
-	t.served, t.waiting = t.served[:0], t.waiting[:0]
+func newTurns() turns {
+	return turns{queues: map[fsm.QueueKey]*queueTurns{}, users: map[string]*waitingUser{}}
 }
 
 // add adds the lines of a queue to their users.
-func (t *turns) add(s fullState, queue fsm.QueueKey) {
+func (t *turns) add(s State, queue fsm.QueueKey) {
 	q := t.queues[queue]
 	if q == nil {
 		q = &queueTurns{users: map[string]*lastTurn{}}
@@ -228,18 +223,6 @@ const (
 	maxRead   = 128
 )
 
-// pendingTasks returns pending tasks in the order in which they should be assigned.
-type pendingTasks struct {
-	state  State
-	nodes  *assigner
-	flight *inFlight
-	turns  *turns
-	places uint64 // the last Place that read gave to a task
-
-	tooLong    map[*fsm.Line]passedOver // see passOver
-	passedOver int                      // tasks that it has read and passed over
-}
-
 // pendingLine has the pending tasks of a line.
 type pendingLine struct {
 	fsm.LineHead // refill raises its bounds
@@ -253,65 +236,66 @@ type pendingLine struct {
 	passed []fsm.PendingTask
 }
 
-func newPendingTasks(s fullState, nodes *assigner, f *inFlight, t *turns, tooLong map[*fsm.Line]passedOver) *pendingTasks {
-	p := &pendingTasks{state: s, nodes: nodes, flight: f, turns: t, places: math.MaxUint64 / 2, tooLong: tooLong}
-	t.begin()
-	for queue, n := range nodes.pending {
-		if n > 0 && nodes.hasRoom(queue, pace{ahead: maxAhead, brief: true, priority: math.MaxUint8}) {
-			t.add(s, queue)
+// beginTurns begins the turns of one log entry, among the users of the queues with room.
+func (r *Round) beginTurns() {
+	t := &r.turns
+	t.round++
+	t.served, t.waiting = t.served[:0], t.waiting[:0]
+	for queue, n := range r.pending {
+		if n > 0 && r.hasRoom(queue, pace{ahead: maxAhead, brief: true, priority: math.MaxUint8}) {
+			t.add(r.state, queue)
 		}
 	}
 	t.rank()
-	t.forget(nodes.pending)
-	return p
+	t.forget(r.pending)
 }
 
 // next returns the next task to assign: the next one of the highest priority or, if oldest is true,
 // the oldest task that would not just wait for others. If no node has room for a task, next skips
 // all tasks of its queue that have the same priority. ok is false if no task can be assigned.
-func (p *pendingTasks) next(oldest bool) (r fsm.PendingTask, ok bool) {
+func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 	for {
 		var user *waitingUser
 		var best *pendingLine
 		if oldest {
-			user, best = p.oldestLine()
+			user, best = r.oldestLine()
 		}
 		if best == nil {
-			user, best = p.bestLine()
+			user, best = r.bestLine()
 		}
 		if best == nil {
 			return fsm.PendingTask{}, false
 		}
-		r = best.tasks[0]
-		if queue := best.queue; !p.nodes.hasRoom(r.Queue, p.nodes.paceOf(r.Type).withPriority(r.Priority)) {
-			p.skip(func(s *pendingLine) bool { return s.queue == queue && s.Priority == r.Priority })
-			p.turns.leave(queue)
+		task = best.tasks[0]
+		if queue := best.queue; !r.hasRoom(task.Queue, r.paceOf(task.Type).withPriority(task.Priority)) {
+			r.skip(func(s *pendingLine) bool { return s.queue == queue && s.Priority == task.Priority })
+			r.turns.leave(queue)
 			continue
 		}
-		if p.passOver(best) {
+		if r.passOver(best) {
 			continue
 		}
 		best.tasks = best.tasks[1:]
-		if r.Limited {
-			full, ok := p.nodes.takeSlots(p.state.LimitsOf(r.Key))
+		if task.Limited {
+			full, ok := r.takeSlots(r.state.LimitsOf(task.Key))
 			if !ok && full.taskType != "" {
-				p.skip(func(s *pendingLine) bool { return fsm.CoversType(full.taskType, s.Type) })
+				r.skip(func(s *pendingLine) bool { return fsm.CoversType(full.taskType, s.Type) })
 			}
 			if !ok {
 				continue // the next tasks with this limit key would not start either
 			}
 		}
-		if r.LimitKey != "" {
-			best.passed = append(best.passed, r)
+		if task.LimitKey != "" {
+			best.passed = append(best.passed, task)
 		}
-		p.turns.take(user)
-		return r, true
+		r.turns.take(user)
+		return task, true
 	}
 }
 
 // bestLine returns the line with the next task by rank, nil if there is none.
-func (p *pendingTasks) bestLine() (*waitingUser, *pendingLine) {
-	for waiting := &p.turns.waiting; len(*waiting) > 0; {
+func (r *Round) bestLine() (*waitingUser, *pendingLine) {
+	for waiting := &r.turns.waiting; len(*waiting) > 0; {
 		first := &(*waiting)[0]
 		u := first.user
 		if first.rank.turn != u.turn { // others may be next now, which saves a read
@@ -319,7 +303,7 @@ func (p *pendingTasks) bestLine() (*waitingUser, *pendingLine) {
 			heap.Fix(waiting, 0)
 			continue
 		}
-		p.refill(u)
+		r.refill(u)
 		var best *pendingLine
 		if *first, best = u.ranked(); best == nil {
 			heap.Pop(waiting)
@@ -331,15 +315,15 @@ func (p *pendingTasks) bestLine() (*waitingUser, *pendingLine) {
 }
 
 // oldestLine returns the line with the oldest task that would not just wait for others, nil if there is none.
-func (p *pendingTasks) oldestLine() (user *waitingUser, oldest *pendingLine) {
-	waiting, order := p.turns.waiting, uint64(math.MaxUint64)
+func (r *Round) oldestLine() (user *waitingUser, oldest *pendingLine) {
+	waiting, order := r.turns.waiting, uint64(math.MaxUint64)
 	if len(waiting) == 0 {
 		return nil, nil
 	}
 	consider := func(w *rankedUser) {
-		p.refill(w.user)
+		r.refill(w.user)
 		for i := range w.user.lines {
-			if s := &w.user.lines[i]; s.tasks[0].Order < order && !p.nodes.wouldWait(s.tasks[0]) {
+			if s := &w.user.lines[i]; s.tasks[0].Order < order && !r.wouldWait(s.tasks[0]) {
 				user, oldest, order = w.user, s, s.tasks[0].Order
 			}
 		}
@@ -362,10 +346,10 @@ func (p *pendingTasks) oldestLine() (user *waitingUser, oldest *pendingLine) {
 }
 
 // refill reads the next task of each line of a user, and removes the lines that have none.
-func (p *pendingTasks) refill(u *waitingUser) {
+func (r *Round) refill(u *waitingUser) {
 	u.removeLines(func(s *pendingLine) bool {
 		if len(s.tasks) == 0 {
-			p.read(s)
+			r.read(s)
 		}
 		if len(s.tasks) == 0 {
 			return true
@@ -377,11 +361,11 @@ func (p *pendingTasks) refill(u *waitingUser) {
 	})
 }
 
-func (p *pendingTasks) skip(lines func(*pendingLine) bool) {
-	for _, w := range p.turns.waiting {
+func (r *Round) skip(lines func(*pendingLine) bool) {
+	for _, w := range r.turns.waiting {
 		w.user.removeLines(lines)
 	}
-	p.turns.rank()
+	r.turns.rank()
 }
 
 // removeLines is slices.DeleteFunc with a function that may change the lines.
@@ -401,18 +385,18 @@ func (u *waitingUser) removeLines(remove func(*pendingLine) bool) {
 
 // read reads the next tasks of a line. At the end of the line, it adds those that follow the tasks in
 // passed.
-func (p *pendingTasks) read(s *pendingLine) {
+func (r *Round) read(s *pendingLine) {
 	if s.more {
 		s.more = false
-		p.state.VisitPending(s.Line, s.last, func(r fsm.PendingTask) bool {
-			s.last = r.Place
-			if p.flight.isAssigning(r.Key) {
-				if r.LimitKey != "" {
-					s.passed = append(s.passed, r)
+		r.state.VisitPending(s.Line, s.last, func(task fsm.PendingTask) bool {
+			s.last = task.Place
+			if r.isAssigning(task.Key) {
+				if task.LimitKey != "" {
+					s.passed = append(s.passed, task)
 				}
 				return true
 			}
-			s.tasks = append(s.tasks, r)
+			s.tasks = append(s.tasks, task)
 			s.more = len(s.tasks) == s.count
 			return !s.more
 		})
@@ -421,40 +405,55 @@ func (p *pendingTasks) read(s *pendingLine) {
 	if len(s.tasks) > 0 {
 		return
 	}
-	for _, r := range s.passed {
-		next, ok := p.state.NextOfKey(r)
-		for ok && p.flight.isAssigning(next.Key) {
-			next, ok = p.state.NextOfKey(next)
+	for _, task := range s.passed {
+		next, ok := r.state.NextOfKey(task)
+		for ok && r.isAssigning(next.Key) {
+			next, ok = r.state.NextOfKey(next)
 		}
 		if ok {
-			p.places++
-			next.Place = p.places
+			r.places++
+			next.Place = r.places
 			s.tasks = append(s.tasks, next)
 		}
 	}
 	s.passed = nil
 }
 
-// packKeys caches the results of fsm.PackKey for installed packs.
-type packKeys map[packRelease]string
+// passedOver describes the tasks at the start of a line that were too long for all nodes with room.
+type passedOver struct {
+	last       uint64    // Place of the last one
+	shortestMs int64     // of their timeouts
+	until      time.Time // when to forget this
+}
 
-type packRelease struct{ pack, release string }
-
-// maxPackKeys is the size at which the cache is cleared.
-const maxPackKeys = 1024
-
-func (c packKeys) key(taskType, release string) string {
-	of := packRelease{fsm.PackOf(taskType), release}
-	if release == "" {
-		return of.pack
+// passOver reports whether the next task of a line is too long for all nodes with room. If so, it removes
+// the task from s, together with those that are known to be too long as well.
+func (r *Round) passOver(s *pendingLine) bool {
+	task := s.tasks[0]
+	most := r.maxTimeoutMs(task)
+	if most == math.MaxInt64 {
+		return false
 	}
-	key, ok := c[of]
+	known, ok := r.tooLong[s.Line]
+	if ok = ok && known.shortestMs > most; ok && task.Place <= known.last {
+		s.tasks = slices.DeleteFunc(s.tasks, func(task fsm.PendingTask) bool { return task.Place <= known.last })
+		s.last = max(s.last, known.last)
+		return true
+	}
+	timeout := r.timeoutOf(task)
+	if timeout <= most {
+		return false
+	}
+	s.tasks = s.tasks[1:]
+	if task.Place > s.last { // it follows another task with its limit key, and has no place in the line yet
+		return true
+	}
 	if !ok {
-		if len(c) >= maxPackKeys {
-			clear(c)
-		}
-		key = fsm.PackKey(taskType, release)
-		c[packRelease{strings.Clone(of.pack), strings.Clone(release)}] = key
+		known = passedOver{shortestMs: timeout, until: r.now.Add(rescanAfter)}
 	}
-	return key
+	r.tooLong[s.Line] = passedOver{task.Place, min(known.shortestMs, timeout), known.until.Add(rescanPerTask)}
+	if r.passedOver++; r.passedOver >= maxPassedOver {
+		s.tasks, s.passed, s.more = nil, nil, false
+	}
+	return true
 }

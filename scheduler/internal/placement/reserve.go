@@ -1,10 +1,9 @@
-package scheduler
+package placement
 
 import (
 	"cmp"
-	"context"
+	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"pytasks/fsm"
@@ -28,63 +27,37 @@ const (
 // reservations are the nodes that are reserved for queues. They follow from the records of the
 // waiting tasks, so a new leader soon has them again.
 type reservations struct {
-	mu     sync.Mutex
-	byNode map[uint32]fsm.QueueKey    // guarded by mu
-	yields map[uint32]fsm.QueueKey    // the queues to which the groups on nodes yield, see groups.go; guarded by mu
-	served map[fsm.QueueKey]time.Time // when a queue with a reservation last got a node; guarded by mu
+	byNode map[uint32]fsm.QueueKey
+	yields map[uint32]fsm.QueueKey    // the queues to which the groups on nodes yield, see groups.go
+	served map[fsm.QueueKey]time.Time // when a queue with a reservation last got a node
 }
 
-func newReservations() *reservations {
-	return &reservations{byNode: map[uint32]fsm.QueueKey{}, served: map[fsm.QueueKey]time.Time{}}
-}
-
-// of returns the queue that a node is reserved for, and the one to which its groups yield. Each is zero if
-// there is none.
-func (r *reservations) of(node uint32) (reserved, yields fsm.QueueKey) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.byNode[node], r.yields[node]
-}
-
-// release ends the reservation of a queue, and the yielding to it, because one of its tasks got a node. It
-// reports whether there was either.
-func (r *reservations) release(queue fsm.QueueKey, now time.Time) (had bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for node, q := range r.byNode {
-		if q == queue {
-			delete(r.byNode, node)
-			r.served[queue], had = now, true
-		}
+// release ends the reservation of a queue, and the yielding to it, because one of its tasks got a node.
+func (a *assigner) release(queue fsm.QueueKey) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := &a.reservations
+	reserved, yielding := len(r.byNode), len(r.yields)
+	isQueue := func(_ uint32, q fsm.QueueKey) bool { return q == queue }
+	maps.DeleteFunc(r.byNode, isQueue)
+	maps.DeleteFunc(r.yields, isQueue)
+	if len(r.byNode) < reserved {
+		r.served[queue] = a.now
+	} else if len(r.yields) == yielding {
+		return
 	}
-	for node, q := range r.yields {
-		if q == queue {
-			delete(r.yields, node)
-			had = true
+	for _, w := range a.workers {
+		if w.isReservedFor(queue) {
+			w.ReservedFor = nil
 		}
-	}
-	return had
-}
-
-// replace sets all reservations. It also forgets when a queue was last served if the queue is empty
-// now.
-func (r *reservations) replace(byNode, yields map[uint32]fsm.QueueKey, pending map[fsm.QueueKey]int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.byNode, r.yields = byNode, yields
-	for queue := range r.served {
-		if pending[queue] == 0 {
-			delete(r.served, queue)
+		if w.yields(queue) {
+			w.yieldsTo = nil
 		}
 	}
 }
 
-// servedWithin reports whether a queue got a node through a reservation less than d ago.
-func (r *reservations) servedWithin(queue fsm.QueueKey, d time.Duration) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	at, ok := r.served[queue]
-	return ok && time.Since(at) < d
+func (w *Worker) isReservedFor(q fsm.QueueKey) bool {
+	return w.ReservedFor != nil && *w.ReservedFor == q
 }
 
 // hasRoomBeside is hasRoom for a node that is reserved for another queue.
@@ -92,18 +65,19 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 	if needs.FitsIn(free.Minus(w.ReservedFor.Needs)) {
 		return true
 	}
-	onlyBriefInTheWay := w.ReservedFor.Needs.FitsIn(w.total().Minus(w.Lasting))
-	return p.brief && !onlyBriefInTheWay && needs.FitsIn(free)
+	return p.brief && !w.freesSoon(*w.ReservedFor) && needs.FitsIn(free)
 }
 
-// reserveNodes renews the reservations.
-func (t *term) reserveNodes() {
-	nodes := t.newAssigner()
+// Review renews the reservations, and forgets old results of passOver. Call it a few times a second. clockMs is
+// the time by the members' clocks.
+func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
+	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
+	nodes := p.newAssigner(workers, now)
 	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {
-		if first, ok := t.state.FirstPending(queue); ok {
+		if first, ok := p.state.FirstPending(queue); ok {
 			waiting = append(waiting, first)
-			nodes.narrowTo(t.state, first)
+			nodes.narrowTo(first)
 		}
 	}
 	slices.SortFunc(waiting, func(a, b fsm.PendingTask) int {
@@ -115,28 +89,31 @@ func (t *term) reserveNodes() {
 		if nodes.isBehindShort(task) {
 			patience = yieldAfter
 		}
-		if !t.hasWaited(task, patience) || !nodes.isStarved(task) {
+		if !nodes.hasWaited(task, patience, clockMs) || !nodes.isStarved(task) {
 			continue
 		}
 		// If tasks of a higher priority wait, a queue gets a node only now and then.
-		if task.Priority < waiting[0].Priority && t.reservations.servedWithin(task.Queue, reserveAfter) {
+		if task.Priority < waiting[0].Priority && now.Sub(p.reservations.served[task.Queue]) < reserveAfter {
 			continue
 		}
 		if w := nodes.toReserve(task.Queue, reserved); w != nil {
 			reserved[w.Number] = task.Queue
 		}
 	}
-	t.reservations.replace(reserved, t.findYields(nodes, waiting), nodes.pending)
+	yields := nodes.findYields(waiting, clockMs)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.reservations.byNode, p.reservations.yields = reserved, yields
+	maps.DeleteFunc(p.reservations.served, func(q fsm.QueueKey, _ time.Time) bool { return nodes.pending[q] == 0 })
 }
 
 // hasWaited reports whether a pending task has been ready to start for at least d.
-func (t *term) hasWaited(p fsm.PendingTask, d time.Duration) bool {
-	now := t.clock.now() - t.state.ClockOffset()
-	if now-p.Key.CreatedMs() < d.Milliseconds() {
+func (a *assigner) hasWaited(p fsm.PendingTask, d time.Duration, clockMs int64) bool {
+	if clockMs-p.Key.CreatedMs() < d.Milliseconds() {
 		return false // most tasks: this saves a read
 	}
-	task, err := t.state.TaskByKey(p.Key)
-	return err == nil && task != nil && waited(max(task.CreatedMs, task.DueMs), now) >= d
+	task, err := a.state.TaskByKey(p.Key)
+	return err == nil && task != nil && clockMs-max(task.CreatedMs, task.DueMs) >= d.Milliseconds()
 }
 
 // isStarved reports whether a task has no room now and may not get any soon. For a short task, that
@@ -144,9 +121,8 @@ func (t *term) hasWaited(p fsm.PendingTask, d time.Duration) bool {
 func (a *assigner) isStarved(task fsm.PendingTask) bool {
 	p := a.paceOf(task.Type)
 	for _, w := range a.ableTo(task.Queue) {
-		isReserved := w.ReservedFor != nil && *w.ReservedFor == task.Queue
 		onlyShortInTheWay := p.ahead > 0 && task.Queue.Needs.FitsIn(w.total().Minus(w.Slow))
-		if !isReserved && (w.hasRoom(task.Queue, p) || onlyShortInTheWay) {
+		if !w.isReservedFor(task.Queue) && (w.hasRoom(task.Queue, p) || onlyShortInTheWay) {
 			return false
 		}
 	}
@@ -164,7 +140,7 @@ func (a *assigner) toReserve(queue fsm.QueueKey, taken map[uint32]fsm.QueueKey) 
 		if _, isTaken := taken[w.Number]; isTaken || !w.canFree(queue) {
 			continue
 		}
-		if w.ReservedFor != nil && *w.ReservedFor == queue {
+		if w.isReservedFor(queue) {
 			return w
 		}
 		if best == nil || w.score(queue.Needs) < best.score(queue.Needs) {
@@ -181,34 +157,28 @@ func (a *assigner) toReserve(queue fsm.QueueKey, taken map[uint32]fsm.QueueKey) 
 // deadlockAfter is how long a deadlock must last before the leader fails a task.
 const deadlockAfter = time.Minute
 
-// deadlock records how long tasks have waited for each other. Only upkeep uses it.
+// deadlock records how long tasks have waited for each other.
 type deadlock struct {
 	since time.Time // when the leader first found that nothing can start; zero if something can
-	picks uint64    // workers.picks at that time
+	picks uint64    // Placer.picks at that time
 }
 
-// breakDeadlock fails a task if all tasks have waited for others for deadlockAfter.
-func (t *term) breakDeadlock(ctx context.Context) {
-	blocked, isDeadlock := t.newAssigner().findDeadlock()
-	picks := t.workers.picked()
+// BreakDeadlock returns a task that must fail, and the commands for that, if all tasks have waited for others for
+// deadlockAfter. Call it as often as Review.
+func (p *Placer) BreakDeadlock(workers []Worker, now time.Time) (victim *fsm.Task, cmds []*fsm.Command) {
+	blocked, isDeadlock := p.newAssigner(workers, now).findDeadlock()
 	switch {
-	case !isDeadlock || t.state.HasDelayed(): // a delayed task may unblock them
-		t.deadlock.since = time.Time{}
-		return
-	case t.deadlock.since.IsZero() || t.deadlock.picks != picks:
-		t.deadlock.since, t.deadlock.picks = time.Now(), picks
-		return
-	case time.Since(t.deadlock.since) < deadlockAfter:
-		return
+	case !isDeadlock || p.state.HasDelayed(): // a delayed task may unblock them
+		p.deadlock = deadlock{}
+	case p.deadlock.since.IsZero() || p.deadlock.picks != p.picks:
+		p.deadlock = deadlock{now, p.picks}
+	case now.Sub(p.deadlock.since) >= deadlockAfter:
+		p.deadlock, victim = deadlock{}, p.newestKeeper(blocked)
 	}
-	t.deadlock.since = time.Time{}
-	victim := t.newestKeeper(blocked)
 	if victim == nil {
-		return
+		return nil, nil
 	}
-	t.log.Warn("all tasks wait for others, which cannot start: one of them fails", "task", victim.ID())
-	var cmds []*fsm.Command
-	for _, task := range t.withNeighbours(victim) {
+	for _, task := range p.withNeighbours(victim) {
 		cmds = append(cmds, &fsm.Command{Kind: &fsm.Command_Finish{Finish: &fsm.Finish{
 			Key: task.Key, Attempt: task.Attempt, Reason: fsm.ReasonMemory, Permanent: true,
 			Error: &fsm.Failure{
@@ -218,16 +188,12 @@ func (t *term) breakDeadlock(ctx context.Context) {
 			},
 		}}})
 	}
-	t.wg.Go(func() {
-		if _, err := t.do(ctx, cmds); err != nil {
-			t.log.Debug("could not end a deadlock yet", "err", err)
-		}
-	})
+	return victim, cmds
 }
 
 // withNeighbours returns a running task and all calls of its group on its node. The leader does not know which
 // of them share its process, and that is free only after the last one.
-func (t *term) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
+func (p *Placer) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
 	groupFor := func(task *fsm.Task) groupKey {
 		return groupKey{task.Resources.GroupFor(task.Type, task.Release), task.Resources.Needs()}
 	}
@@ -235,8 +201,8 @@ func (t *term) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
 	if group.Size == 0 {
 		return []*fsm.Task{task}
 	}
-	for _, a := range t.state.Assigned(task.NodeBoot.GetNode()) {
-		if other, err := t.state.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
+	for _, a := range p.state.Assigned(task.NodeBoot.GetNode()) {
+		if other, err := p.state.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
 			tasks = append(tasks, other)
 		}
 	}
@@ -264,10 +230,10 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 
 // newestKeeper returns the newest task that keeps memory or GPUs of one of these nodes, nil if
 // there is none.
-func (t *term) newestKeeper(nodes []*Worker) (newest *fsm.Task) {
+func (p *Placer) newestKeeper(nodes []*Worker) (newest *fsm.Task) {
 	for _, w := range nodes {
-		for _, a := range t.state.Assigned(w.Number) {
-			task, err := t.state.TaskByKey(a.Key)
+		for _, a := range p.state.Assigned(w.Number) {
+			task, err := p.state.TaskByKey(a.Key)
 			if err != nil || task == nil {
 				continue
 			}

@@ -1,7 +1,8 @@
-package scheduler
+package placement
 
 import (
 	"testing"
+	"time"
 
 	"pytasks/fsm"
 )
@@ -172,5 +173,53 @@ func TestPickByResources(t *testing.T) {
 				t.Errorf("got worker %d, want %d", number, c.want)
 			}
 		})
+	}
+}
+
+func TestTinyTasksGoToFewNodes(t *testing.T) {
+	paceAfter := func(durations ...time.Duration) pace {
+		var all taskDurations
+		for _, d := range durations {
+			all.record("p.f", d)
+		}
+		return all.pace("p.f", now)
+	}
+	tiny, short := paceAfter(99*time.Microsecond), paceAfter(5*time.Millisecond)
+	for name, c := range map[string]struct {
+		nodes, tasks int
+		pace         pace
+		wantUsed     int
+	}{
+		"one bunch":            {50, 40, tiny, 1},
+		"three bunches":        {50, 100, tiny, 3},
+		"more than all take":   {50, 5000, tiny, 50},
+		"tasks of 5 ms spread": {50, 40, short, 40},
+		"one slow call":        {50, 40, paceAfter(time.Microsecond, 20*time.Millisecond), 3},
+		"a small cluster":      {7, 40, tiny, 7},
+	} {
+		used := map[uint32]bool{}
+		a := &assigner{Placer: New(Config{}), able: map[fsm.QueueKey][]*Worker{}, paces: map[string]pace{"p.f": c.pace}}
+		for i := range c.nodes {
+			a.workers = append(a.workers, worker(uint32(i+1), 2, 0))
+		}
+		for range c.tasks {
+			used[a.pick(plain, "p.f", wishes{}).Number] = true
+		}
+		if len(used) != c.wantUsed {
+			t.Errorf("%s: got %d nodes with tasks, want %d", name, len(used), c.wantUsed)
+		}
+	}
+}
+
+// TestCanRun compares the labels of a worker with those that a queue requires.
+func TestCanRun(t *testing.T) {
+	w := &Worker{Packs: map[string]bool{"p": true, "p@1": true}, Labels: map[string]string{"zone": "eu", "gpu": "yes"}}
+	for key, want := range map[[2]string]bool{
+		{"p"}: true, {"p@1"}: true, {"q"}: false, {"p", "zone=eu"}: true, {"p@1", "gpu=yes,zone=eu"}: true, {"p", "zone=us"}: false,
+		{"p", "gpu=yes,zone=us"}: false, {"q", "zone=eu"}: false, {"p", "rack=1"}: false, {"p", "gpu=ye"}: false, {"p", "zone=eu2"}: false,
+	} {
+		if got := w.canRun(fsm.QueueKey{Pack: key[0], Where: key[1]}); got != want {
+			t.Errorf("canRun(%q) = %v, want %v", key, got, want)
+		}
 	}
 }

@@ -1,6 +1,7 @@
-package scheduler
+package placement
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -9,15 +10,16 @@ import (
 	"pytasks/fsm"
 )
 
-// Worker is a node, as the scheduler sees it.
+// Worker is a node, as placement sees it. The Placer sets Used, Slow, ReservedFor and Lasting.
 type Worker struct {
 	Number   uint32
 	Boot     uint64
 	ID       string
+	Record   *fsm.Node
 	Capacity fsm.Amounts     // its resources for tasks
 	Lending  lending         // resources of its tasks that wait for other tasks
 	Used     fsm.Amounts     // needs of its unfinished tasks, including those of entries in flight
-	Slow     fsm.Amounts     // the part of Used for tasks that may run for longer than maxShortTask
+	Slow     fsm.Amounts     // the part of Used for tasks that may run for longer than MaxShortTask
 	Pressure uint8           // load of its machine, 0 to 255
 	Alive    bool            // its heartbeats arrive, and it accepts tasks
 	Packs    map[string]bool // packs that it can run, by fsm.PackKey
@@ -31,6 +33,9 @@ type Worker struct {
 	// together with ReservedFor, or if the worker has groups.
 	Lasting fsm.Amounts
 
+	HasTimeLimit bool
+	TimeLeft     time.Duration // until its time limit, if it has one
+
 	load     fsm.Load              // its tasks, including those of entries in flight
 	groups   map[groupKey]groupUse // see groups.go
 	held     map[groupKey]int      // processes of groups according to its last heartbeat, if they have several
@@ -41,16 +46,41 @@ type Worker struct {
 	leastUrgent uint8 // the lowest priority of its tasks
 	paceOf      func(taskType string) pace
 
-	upMs         int64 // when its process registered, by the members' clocks
-	hasTimeLimit bool
-	timeLeft     time.Duration // until its time limit, if it has one
-
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
 }
 
+// lending has the resources of a node's tasks that wait for other tasks.
+type lending struct {
+	cpu   int64       // in thousandths of a CPU; other tasks may use it
+	kept  fsm.Amounts // memory and GPUs, which the tasks keep
+	types []string    // of the tasks
+}
+
+// Report takes over what a heartbeat says about the worker's tasks, and reports whether it may have more room now.
+func (w *Worker) Report(h *fsm.Heartbeat) (more bool) {
+	r, held := h.Lending, heldGroups(h)
+	cpu, kept := int64(r.GetCpuMilli()), fsm.Amounts{Memory: r.GetMemory(), GPUs: int64(r.GetGpus())}
+	more = cpu > w.Lending.cpu || !maps.Equal(held, w.held)
+	w.Lending, w.held = lending{cpu, kept, h.LendingTypes}, held
+	return more
+}
+
 // total returns the capacity of a worker, and the CPUs that waiting tasks lend.
 func (w *Worker) total() fsm.Amounts { return w.Capacity.Plus(fsm.Amounts{CPU: w.Lending.cpu}) }
+
+func (w *Worker) free() fsm.Amounts { return w.total().Minus(w.Used) }
+
+// usedBy returns what some of the worker's tasks need.
+func (w *Worker) usedBy(counts func(fsm.Work, pace) bool) fsm.Amounts {
+	some := fsm.Load{}
+	for work, n := range w.load {
+		if counts(work, w.paceOf(work.Type)) {
+			some[work] = n
+		}
+	}
+	return some.Used()
+}
 
 // hasRoom reports whether a worker may get one more task from a queue. Short tasks may wait at a
 // node, so that its CPUs are not idle for a round trip. They never wait behind long tasks, nor for
@@ -64,7 +94,7 @@ func (w *Worker) hasRoom(queue fsm.QueueKey, p pace) bool {
 
 // hasRoomForProcess is hasRoom for a task that needs resources of its own.
 func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
-	free := w.total().Minus(w.Used)
+	free := w.free()
 	if w.ReservedFor != nil && *w.ReservedFor != queue {
 		return w.hasRoomBeside(queue.Needs, free, p)
 	}
@@ -79,7 +109,7 @@ func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
 // canRun reports whether a worker could run the tasks in a queue if it had nothing else to do: it has
 // the pack, the labels, and enough of everything.
 func (w *Worker) canRun(queue fsm.QueueKey) bool {
-	return w.Packs[queue.Pack] && hasLabels(w.Labels, queue.Where) && queue.Needs.FitsIn(w.Capacity)
+	return w.Packs[queue.Pack] && HasLabels(w.Labels, queue.Where) && queue.Needs.FitsIn(w.Capacity)
 }
 
 // canFree reports whether a worker will have room for a task in a queue once its running tasks have
@@ -89,8 +119,8 @@ func (w *Worker) canFree(queue fsm.QueueKey) bool {
 	return queue.Needs.FitsIn(w.Capacity.Minus(w.Lending.kept))
 }
 
-// hasLabels reports whether labels include those in where, see fsm.FormatWhere.
-func hasLabels(labels map[string]string, where string) bool {
+// HasLabels reports whether labels include those in where, see fsm.FormatWhere.
+func HasLabels(labels map[string]string, where string) bool {
 	for where != "" {
 		var label string
 		label, where, _ = strings.Cut(where, ",")
@@ -143,64 +173,80 @@ func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
 	return best
 }
 
-// assigner chooses nodes for tasks while one log entry is built. It knows the nodes, how loaded
-// each is, and which queues have waiting tasks.
+// assigner is a view of the cluster at one moment: the nodes, how loaded each is, and which queues have waiting
+// tasks. It includes the entries in flight.
 type assigner struct {
-	workers      []*Worker
-	able         map[fsm.QueueKey][]*Worker // live workers that can run the tasks of a queue
-	durations    *taskDurations
-	paces        map[string]pace      // results of taskDurations.pace, by type
-	pending      map[fsm.QueueKey]int // number of waiting tasks
-	limits       []fsm.LimitUse       // of task types
-	slots        map[limitID]int      // number of tasks that this entry and those in flight start under each limit
-	reservations *reservations
-	locality     *locality
-	onPick       func(*Worker)
+	*Placer
+	now     time.Time
+	workers []*Worker
+	able    map[fsm.QueueKey][]*Worker // live workers that can run the tasks of a queue
+	paces   map[string]pace            // results of taskDurations.pace, by type
+	pending map[fsm.QueueKey]int       // number of waiting tasks
+	limits  []fsm.LimitUse             // of task types
+	taken   map[limitID]int            // number of tasks that this entry and those in flight start under each limit
 
 	hasTimeLimits bool // some worker has one
+	hasGroups     bool // some worker had one at the start
 }
 
-func (t *term) newAssigner() *assigner {
+func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 	a := &assigner{
-		able: map[fsm.QueueKey][]*Worker{}, durations: t.durations, paces: map[string]pace{},
-		reservations: t.reservations, locality: &t.locality, onPick: t.workers.notePicked,
+		Placer: p, now: now, workers: make([]*Worker, len(workers)),
+		able: map[fsm.QueueKey][]*Worker{}, paces: map[string]pace{},
 	}
 	// Read the entries in flight before the state. In the other order, an entry that is applied in
 	// between would not be counted at all.
-	load := t.flight.load()
-	a.slots = t.flight.takenSlots()
-	a.pending = t.flight.subtractFrom(t.state.PendingCounts())
-	a.limits = t.state.TypeLimits()
-	assigned, hasPriorities := t.loadByPriority()
-	for node, tasks := range assigned {
-		for work, n := range load[node] {
-			tasks[work] += n
-		}
-		load[node] = tasks
+	p.mu.Lock()
+	a.taken = maps.Clone(p.flight.slots)
+	for i := range workers {
+		a.workers[i] = &workers[i]
+		workers[i].load = maps.Clone(p.flight.byNode[workers[i].Number])
+	}
+	p.mu.Unlock()
+	a.pending, a.limits = p.state.PendingCounts(), p.state.TypeLimits()
+	p.mu.Lock()
+	for queue, n := range p.flight.byQueue {
+		count(a.pending, queue, -n)
+	}
+	for _, w := range a.workers {
+		w.ReservedFor = a.ifPending(p.reservations.byNode[w.Number])
+		w.yieldsTo = a.ifPending(p.reservations.yields[w.Number])
+	}
+	p.mu.Unlock()
+	assigned := p.state.LoadByPriority()
+	hasPriorities := assigned != nil
+	if !hasPriorities {
+		assigned = p.state.Load()
 	}
 	paceOf := a.paceOf
-	for _, w := range t.workers.list() {
-		w.load, w.Used, w.paceOf = load[w.Number], load[w.Number].Used(), paceOf
-		w.countGroups(w.load, paceOf)
+	for _, w := range a.workers {
+		if tasks := assigned[w.Number]; tasks != nil {
+			for work, n := range w.load {
+				tasks[work] += n
+			}
+			w.load = tasks
+		}
+		w.Used, w.paceOf = w.load.Used(), paceOf
+		w.countGroups()
 		if hasPriorities {
 			w.findBacklog()
 		}
-		w.Slow = t.durations.usedByLong(w.load, maxShortTask)
-		reserved, yields := t.reservations.of(w.Number)
-		if a.pending[reserved] > 0 {
-			w.ReservedFor = &reserved
-		}
-		if a.pending[yields] > 0 {
-			w.yieldsTo = &yields
-		}
+		w.Slow = w.usedBy(func(_ fsm.Work, p pace) bool { return p.ahead == 0 })
 		if w.ReservedFor != nil || len(w.groups) > 0 {
-			w.Lasting = t.durations.usedByLong(w.load, maxBrief)
+			w.Lasting = w.usedBy(func(_ fsm.Work, p pace) bool { return !p.brief })
 		}
-		a.workers = append(a.workers, &w)
-		a.hasTimeLimits = a.hasTimeLimits || w.hasTimeLimit
+		a.hasTimeLimits, a.hasGroups = a.hasTimeLimits || w.HasTimeLimit, a.hasGroups || len(w.groups) > 0
 	}
-	a.findRivals(t.state)
+	a.findRivals()
 	return a
+}
+
+// ifPending returns a queue if tasks wait in it, or else nil.
+func (a *assigner) ifPending(queue fsm.QueueKey) *fsm.QueueKey {
+	if a.pending[queue] == 0 {
+		return nil
+	}
+	return new(queue)
 }
 
 // ableTo returns the live workers that can run the tasks of a queue, busy or not.
@@ -220,7 +266,7 @@ func (a *assigner) ableTo(queue fsm.QueueKey) []*Worker {
 func (a *assigner) paceOf(taskType string) pace {
 	p, ok := a.paces[taskType]
 	if !ok {
-		p = a.durations.pace(taskType)
+		p = a.durations.pace(taskType, a.now)
 		a.paces[taskType] = p
 	}
 	return p
@@ -230,11 +276,12 @@ func (a *assigner) paceOf(taskType string) pace {
 // if no node has room.
 func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worker {
 	p := a.paceOf(taskType).withPriority(uint8(want.priority))
+	suitable := a.suitable(queue, p, want)
 	var w *Worker
 	if slices.ContainsFunc(want.files, isLarge) {
-		w = a.locality.pickNear(a.suitable(queue, p, want), queue, p, want.avoid, want.files)
-	} else if w = pickForBunch(a.suitable(queue, p, want), queue, p, want.avoid); w == nil {
-		w = pick(a.suitable(queue, p, want), queue, p, want.avoid)
+		w = a.locality.pickNear(suitable, queue, p, want.avoid, want.files)
+	} else if w = pickForBunch(suitable, queue, p, want.avoid); w == nil {
+		w = pick(suitable, queue, p, want.avoid)
 	}
 	if w == nil {
 		return nil
@@ -244,18 +291,12 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 		w.load[fsm.Work{Type: taskType, Needs: queue.Needs, Priority: p.priority}]++ // for mayOvertake
 	}
 	// A node with a time limit may have got a later task than the one that has reserved another node.
-	mayOvertake := w.hasTimeLimit && w.ReservedFor == nil && w.yieldsTo == nil
-	if !mayOvertake && a.reservations.release(queue, time.Now()) {
-		for _, w := range a.workers {
-			if w.ReservedFor != nil && *w.ReservedFor == queue {
-				w.ReservedFor = nil
-			}
-			if w.yields(queue) {
-				w.yieldsTo = nil
-			}
-		}
+	mayOvertake := w.HasTimeLimit && w.ReservedFor == nil && w.yieldsTo == nil
+	if !mayOvertake {
+		a.release(queue)
 	}
-	a.onPick(w)
+	a.picks++
+	a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks // so equally loaded workers take turns
 	return w
 }
 
@@ -278,9 +319,6 @@ func (w *Worker) add(queue fsm.QueueKey, p pace) {
 func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
 	return slices.ContainsFunc(a.ableTo(queue), func(w *Worker) bool { return w.hasRoom(queue, p) })
 }
-
-// hasWaiting reports whether tasks wait in a queue. A new task must then wait behind them.
-func (a *assigner) hasWaiting(queue fsm.QueueKey) bool { return a.pending[queue] > 0 }
 
 // wouldWait reports whether a task would probably just wait for other tasks. That is so if, on
 // every node with room for it, tasks of its type already wait and the waiting tasks lend as many
@@ -319,24 +357,22 @@ func limitOf(u fsm.LimitUse) limitID {
 // returns that limit and false.
 func (a *assigner) takeSlots(limits []fsm.LimitUse) (full limitID, ok bool) {
 	for _, u := range limits {
-		if u.Free-a.slots[limitOf(u)] <= 0 {
+		if u.Free-a.taken[limitOf(u)] <= 0 {
 			return limitOf(u), false
 		}
 	}
 	for _, u := range limits {
-		a.slots[limitOf(u)]++
+		a.taken[limitOf(u)]++
 	}
 	return limitID{}, true
 }
 
 // isLimited reports whether a new task has a limit. It must then wait for its turn, see
-// assignPending.
+// AssignPending.
 func (a *assigner) isLimited(taskType string, limit *fsm.Limit) bool {
 	covers := func(u fsm.LimitUse) bool { return fsm.CoversType(u.Type, taskType) }
 	return limit != nil || slices.ContainsFunc(a.limits, covers)
 }
-
-func (a *assigner) addWaiting(queue fsm.QueueKey) { a.pending[queue]++ }
 
 const (
 	// bunchWork is how much work may wait for each CPU of a node before tiny tasks go to the next one. Waking a
@@ -346,8 +382,8 @@ const (
 	minBunch = 4
 	// maxBunch allows for what a node spends on a task besides its code.
 	maxBunch = 64
-	// fewWorkers is the number of nodes up to which each gets several tasks of a busy log entry anyway.
-	fewWorkers = 7
+	// FewWorkers is the number of nodes up to which each gets several tasks of a busy log entry anyway.
+	FewWorkers = 7
 )
 
 // bunchOf returns pace.bunch for tasks that usually take some seconds.
@@ -361,7 +397,7 @@ func bunchOf(seconds float64) int64 {
 // pickForBunch returns the first worker with less than a bunch of tiny tasks, so that the others can sleep. It
 // returns nil if the task should go to the least loaded worker instead.
 func pickForBunch(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
-	if len(workers) <= fewWorkers || p.bunch == 0 || queue.Group.Size > 0 {
+	if len(workers) <= FewWorkers || p.bunch == 0 || queue.Group.Size > 0 {
 		return nil
 	}
 	for _, w := range workers {
@@ -379,14 +415,10 @@ func (w *Worker) mayOvertake(queue fsm.QueueKey, free fsm.Amounts, priority uint
 	if !w.hasLessUrgent(priority) || w.Stuck || queue.Group.Size > 0 {
 		return false
 	}
-	inTheWay := fsm.Load{}
-	for work, count := range w.load {
-		p := w.paceOf(work.Type)
-		if work.Priority >= priority || work.Group.Size > 0 || p.ahead == 0 && !p.wasShort {
-			inTheWay[work] = count
-		}
-	}
-	free.CPU = w.Capacity.CPU - inTheWay.Used().CPU
+	inTheWay := w.usedBy(func(work fsm.Work, p pace) bool {
+		return work.Priority >= priority || work.Group.Size > 0 || p.ahead == 0 && !p.wasShort
+	})
+	free.CPU = w.Capacity.CPU - inTheWay.CPU
 	return queue.Needs.FitsIn(free)
 }
 
@@ -401,10 +433,75 @@ func (w *Worker) findBacklog() {
 	}
 }
 
-// loadByPriority returns the tasks of each node. ok is false if the State does not tell their priorities.
-func (t *term) loadByPriority() (load map[uint32]fsm.Load, ok bool) {
-	if load := t.state.LoadByPriority(); load != nil {
-		return load, true
+// A node with a time limit gets no task whose timeout is longer than the time that it has left. Such tasks
+// wait in the same lines as all others, so the leader passes over them, and remembers how far it got.
+
+const (
+	// startReserve is how much more time than its timeout a task needs. The node checks again without it, so
+	// a task that the node has refused is not assigned there again.
+	startReserve = 2 * time.Second
+	// maxPassedOver is how many tasks the leader passes over while it builds one entry.
+	maxPassedOver = 256
+	// The leader looks at the tasks that it has passed over again after rescanAfter, plus rescanPerTask for
+	// each. A requeued task may have taken its old place among them.
+	rescanAfter, rescanPerTask = 2 * time.Second, time.Millisecond
+)
+
+// suitable returns the workers among which to choose for a task.
+func (a *assigner) suitable(queue fsm.QueueKey, p pace, want wishes) []*Worker {
+	able := a.ableFor(queue, want.timeoutMs)
+	if want.upSinceMs == 0 {
+		return able
 	}
-	return t.state.Load(), false
+	restarted := slices.DeleteFunc(slices.Clone(able), func(w *Worker) bool {
+		return w.Record.GetUpMs() <= want.upSinceMs || w.HasTimeLimit || !w.hasRoom(queue, p) ||
+			queue.Needs.GPUs == 0 && w.Capacity.GPUs > 0
+	})
+	if len(restarted) == 0 {
+		return able
+	}
+	return restarted
+}
+
+// ableFor is ableTo without the workers that have too little time left for a timeout.
+func (a *assigner) ableFor(queue fsm.QueueKey, timeoutMs int64) []*Worker {
+	able := a.ableTo(queue)
+	if timeoutMs == 0 || !a.hasTimeLimits {
+		return able
+	}
+	return slices.DeleteFunc(slices.Clone(able), func(w *Worker) bool { return timeoutMs > w.maxTimeoutMs() })
+}
+
+// maxTimeoutMs returns the longest timeout that the worker can honour.
+func (w *Worker) maxTimeoutMs() int64 {
+	if !w.HasTimeLimit {
+		return math.MaxInt64
+	}
+	return max(0, w.TimeLeft-startReserve).Milliseconds()
+}
+
+// maxTimeoutMs returns the longest timeout that any worker with room for a task can honour.
+func (a *assigner) maxTimeoutMs(task fsm.PendingTask) (longest int64) {
+	if !a.hasTimeLimits {
+		return math.MaxInt64
+	}
+	p := a.paceOf(task.Type)
+	for _, w := range a.ableTo(task.Queue) {
+		if w.maxTimeoutMs() > longest && w.hasRoom(task.Queue, p) {
+			longest = w.maxTimeoutMs()
+		}
+	}
+	return longest
+}
+
+// narrowTo makes ableTo leave out the workers that lack the time for a task, for all of its queue.
+func (a *assigner) narrowTo(task fsm.PendingTask) {
+	if a.hasTimeLimits {
+		a.able[task.Queue] = a.ableFor(task.Queue, a.timeoutOf(task))
+	}
+}
+
+func (a *assigner) timeoutOf(p fsm.PendingTask) int64 {
+	task, _ := a.state.TaskByKey(p.Key) // AssignPending skips a task that it cannot read
+	return task.GetTimeoutMs()
 }
