@@ -683,6 +683,21 @@ const (
 // need the same Amounts. It is zero for a task that shares nothing.
 type Group = record.Group
 
+// SigningKeys returns the keys that sign tokens, nil if there are none yet.
+func (s *State) SigningKeys() *SigningKeys {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().keys.SigningKeys()
+}
+
+// SecretRotation returns the rotation of the cluster secret that is in progress, nil if there is
+// none.
+func (s *State) SecretRotation() *SecretRotation {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().keys.SecretRotation()
+}
+
 // AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
 const AllPacks = variables.AllPacks
 

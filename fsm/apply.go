@@ -230,9 +230,9 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_UserRemove: // removes a user
 		return a.userRemove(k.UserRemove)
 	case *Command_SigningKeysPut: // replaces the keys that sign tokens
-		return a.signingKeysPut(k.SigningKeysPut)
+		return outcome(a.keys.Put(a.input(), k.SigningKeysPut))
 	case *Command_SecretRotate: // starts, continues or ends a rotation of the cluster secret
-		return a.secretRotate(k.SecretRotate)
+		return a.audited(a.keys.Rotate(a.input(), k.SecretRotate))
 	case *Command_NodeLabel: // adds labels to a node, or removes some
 		return a.nodeLabel(k.NodeLabel)
 	case *Command_LevelRaise: // raises the cluster level, once every member can apply the new one

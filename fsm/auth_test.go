@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/fsm/internal/subject/keys"
 )
 
 // TestSigningKeysPut checks that signing keys replace the version that the command names.
@@ -53,8 +55,8 @@ func TestSigningKeysLimits(t *testing.T) {
 		"long id":        func(k *SigningKey) { k.Id = strings.Repeat("i", 65) },
 		"long algorithm": func(k *SigningKey) { k.Algorithm = strings.Repeat("i", 65) },
 		"long secret id": func(k *SigningKey) { k.SealedBy = strings.Repeat("i", 65) },
-		"long public":    func(k *SigningKey) { k.PublicDer = make([]byte, maxKeyBytes+1) },
-		"long sealed":    func(k *SigningKey) { k.Sealed = make([]byte, maxKeyBytes+1) },
+		"long public":    func(k *SigningKey) { k.PublicDer = make([]byte, keys.MaxKeyBytes+1) },
+		"long sealed":    func(k *SigningKey) { k.Sealed = make([]byte, keys.MaxKeyBytes+1) },
 	} {
 		c := keysPut(0, "a", "b")
 		spoil(c.GetSigningKeysPut().Keys[1])
@@ -81,7 +83,7 @@ func TestSecretRotate(t *testing.T) {
 	m.ok(secretPut(0, nil), secretPut(5, nil)) // the rotation has ended already
 	m.gives(Code_CONFLICT, secretPut(5, to("s2", 1)))
 	for _, r := range []*SecretRotation{to("", 1), to("s2", 0), to(strings.Repeat("s", 65), 1), {To: "s2", Phase: 1, From: strings.Repeat("s", 65)},
-		{To: "s2", Phase: 1, Sealed: make([]byte, maxKeyBytes+1)}} {
+		{To: "s2", Phase: 1, Sealed: make([]byte, keys.MaxKeyBytes+1)}} {
 		m.gives(Code_INVALID, secretPut(0, r))
 	}
 	is("", 0, 0, 0)

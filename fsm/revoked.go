@@ -9,8 +9,7 @@ import (
 // it, or their user has lost rights. That node may have been stalled, or the request may have taken long.
 func (a *applier) isRevoked() bool {
 	actor := a.actor
-	signed := func(k *SigningKey) bool { return strings.HasPrefix(k.Id, actor.SigningKey) }
-	if actor.GetSigningKey() != "" && !slices.ContainsFunc(a.mem.SigningKeys.ByName[""].GetKeys(), signed) {
+	if a.keys.IsRevoked(actor) {
 		return true
 	}
 	if actor.GetEpoch() == 0 {

@@ -629,8 +629,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 			a.mem.Webhooks.Put(next.Name, next)
 		}
 	}
-	a.mem.SigningKeys.Put("", nil)
-	a.mem.Rotation.Put("", nil)
+	a.keys.StartNewCluster()
 	a.noteSubjectChanges()
 	return nil
 }

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"pytasks/fsm/internal/subject"
+	"pytasks/fsm/internal/subject/keys"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/tables"
 )
@@ -14,6 +15,7 @@ type subjects struct {
 	variables *variables.Subject
 	users     map[string]*User
 	packs     map[string]*Pack
+	keys      *keys.Subject
 }
 
 // newSubjects gives each subject its tables.
@@ -21,6 +23,7 @@ func newSubjects(m *tables.Memtable) (s subjects) {
 	s.variables = variables.New(m.Variables)
 	s.users = m.Users.ByName
 	s.packs = m.Packs.ByName
+	s.keys = keys.New(m.SigningKeys, m.Rotation)
 	return s
 }
 
@@ -31,6 +34,12 @@ func (a *applier) input() subject.Input {
 
 // outcome returns the outcome of a command that has only a code.
 func outcome(code Code) (*Outcome, error) { return &Outcome{Code: code}, nil }
+
+// audited is outcome for a command that also tells the audit log what it has changed.
+func (a *applier) audited(code Code, detail string) (*Outcome, error) {
+	a.auditDetail = detail
+	return outcome(code)
+}
 
 // noteSubjectChanges notes which tables of the subjects the log entry has changed.
 func (a *applier) noteSubjectChanges() {
