@@ -4,12 +4,16 @@ package fsm
 
 import (
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 )
 
 // UnknownMemory stands for the memory of a node that does not report it. It is more than any task
 // can ask for.
 const UnknownMemory = record.UnknownMemory
+
+// ScopeAdmin is the scope of administrators. It includes all permissions.
+const ScopeAdmin = record.ScopeAdmin
 
 // MaxScheduleTask limits the request for the task of a schedule, in bytes. All nodes keep it in memory.
 const MaxScheduleTask = record.MaxScheduleTask
@@ -697,6 +701,28 @@ func (s *State) SecretRotation() *SecretRotation {
 	defer s.mu.RUnlock()
 	return s.visible().keys.SecretRotation()
 }
+
+// ValidUserName reports whether a user can have a name: 1 to 64 letters, digits and ._-@
+func ValidUserName(name string) bool {
+	return users.ValidUserName(name)
+}
+
+// User returns the record of a user, nil if there is none.
+func (s *State) User(name string) *User {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().users.User(name)
+}
+
+// Users returns the records of all users, sorted by name.
+func (s *State) Users() []*User {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().users.Users()
+}
+
+// MaxAPIKeys is how many API keys a user can have. They are part of the user's record, and go with it.
+const MaxAPIKeys = users.MaxAPIKeys
 
 // AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
 const AllPacks = variables.AllPacks

@@ -226,7 +226,7 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_NodePacks: // updates the list of packs that a node can run
 		return a.nodePacks(k.NodePacks)
 	case *Command_UserPut: // creates or changes a user
-		return a.userPut(k.UserPut)
+		return a.audited(a.users.Put(a.input(), k.UserPut))
 	case *Command_UserRemove: // removes a user
 		return a.userRemove(k.UserRemove)
 	case *Command_SigningKeysPut: // replaces the keys that sign tokens
@@ -276,11 +276,11 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_WorkflowDelete: // deletes a finished workflow, or some of its tasks
 		return a.workflowDelete(k.WorkflowDelete)
 	case *Command_ApiKeyAdd: // gives a user an API key
-		return a.apiKeyAdd(k.ApiKeyAdd)
+		return outcome(a.users.AddKey(a.input(), k.ApiKeyAdd))
 	case *Command_ApiKeyRevoke: // removes an API key
 		return a.apiKeyRevoke(k.ApiKeyRevoke)
 	case *Command_ApiKeyUse: // stores the last use of an API key
-		return a.apiKeyUse(k.ApiKeyUse)
+		return outcome(a.users.UseKey(k.ApiKeyUse))
 	case *Command_Begin: // confirms that the code of an attempt is about to run
 		return a.begin(k.Begin)
 	case *Command_Checkpoint: // stores the state of a running attempt

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
@@ -17,40 +16,6 @@ import (
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
-
-type actorKey struct{}
-
-// WithActor returns a context for requests made by a. A Queue puts a into the commands that it sends
-// with that context: the audit log then records them, and new tasks belong to a.User. nil means that
-// the cluster itself sends the commands, which is not audited.
-func WithActor(ctx context.Context, a *Actor) context.Context {
-	return context.WithValue(ctx, actorKey{}, a)
-}
-
-// ActorFrom returns the actor of a context, nil if it has none.
-func ActorFrom(ctx context.Context) *Actor {
-	a, _ := ctx.Value(actorKey{}).(*Actor)
-	return a
-}
-
-// taskOwner returns the user who sent the current command and owns the tasks that it creates. The
-// string shares no memory with the log entry.
-func (a *applier) taskOwner() string {
-	name := a.actor.GetUser()
-	if u := a.users[name]; u != nil {
-		return u.Name
-	}
-	return strings.Clone(name)
-}
-
-// scopedKey returns the key under which the actor's Idempotency-Key is stored. It includes the user,
-// so that two users may choose the same key. Neither names nor keys contain a zero byte.
-func (a *applier) scopedKey(key string) string {
-	if user := a.actor.GetUser(); user != "" && key != "" {
-		return user + "\x00" + key
-	}
-	return key
-}
 
 // auditClass is a part of the audit log with its own size limit, so that many submitted tasks cannot
 // push out the records of who changed permissions.

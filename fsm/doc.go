@@ -115,10 +115,6 @@
 // it replaces. So if two nodes do it at once, one of them is refused. The last administrator cannot
 // be removed.
 //
-// Tasks, workflows, schedules, files, events and cached results refer to their owner by name, and remain when
-// that user is removed. A new user with the same name would own them. So the name stays reserved: the record of
-// the user remains, with User.removed. UserPut.restore creates the user again, who then owns everything as before.
-//
 // Command.Actor is the user who sent a command. New tasks belong to that user, and each user has
 // their own Idempotency-Keys. The audit log records the command: who sent it, from which address,
 // what it was about, and its outcome. It never contains password hashes, keys, values of variables

@@ -20,6 +20,8 @@ const (
 	MaxLimitKey = 512
 	// MaxRatePeriod is the longest period of a rate, in ms: a year.
 	MaxRatePeriod = 366 * 24 * 3600 * 1000
+
+	maxLimitedType = 255 // bytes
 )
 
 func validLimit(l *Limit) bool {
@@ -50,7 +52,7 @@ func (c *contents) setLimit(l *TypeLimit) {
 
 // limitPut sets or changes the limit of a task type. If the result allows everything, it removes the limit.
 func (a *applier) limitPut(c *LimitPut) (*Outcome, error) {
-	if c.Type == "" || len(c.Type) > maxPattern || !validRate(c.Rate) {
+	if c.Type == "" || len(c.Type) > maxLimitedType || !validRate(c.Rate) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	old := a.mem.Limits.ByName[c.Type]

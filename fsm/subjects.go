@@ -3,6 +3,7 @@ package fsm
 import (
 	"pytasks/fsm/internal/subject"
 	"pytasks/fsm/internal/subject/keys"
+	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/tables"
 )
@@ -13,17 +14,17 @@ import (
 // by which the reads in aliases.go find it.
 type subjects struct {
 	variables *variables.Subject
-	users     map[string]*User
 	packs     map[string]*Pack
 	keys      *keys.Subject
+	users     *users.Subject
 }
 
 // newSubjects gives each subject its tables.
 func newSubjects(m *tables.Memtable) (s subjects) {
 	s.variables = variables.New(m.Variables)
-	s.users = m.Users.ByName
 	s.packs = m.Packs.ByName
 	s.keys = keys.New(m.SigningKeys, m.Rotation)
+	s.users = users.New(m.Users)
 	return s
 }
 
@@ -57,4 +58,22 @@ func (s *State) EnvIndex() uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.visible().envIndex
+}
+
+// userRemove removes a user and pauses their schedules. Otherwise, these would start again without notice if the user
+// is restored. The schedules of packs do not depend on who installed them.
+func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
+	code := a.users.Remove(a.input(), c)
+	if code == Code_OK {
+		a.pauseSchedules(func(s *Schedule) bool { return s.Owner == c.Name && s.Plan.Pack == "" })
+	}
+	return outcome(code)
+}
+
+// apiKeyRevoke removes an API key and pauses the schedules that were set with it.
+func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
+	if key := a.users.Record(c.User).KeyWithHash(c.Hash); key != nil {
+		a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == key.ID() })
+	}
+	return outcome(a.users.RevokeKey(c))
 }

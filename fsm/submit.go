@@ -294,7 +294,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
 	}
 	if a.Level() >= Level2 {
-		t.OwnerEpoch = a.users[owner].GetEpoch()
+		t.OwnerEpoch = a.users.Record(owner).GetEpoch()
 	}
 	if n.EtaMs == 0 && n.DelayMs > 0 {
 		t.DueMs = a.clock() + n.DelayMs

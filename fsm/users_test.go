@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/subject/users"
 )
 
 func hashed(h string) func(*UserPut)         { return func(u *UserPut) { u.PasswordHash = h } }
@@ -142,14 +144,14 @@ func TestUserLimits(t *testing.T) {
 func TestMaxUsers(t *testing.T) {
 	m := newMachine(t)
 	var cmds []*Command
-	for i := range maxUsers {
+	for i := range users.MaxUsers {
 		cmds = append(cmds, userPut(fmt.Sprint("u", i)))
 	}
 	m.do(cmds...)
 	m.gives(Code_INVALID, userPut("more"))
 	m.ok(userPut("u7", hashed("h2")), userRemove("u8"), userPut("more"))
-	if got := len(m.Users()); got != maxUsers {
-		t.Errorf("%d users, want %d", got, maxUsers)
+	if got := len(m.Users()); got != users.MaxUsers {
+		t.Errorf("%d users, want %d", got, users.MaxUsers)
 	}
 
 	// Removed users count, too, but a new user replaces the one who was removed first.

@@ -46,7 +46,7 @@ func (a *applier) webhookPut(c *WebhookPut) (*Outcome, error) {
 	switch {
 	case old == nil:
 		next.Progress = &WebhookProgress{Index: a.changes.Index + 1}
-	case a.Level() >= Level3 && a.actor != nil && a.actor.User != old.ChangedBy && isAbandoned(old, a.users),
+	case a.Level() >= Level3 && a.actor != nil && a.actor.User != old.ChangedBy && isAbandoned(old, a.mem.Users.ByName),
 		!proto.Equal(next.Origin, old.Origin):
 		// The actor takes it over.
 	case !enable && old.Url == next.Url && bytes.Equal(old.Filter, next.Filter) && bytes.Equal(old.Sealed, next.Sealed):
@@ -121,7 +121,7 @@ func (s *State) Webhooks() []*Webhook {
 func (s *State) IsAbandoned(w *Webhook) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return isAbandoned(w, s.users)
+	return isAbandoned(w, s.mem.Users.ByName)
 }
 
 // localUser is the name under which programs on a node's machine act. They are administrators, even if the
@@ -130,8 +130,8 @@ const localUser = "admin"
 
 func isAbandoned(w *Webhook, users map[string]*User) bool {
 	u := users[w.ChangedBy] // nil if the token came from another program
-	return u != nil && !isAdmin(u) && (u.Name != localUser || u.ChangedMs >= w.ChangedMs) ||
-		lacksKey(u, w.Origin.GetApiKey())
+	return u != nil && !record.IsAdmin(u) && (u.Name != localUser || u.ChangedMs >= w.ChangedMs) ||
+		record.LacksKey(u, w.Origin.GetApiKey())
 }
 
 // UncountedEvents returns the first log entry whose events the leader has not yet counted for every

@@ -301,7 +301,7 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 	}
 	t := asNew(old)
 	if a.actor.GetUser() == t.Owner { // their password may have changed since
-		t.OwnerEpoch = a.users[t.Owner].GetEpoch()
+		t.OwnerEpoch = a.users.Record(t.Owner).GetEpoch()
 	}
 	ty := a.index.ready.Intern(old.Type, s.Release)
 	t.Key, t.Type, t.Release = bytes.Clone(s.Key), ty.Name, ty.Release

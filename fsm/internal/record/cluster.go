@@ -58,6 +58,19 @@ func (n *Node) Capacity() Amounts {
 	return a
 }
 
+// ScopeAdmin is the scope of administrators. It includes all permissions.
+//
+//fsm:export
+const ScopeAdmin = "admin"
+
+// IsAdmin reports whether a user is an administrator. nil is not.
+func IsAdmin(u *User) bool { return slices.Contains(u.GetScopes(), ScopeAdmin) }
+
+// LacksKey reports whether id is that of an API key which the user does not have.
+func LacksKey(u *User, id uint64) bool {
+	return id != 0 && !slices.ContainsFunc(u.GetApiKeys(), func(k *ApiKey) bool { return k.ID() == id })
+}
+
 // KeyWithHash returns the user's API key with this hash, or nil. It is safe to call on a nil user. The time
 // that it takes shows nothing of use, because a hash does not lead to its key.
 func (u *User) KeyWithHash(hash []byte) *ApiKey {

@@ -1,38 +1,54 @@
 package fsm
 
 import (
-	"slices"
+	"context"
 	"strings"
 )
+
+type actorKey struct{}
+
+// WithActor returns a context for requests made by a. A Queue puts a into the commands that it sends
+// with that context: the audit log then records them, and new tasks belong to a.User. nil means that
+// the cluster itself sends the commands, which is not audited.
+func WithActor(ctx context.Context, a *Actor) context.Context {
+	return context.WithValue(ctx, actorKey{}, a)
+}
+
+// ActorFrom returns the actor of a context, nil if it has none.
+func ActorFrom(ctx context.Context) *Actor {
+	a, _ := ctx.Value(actorKey{}).(*Actor)
+	return a
+}
+
+// taskOwner returns the user who sent the current command and owns the tasks that it creates. The
+// string shares no memory with the log entry.
+func (a *applier) taskOwner() string {
+	name := a.actor.GetUser()
+	if u := a.users.Record(name); u != nil {
+		return u.Name
+	}
+	return strings.Clone(name)
+}
+
+// scopedKey returns the key under which the actor's Idempotency-Key is stored. It includes the user,
+// so that two users may choose the same key. Neither names nor keys contain a zero byte.
+func (a *applier) scopedKey(key string) string {
+	if user := a.actor.GetUser(); user != "" && key != "" {
+		return user + "\x00" + key
+	}
+	return key
+}
 
 // isRevoked reports whether the key or the token of the current command's sender has ended since a node accepted
 // it, or their user has lost rights. That node may have been stalled, or the request may have taken long.
 func (a *applier) isRevoked() bool {
-	actor := a.actor
-	if a.keys.IsRevoked(actor) {
-		return true
-	}
-	if actor.GetEpoch() == 0 {
-		return false
-	}
-	u := a.users[actor.User]
-	return !u.HadEpoch(actor.Epoch) || u.Narrowed != actor.Narrowed || actor.ByPassword && u.Epoch != actor.Epoch ||
-		lacksKey(u, actor.ApiKey)
+	return a.keys.IsRevoked(a.actor) || a.users.IsRevoked(a.actor)
 }
 
 // refuseRevoked returns the outcome of a command for which isRevoked is true. A Submit that was applied before the
 // revocation keeps its outcome, and so does a command with which its sender has revoked themselves. For other
 // commands, see Queue.send.
 func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
-	self, put, revoke := a.users[a.actor.User], c.GetUserPut(), c.GetApiKeyRevoke()
-	switch {
-	case self == nil:
-	case self.Removed && c.GetUserRemove().GetName() == self.Name,
-		revoke.GetUser() == self.Name && self.KeyWithHash(revoke.Hash) == nil:
-		return &Outcome{Code: Code_NOT_FOUND}, nil
-	case !self.Removed && put.GetName() == self.Name && changesFrom(a.updatedUser(self, put), self) == "":
-		return &Outcome{}, nil
-	}
 	if tasks := c.GetSubmit().GetTasks(); len(tasks) > 0 && len(tasks[0].Key) == len(Key{}) {
 		if old, err := a.task(Key(tasks[0].Key)); err != nil {
 			return nil, err
@@ -40,7 +56,7 @@ func (a *applier) refuseRevoked(c *Command) (*Outcome, error) {
 			return a.alreadyApplied(c.GetSubmit())
 		}
 	}
-	return &Outcome{Code: Code_ACTOR_REVOKED}, nil
+	return outcome(a.users.Refuse(a.input(), c))
 }
 
 // KeyInAddr separates the address in Actor.addr from the name of the API key that the caller has sent.
@@ -51,9 +67,4 @@ const KeyInAddr = " key "
 func (s *State) NamesRevokedKey(a *Actor) bool {
 	_, name, hasKey := strings.Cut(a.GetAddr(), KeyInAddr)
 	return hasKey && a.Epoch == 0 && !a.FromTask() && s.User(a.User).KeyNamed(name) == nil
-}
-
-// includes reports whether list has every text of part.
-func includes(list, part []string) bool {
-	return !slices.ContainsFunc(part, func(s string) bool { return !slices.Contains(list, s) })
 }
