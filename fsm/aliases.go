@@ -6,6 +6,7 @@ import (
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
+	"pytasks/fsm/internal/subject/webhooks"
 )
 
 // UnknownMemory stands for the memory of a node that does not report it. It is more than any task
@@ -749,4 +750,41 @@ func (s *State) EnvVariables() []*EnvVariable {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.visible().variables.EnvVariables()
+}
+
+// Limits that Apply checks must be the same on all nodes: otherwise their states differ.
+const (
+	// MaxWebhooks limits the number of webhooks.
+	MaxWebhooks = webhooks.MaxWebhooks
+	// MaxWebhookRetries limits the events that a webhook has not accepted yet, below Level3.
+	MaxWebhookRetries = webhooks.MaxWebhookRetries
+	// MaxWebhookSpans replaces MaxWebhookRetries from Level3 on, where a retry can stand for many events.
+	MaxWebhookSpans = webhooks.MaxWebhookSpans
+	// MaxWebhookURL limits the URL, in bytes.
+	MaxWebhookURL = webhooks.MaxWebhookURL
+	// MaxWebhookText limits the filter of a webhook and the text of its last error, in bytes.
+	MaxWebhookText = webhooks.MaxWebhookText
+)
+
+// Webhook returns the record of a webhook, nil if there is none.
+func (s *State) Webhook(name string) *Webhook {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().webhooks.Webhook(name)
+}
+
+// Webhooks returns the records of all webhooks, sorted by name.
+func (s *State) Webhooks() []*Webhook {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().webhooks.Webhooks()
+}
+
+// IsAbandoned reports whether the user who set a webhook last was removed, or is no administrator any more,
+// or the API key that they used was revoked. Such a webhook gets no events, because it would go on showing
+// them the results of all tasks.
+func (s *State) IsAbandoned(w *Webhook) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().webhooks.IsAbandoned(w)
 }

@@ -268,11 +268,11 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_TaskDelete: // deletes a finished task
 		return a.taskDelete(k.TaskDelete)
 	case *Command_WebhookPut: // creates or replaces a webhook
-		return a.webhookPut(k.WebhookPut)
+		return outcome(a.webhooks.Put(a.input(), k.WebhookPut))
 	case *Command_WebhookRemove: // removes a webhook
-		return a.webhookRemove(k.WebhookRemove)
+		return outcome(a.webhooks.Remove(k.WebhookRemove))
 	case *Command_WebhookAck: // records which events a webhook has received
-		return a.webhookAck(k.WebhookAck)
+		return outcome(a.webhooks.Ack(a.input(), k.WebhookAck))
 	case *Command_WorkflowDelete: // deletes a finished workflow, or some of its tasks
 		return a.workflowDelete(k.WorkflowDelete)
 	case *Command_ApiKeyAdd: // gives a user an API key

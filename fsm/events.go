@@ -286,3 +286,21 @@ func (s *State) EventUsage() int64 {
 	defer s.mu.RUnlock()
 	return s.events.bytes
 }
+
+// UncountedEvents returns the first log entry whose events the leader has not yet counted for every
+// webhook, for Purge.KeepFromIndex. A filter needs the records of the tasks, so after a purge nobody
+// could tell how many events a webhook has lost. It returns 0 without webhooks, and below Level3.
+func (s *State) UncountedEvents() (index uint64) {
+	if s.Level() < Level3 {
+		return 0
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, w := range s.webhooks.Webhooks() {
+		first := s.firstEventsAfter(EventID{Index: w.Progress.GetIndex(), Position: w.Progress.GetPosition()})
+		if index == 0 || first < index {
+			index = first
+		}
+	}
+	return index
+}

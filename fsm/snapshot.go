@@ -17,7 +17,6 @@ import (
 
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
-	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/tables"
@@ -623,11 +622,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 	// Delete the events, and let webhooks continue with those of the new cluster.
 	if a.Level() >= Level2 {
 		a.events.gone, a.events.buf = EventID{Index: a.changes.Index, Position: math.MaxUint32}, nil
-		for _, w := range a.mem.Webhooks.ByName {
-			next := proto.CloneOf(w)
-			next.Progress.Index, next.Progress.Position, next.Progress.Retries = a.changes.Index+1, 0, nil
-			a.mem.Webhooks.Put(next.Name, next)
-		}
+		a.webhooks.StartNewCluster(a.changes.Index)
 	}
 	a.keys.StartNewCluster()
 	a.noteSubjectChanges()

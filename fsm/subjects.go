@@ -5,6 +5,7 @@ import (
 	"pytasks/fsm/internal/subject/keys"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
+	"pytasks/fsm/internal/subject/webhooks"
 	"pytasks/fsm/internal/tables"
 )
 
@@ -17,6 +18,7 @@ type subjects struct {
 	packs     map[string]*Pack
 	keys      *keys.Subject
 	users     *users.Subject
+	webhooks  *webhooks.Subject
 }
 
 // newSubjects gives each subject its tables.
@@ -25,6 +27,7 @@ func newSubjects(m *tables.Memtable) (s subjects) {
 	s.packs = m.Packs.ByName
 	s.keys = keys.New(m.SigningKeys, m.Rotation)
 	s.users = users.New(m.Users)
+	s.webhooks = webhooks.New(m.Webhooks, s.users.Record)
 	return s
 }
 
