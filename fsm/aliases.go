@@ -4,6 +4,7 @@ package fsm
 
 import (
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/subject/webhooks"
@@ -687,6 +688,9 @@ const (
 // Group identifies attempts that share their resources: up to Size of them, if they run on the same node and
 // need the same Amounts. It is zero for a task that shares nothing.
 type Group = record.Group
+
+// AuditRecord is the record of one command that a user sent.
+type AuditRecord = audit.AuditRecord
 
 // SigningKeys returns the keys that sign tokens, nil if there are none yet.
 func (s *State) SigningKeys() *SigningKeys {

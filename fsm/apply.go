@@ -104,8 +104,8 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 	outs := make([]*Outcome, len(e.Commands))
 	for i, c := range e.Commands {
 		var err error
-		if outs[i], err = a.applyCommand(c); err == nil {
-			err = a.addAudit(i, c, outs[i])
+		if outs[i], err = a.applyCommand(c); err == nil && c.Actor != nil {
+			err = a.audit.Add(a.input(), i, c, outs[i], a.auditDetail, a.nodeName)
 		}
 		if err != nil {
 			s.mu.Unlock()
@@ -113,7 +113,7 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 		}
 	}
 	a.storeFinished()
-	a.storeAudits()
+	a.audit.Store(index)
 	a.storeEvents()
 	a.noteSubjectChanges()
 	s.noteForSubscribers(&a.changes)

@@ -303,8 +303,8 @@ func TestAuditPurge(t *testing.T) {
 				for key, val := range storeRecords(t, m.State)[string(tables.BucketAudit)] {
 					sizes[key[0]] += int64(len(val))
 				}
-				if sizes != m.auditBytes || size != max(sizes[0], sizes[1]) {
-					t.Errorf("%s: counted as %v and %d bytes, they are %v", when, m.auditBytes, size, sizes)
+				if sizes != m.audit.Bytes || size != max(sizes[0], sizes[1]) {
+					t.Errorf("%s: counted as %v and %d bytes, they are %v", when, m.audit.Bytes, size, sizes)
 				}
 			}
 		})

@@ -116,19 +116,11 @@
 // be removed.
 //
 // Command.Actor is the user who sent a command. New tasks belong to that user, and each user has
-// their own Idempotency-Keys. The audit log records the command: who sent it, from which address,
-// what it was about, and its outcome. It never contains password hashes, keys, values of variables
-// or arguments. Commands without an actor are not recorded. A command that is applied twice is
-// recorded twice. A command that the leader refused, because the queue was full, is not in the log
-// and so not recorded.
+// their own Idempotency-Keys. The audit log records the command.
 //
 // The Actor also says with which key or token the request came, and which state of its user the node saw. Apply
 // refuses the command if that was revoked in between: see revoked.go. Revoking an API key pauses the schedules
 // and disables the webhooks whose Origin it is.
-//
-// Requests for tasks and workflows are a separate class of the audit log with its own size limit, so
-// that many tasks cannot push out the records of who changed permissions. All records that one log
-// entry adds to a class are stored and purged together.
 //
 // # Limits that users share
 //

@@ -71,7 +71,6 @@ func (a *applier) storeEvents() {
 	}
 	val := append(make([]byte, 0, len(buf)+store.ChecksumSize), buf...)
 	a.mem.Events.Add(tables.U64(a.changes.Index), val)
-	a.mem.Bytes += len(val)
 	a.events.bytes += int64(len(val))
 	a.events.buf = buf[:0]
 }

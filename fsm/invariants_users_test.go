@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
@@ -42,7 +43,7 @@ func (c *comparison) audits(s *State, want *model) {
 	var got []AuditRecord
 	add := func(k, v []byte) error {
 		var err error
-		got, err = appendAudits(got, tables.ReadU64(k[1:]), v)
+		got, err = audit.AppendBatch(got, tables.ReadU64(k[1:]), v)
 		return err
 	}
 	dropped := map[string]bool{}
@@ -76,9 +77,9 @@ func (c *comparison) audits(s *State, want *model) {
 		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Position, b.Position))
 	})
 	c.sameAudits(got, want)
-	for class, bytes := range s.auditBytes {
+	for class, bytes := range s.audit.Bytes {
 		var sum uint64
-		for _, n := range want.auditSizes(auditClass(class) == auditTasks) {
+		for _, n := range want.auditSizes(audit.Class(class) == audit.Tasks) {
 			sum += n
 		}
 		if uint64(bytes) != sum {

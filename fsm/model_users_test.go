@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+
+	"pytasks/fsm/internal/subject/audit"
 )
 
 // noted is an audit record of the model.
@@ -274,7 +276,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 	case *Command_NodeDrain:
 		a.Target, a.Detail = name(k.NodeDrain.NodeBoot), map[bool]string{true: "drain", false: "resume"}[k.NodeDrain.Draining]
 	case *Command_NodeLabel:
-		a.Target, a.Detail = name(k.NodeLabel.NodeBoot), labelsText(k.NodeLabel)
+		a.Target, a.Detail = name(k.NodeLabel.NodeBoot), audit.LabelsText(k.NodeLabel)
 	case *Command_NodePacks:
 		a.Target = name(k.NodePacks.NodeBoot)
 	case *Command_PackPut:
@@ -328,7 +330,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 	case *Command_ScheduleFire:
 		a.Target, a.Detail = k.ScheduleFire.Name, cmp.Or(out.Ids...) // a repeated key may belong to a batch
 	case *Command_LimitPut:
-		a.Target, a.Detail = k.LimitPut.Type, limitText(k.LimitPut)
+		a.Target, a.Detail = k.LimitPut.Type, audit.LimitText(k.LimitPut)
 	case *Command_LimitRemove:
 		a.Target = k.LimitRemove.Type
 	}

@@ -22,7 +22,7 @@ func (a *applier) purge(c *Purge) (*Outcome, error) {
 	var most uint32
 	err := a.view(func(tx store.Tx) error {
 		for _, purge := range []func(store.Tx, *Purge) (uint32, error){
-			a.purgeTasks, a.purgeKeys, a.purgeAudits, a.purgeUploads, a.purgeEvents,
+			a.purgeTasks, a.purgeKeys, a.audit.Purge, a.purgeUploads, a.purgeEvents,
 		} {
 			n, err := purge(tx, c)
 			if err != nil {

@@ -107,7 +107,6 @@ type State struct {
 	mu             sync.RWMutex
 	contents                                   // guarded by mu
 	flushDone      chan struct{}               // guarded by mu; closed when the last flush has ended
-	audit          auditEncoder                // guarded by mu
 	level          atomic.Uint32               // changed with mu held
 	restores       atomic.Uint64               // how often a restore has replaced the store; changed with mu held
 	appliedChanged chan struct{}               // guarded by mu; closed when applied grows, if hasWaiters
@@ -145,7 +144,6 @@ func Open(cfg Config) (*State, error) {
 		cfg: cfg, mark: newStoreMark(cfg.Dir, cfg.BootID), write: (*tables.Memtable).Write,
 		wake: make(chan struct{}, 1), stop: make(chan struct{}), awaited: make(chan struct{}, 1),
 	}
-	s.audit.record = new(Audit)
 	s.waiters.byKey, s.waiters.all = map[Key][]*FinishWatch{}, map[*FinishWatch]struct{}{}
 	s.waiters.byID = map[string][]*FinishWatch{}
 	reason, err := s.mark.check()
@@ -328,7 +326,6 @@ type contents struct {
 	workflows     map[Key]*Workflow          // those that have not finished
 	workflowBytes int64                      // see listBytes; of those that have not finished
 	workflowsOf   map[string]*ownerWorkflows // the same by owner
-	auditBytes    [auditClasses]int64        // size of each class
 	events        eventState
 	finished      finishedStats
 	uploads       *uploads
@@ -349,6 +346,7 @@ type contents struct {
 func (s *State) load(db *store.DB) (use func(), err error) {
 	mem := tables.NewMemtable()
 	c := &contents{db: db, mem: mem, index: newIndex(ready.New(mem.Rates.Put)), uploads: newUploads()}
+	c.subjects = newSubjects(mem)
 	var level uint32
 	err = db.View(func(tx store.Tx) error {
 		m := tables.ReadMeta(tx)
@@ -359,7 +357,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 		}
 		for _, load := range []func(store.Tx) error{
 			mem.LoadResidents, c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
-			c.loadNodes, c.loadAudits, c.loadEvents, c.loadKeys,
+			c.loadNodes, c.audit.Load, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
 				return err
@@ -370,7 +368,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("read state %s: %w", db.Path(), err)
 	}
-	c.subjects, c.scheduleList, c.envIndex = newSubjects(mem), mem.Schedules.Sorted(), c.applied
+	c.scheduleList, c.envIndex = mem.Schedules.Sorted(), c.applied
 	return func() {
 		s.contents = *c
 		s.level.Store(level)

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
@@ -116,7 +117,7 @@ func checkStore(t failer, s *State, want *model) {
 	audits := map[string]string{}
 	for class, tasks := range []bool{false, true} {
 		for index := range want.auditSizes(tasks) {
-			audits[string(auditKey(auditClass(class), index))] = ""
+			audits[string(audit.Key(audit.Class(class), index))] = ""
 		}
 	}
 	sameKeys(tables.BucketAudit, audits)

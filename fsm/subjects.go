@@ -1,12 +1,17 @@
 package fsm
 
 import (
+	"slices"
+	"strconv"
+
 	"pytasks/fsm/internal/subject"
+	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/keys"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/subject/webhooks"
 	"pytasks/fsm/internal/tables"
+	"pytasks/fsm/store"
 )
 
 // This file connects the packages in internal/subject to the state: see "Subjects" in doc.go.
@@ -19,6 +24,7 @@ type subjects struct {
 	keys      *keys.Subject
 	users     *users.Subject
 	webhooks  *webhooks.Subject
+	audit     *audit.Subject
 }
 
 // newSubjects gives each subject its tables.
@@ -28,6 +34,7 @@ func newSubjects(m *tables.Memtable) (s subjects) {
 	s.keys = keys.New(m.SigningKeys, m.Rotation)
 	s.users = users.New(m.Users)
 	s.webhooks = webhooks.New(m.Webhooks, s.users.Record)
+	s.audit = audit.New(m.Audits)
 	return s
 }
 
@@ -79,4 +86,59 @@ func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
 		a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == key.ID() })
 	}
 	return outcome(a.users.RevokeKey(c))
+}
+
+// nodeName returns the name of a node for the audit log, or its number if the node is unknown.
+func (a *applier) nodeName(b *NodeBoot) string {
+	if n := a.nodes[b.GetNode()]; n != nil {
+		return n.Name
+	}
+	return strconv.FormatUint(uint64(b.GetNode()), 10)
+}
+
+// EachAudit calls f for every audit record whose index is above after, in the order of the log, up
+// to the entry that was applied last when EachAudit was called. It stops at the first error of f and
+// returns it. f may be slow: EachAudit holds no lock while f runs. Records that are purged in the
+// meantime may be missing. Several records may have the same index.
+func (s *State) EachAudit(after uint64, f func(AuditRecord) error) error {
+	return s.eachAudit(after, []audit.Class{audit.Admin, audit.Tasks}, f)
+}
+
+// EachChange is like EachAudit, but leaves out requests for tasks and workflows, and uploaded files.
+// It does not read their records, so it is fast even if there are a million of them between two
+// changes.
+func (s *State) EachChange(after uint64, f func(AuditRecord) error) error {
+	return s.eachAudit(after, []audit.Class{audit.Admin}, f)
+}
+
+func (s *State) eachAudit(after uint64, classes []audit.Class, f func(AuditRecord) error) error {
+	if err := s.flush(); err != nil {
+		return err
+	}
+	for last := s.Applied(); after < last; {
+		var page []AuditRecord
+		err := s.viewUnlocked(func(tx store.Tx) (err error) {
+			page, err = audit.Read(tx, after, last, classes)
+			return err
+		})
+		if err != nil || len(page) == 0 {
+			return err
+		}
+		for _, r := range page {
+			if err := f(r); err != nil {
+				return err
+			}
+		}
+		after = page[len(page)-1].Index
+	}
+	return nil
+}
+
+// AuditUsage returns the time of the oldest audit record, in ms since 1970, and the size of the larger
+// class in bytes. The time is 0 if the store has no record yet: the latest ones may still be in memory.
+func (s *State) AuditUsage() (oldestMs, bytes int64) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	_ = s.view(func(tx store.Tx) error { oldestMs = audit.Oldest(tx); return nil })
+	return oldestMs, slices.Max(s.audit.Bytes[:])
 }

@@ -134,7 +134,7 @@ func addTable[K comparable, V any](m *Memtable, bucket []byte, key func(K) []byt
 }
 
 func addJournal(m *Memtable, bucket []byte) *Journal {
-	return addOverlay(m, &Journal{bucket: bucket}, bucket)
+	return addOverlay(m, &Journal{bucket: bucket, bytes: &m.Bytes}, bucket)
 }
 
 // Size returns the number of active changes.

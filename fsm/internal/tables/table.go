@@ -152,6 +152,7 @@ var (
 // Journal is a bucket whose records never change. Most are added at its end, and purges delete them.
 type Journal struct {
 	bucket           []byte
+	bytes            *int // Memtable.Bytes
 	Active, Flushing JournalChanges
 }
 
@@ -163,7 +164,10 @@ type JournalChanges struct {
 // KeyValue is a record for the store.
 type KeyValue struct{ Key, Val []byte }
 
-func (j *Journal) Add(key, val []byte) { j.Active.Added = append(j.Active.Added, KeyValue{key, val}) }
+func (j *Journal) Add(key, val []byte) {
+	j.Active.Added = append(j.Active.Added, KeyValue{key, val})
+	*j.bytes += len(val)
+}
 
 // Delete deletes a record that is in the store. It keeps key.
 func (j *Journal) Delete(key []byte) { j.Active.Deleted = append(j.Active.Deleted, key) }
