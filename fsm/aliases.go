@@ -615,6 +615,13 @@ const (
 	MaxLevel = record.MaxLevel
 )
 
+// Share returns how much a user may have of a limit that is reached. users counts this user and all others
+// who have some of it. Shares come on top of the limit, so that one user can fill it without blocking
+// anybody. Apply uses Share, so changing it needs a higher cluster level.
+func Share(limit int64, users int) int64 {
+	return record.Share(limit, users)
+}
+
 // Key is the internal id of a task.
 type Key = record.Key
 
@@ -705,6 +712,20 @@ func (s *State) SecretRotation() *SecretRotation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.visible().keys.SecretRotation()
+}
+
+// Packs returns the records of the installed packs, sorted by name.
+func (s *State) Packs() []*Pack {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().packs.Packs()
+}
+
+// Pack returns the record of an installed pack, nil if it is not installed.
+func (s *State) Pack(name string) *Pack {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().packs.Pack(name)
 }
 
 // ValidUserName reports whether a user can have a name: 1 to 64 letters, digits and ._-@

@@ -218,9 +218,9 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_NodeDrain: // stops or resumes giving tasks to a node; sent by users too
 		return a.nodeDrain(k.NodeDrain)
 	case *Command_PackPut: // installs a release of a pack and makes it the current one
-		return a.packPut(k.PackPut)
+		return outcome(a.packs.Put(a.input(), k.PackPut))
 	case *Command_PackUse: // makes another release of a pack the current one
-		return a.packUse(k.PackUse)
+		return outcome(a.packs.Use(a.input(), k.PackUse))
 	case *Command_PackRemove: // removes a release of a pack, or the whole pack
 		return a.packRemove(k.PackRemove)
 	case *Command_NodePacks: // updates the list of packs that a node can run

@@ -42,19 +42,6 @@
 // they can run. A task may also require labels of its node, and resources, which it may share with a
 // Group. QueueKey contains all of that, and each QueueKey has its own queue.
 //
-// A release cannot be removed while unfinished tasks need it. A forced removal fails those tasks, a
-// limited number with each command. Until all have failed, the release accepts no new tasks. If the
-// caller stops in between, the leader completes the removal.
-//
-// # Scripts
-//
-// A client can send a script, which becomes a release like any other. Its tasks name that release,
-// so several people can have a script with the same name. A script never becomes the current release
-// of a pack that somebody installed, and an unlisted script never replaces a listed one. The pack records
-// which versions each user has run, so that a retry can run the latest version of the same user. Each
-// change of a script makes a new release, so unused scripts are removed when another one arrives: see
-// scripts.go.
-//
 // # Schedules
 //
 // A schedule starts a task or a workflow at certain times, its ticks. The leader calculates the ticks.

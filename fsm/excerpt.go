@@ -113,7 +113,7 @@ func (e *excerpt) change(changed map[recordKey]record.Message, c *Changes) {
 			tableOf[key.kind].Set(key.name, r)
 		}
 	}
-	e.nodeIndex, e.subjects = newNodeIndex(e.nodes), newSubjects(e.mem)
+	e.nodeIndex, e.subjects = newNodeIndex(e.nodes), newSubjects(e.mem, nil)
 }
 
 // excerptTables returns the tables that are part of an excerpt, beside the nodes.

@@ -212,7 +212,6 @@ func (f *finishedStats) pin(workflow Key, pinned bool) {
 // tables.BucketFinished: see taskDelete. files has the files of each finished task.
 func (f *finishedStats) load(tx store.Tx, unfinished map[Key]*Workflow, files map[Key][]fileRef) error {
 	f.owners, f.workflows = map[string]*ownerResults{}, map[Key]*workflowResults{}
-	f.failed = map[packRelease]int{}
 	type entry struct {
 		key    Key
 		status Status
@@ -389,12 +388,7 @@ func eachFinished(val []byte, f func(k Key, status Status, size int64) error) er
 }
 
 // All users share the limits of the cluster, and one user may take all of a limit that nobody else needs.
-// This file has what keeps that user from taking it away from the others.
-
-// Share returns how much a user may have of a limit that is reached. users counts this user and all others
-// who have some of it. Shares come on top of the limit, so that one user can fill it without blocking
-// anybody. Apply uses Share, so changing it needs a higher cluster level.
-func Share(limit int64, users int) int64 { return max(1, limit/int64(2*max(1, users))) }
+// Share and the rest of this file keep that user from taking it away from the others.
 
 // fairLevel returns the highest level at which all amounts together fit into a limit, if each is cut down
 // to that level. It sorts amounts.

@@ -424,11 +424,10 @@ func (a *applier) queueHandlers() {
 // handlerRelease returns the release for the handler of a task: its own, or else the current one. ok is false if
 // the pack is being removed, so that no code is left to run.
 func (a *applier) handlerRelease(t *Task) (release string, ok bool) {
-	p := a.packs[PackOf(t.Type)]
-	if r := findRelease(p, t.Release); t.Release == "" || r != nil && !r.Removing {
+	if t.Release == "" || a.packs.Accepts(PackOf(t.Type), t.Release) {
 		return t.Release, true
 	}
-	release = releaseToFollow(p)
+	release = a.packs.ReleaseToFollow(PackOf(t.Type))
 	return release, release != ""
 }
 

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"strconv"
 	"testing"
+
+	"pytasks/fsm/internal/subject/packs"
 )
 
 // TestWatchPacks: changes count although they leave the same release current, or no record of the pack.
@@ -42,11 +44,14 @@ func TestWatchPacksCannotKnow(t *testing.T) {
 	}
 
 	changed = m.WatchPacks()
-	for i := range maxPackChanges {
-		m.State.index.packChanges.last[strconv.Itoa(i)] = 0
+	var cmds []*Command
+	for i := range packs.MaxChanges {
+		cmds = append(cmds, packPut(strconv.Itoa(i), "1"))
 	}
-	m.ok(packPut("p", "2"))
-	if n := len(m.State.index.packChanges.last); !changed("new") || n > maxPackChanges {
-		t.Errorf("with too many packs: changed is %v, and %d are remembered", changed("new"), n)
+	if m.ok(cmds...); changed("new") {
+		t.Error("a pack counts as changed, although the node remembers all changes")
+	}
+	if m.ok(packPut("p", "2")); !changed("new") {
+		t.Error("a pack counts as unchanged after too many packs have changed")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject/packs"
 )
 
 // hasPack checks the releases of pack p, for example "1 2 3", and which are the current and the
@@ -115,7 +116,7 @@ func TestPackPutKeeps(t *testing.T) {
 	m.ok(finish(k(1), 1, `1`), packPut("p", "7"))
 	m.hasPack("2 4 5 6 7", "7", "6")
 
-	for i := 8; len(m.Pack("p").Releases) < maxReleases; i++ {
+	for i := 8; len(m.Pack("p").Releases) < packs.MaxReleases; i++ {
 		m.ok(packPut("p", fmt.Sprint(i)))
 		for j, r := range m.Pack("p").Releases {
 			m.ok(submit(task(100*i+j, released(r.Release), delayed(1e6))))
@@ -143,12 +144,12 @@ func TestPackPutRefuses(t *testing.T) {
 		"no release":        func(p *PackPut) { p.Release = "" },
 		"a long release":    func(p *PackPut) { p.Release = strings.Repeat("n", record.MaxNameLen+1) },
 		"half a digest":     func(p *PackPut) { p.Digest = p.Digest[:16] },
-		"too much to say":   func(p *PackPut) { p.Info = make([]byte, maxPackInfo+1) },
+		"too much to say":   func(p *PackPut) { p.Info = make([]byte, packs.MaxInfo+1) },
 		"nothing but names": func(p *PackPut) { *p = PackPut{Name: "p", Release: "1"} },
 	} {
 		t.Run(name, func(t *testing.T) { m.gives(Code_INVALID, packPut("p", "1", change)) })
 	}
-	m.ok(packPut("p", "1", func(p *PackPut) { p.Info = make([]byte, maxPackInfo) }))
+	m.ok(packPut("p", "1", func(p *PackPut) { p.Info = make([]byte, packs.MaxInfo) }))
 }
 
 // TestPackRemoveByForce removes a release with tasks of every status, some at a time.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"pytasks/fsm/internal/subject/packs"
 )
 
 // script returns the command that adds a script to pack p.
@@ -22,7 +24,7 @@ func TestScriptBesidePack(t *testing.T) {
 	m.hasPack("s1 s2 1", "1", "s2")
 	m.ok(script("p", "s3"), script("p", "s1"))
 	m.hasPack("s1 s2 1 s3", "1", "s2")
-	for i := 2; i <= keptReleases+1; i++ { // scripts do not count for the limit of the pack
+	for i := 2; i <= packs.KeptReleases+1; i++ { // scripts do not count for the limit of the pack
 		m.ok(packPut("p", fmt.Sprint(i)))
 	}
 	m.hasPack("s1 s2 s3 2 3 4 5 6", "6", "5")
@@ -39,7 +41,7 @@ func TestUnusedScriptsGo(t *testing.T) {
 	m.ok(levelRaise(Level2), script("q", "waiting"), script("q", "used"), script("q", "unused"))
 	m.ok(submit(task(1, typed("q.f"), released("waiting"), delayed(1e12))))
 	m.clock += time.Hour.Milliseconds()
-	for i := range keptScripts - 3 {
+	for i := range packs.KeptScripts - 3 {
 		m.ok(script("p", fmt.Sprint(i)))
 	}
 	m.ok(submit(task(2, typed("q.f"), released("used"), at(place(1, 1)))), finish(k(2), 1, `1`))
@@ -56,11 +58,11 @@ func TestUnusedScriptsGo(t *testing.T) {
 	has("waiting used unused ")
 	m.ok(script("p", "one more"))
 	has("waiting used ")
-	if got := len(m.Pack("p").Releases); got != keptScripts-2 {
-		t.Errorf("pack p has %d scripts, want %d", got, keptScripts-2)
+	if got := len(m.Pack("p").Releases); got != packs.KeptScripts-2 {
+		t.Errorf("pack p has %d scripts, want %d", got, packs.KeptScripts-2)
 	}
 
-	m.clock += scriptUnusedMs
+	m.clock += packs.ScriptUnusedMs
 	m.ok(script("p", "a month later"))
 	has("waiting ")
 	m.hasPack("a month later", "a month later", "")
@@ -71,7 +73,7 @@ func TestUnusedScriptsGo(t *testing.T) {
 func TestTooManyScripts(t *testing.T) {
 	m := newCluster(t)
 	m.ok(levelRaise(Level2))
-	for i := range maxScripts {
+	for i := range packs.MaxScripts {
 		release := fmt.Sprint(i)
 		m.ok(script("p", release), submit(task(i+1, released(release), delayed(1e6))))
 	}

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/fsm/internal/subject/packs"
 )
 
 // sharedMachine returns a state with a node, at a level.
@@ -224,15 +226,15 @@ func TestScriptsOfOthersStay(t *testing.T) {
 	still(m.State)
 	m.ok(by("ann", script("q", "unused")), by("bob", script("p", "failed")))
 	m.ok(by("bob", submit(task(1, released("failed"), at(place(1, 1))))), fail(k(1), 1))
-	for i := range keptScripts + 5 {
+	for i := range packs.KeptScripts + 5 {
 		m.ok(by("bob", script("p", fmt.Sprint(i))))
 	}
-	if p := m.Pack("p"); m.Pack("q") == nil || findRelease(p, "failed") == nil || findRelease(p, "5") != nil || findRelease(p, "6") == nil {
+	if p := m.Pack("p"); m.Pack("q") == nil || packs.FindRelease(p, "failed") == nil || packs.FindRelease(p, "5") != nil || packs.FindRelease(p, "6") == nil {
 		t.Errorf("ann has %v, and bob has run %v; want her script, and his from 6 on with the failed one",
 			m.Pack("q"), p.LatestRuns("bob"))
 	}
 	m.ok(taskDelete(k(1).String()), by("bob", script("p", "one more")))
-	if findRelease(m.Pack("p"), "failed") != nil {
+	if packs.FindRelease(m.Pack("p"), "failed") != nil {
 		t.Error("the script of a deleted task is still kept")
 	}
 }
@@ -242,7 +244,7 @@ func TestScriptsOfOthersStay(t *testing.T) {
 func TestScriptsBesideBusyUser(t *testing.T) {
 	m := sharedMachine(t, Level3)
 	still(m.State)
-	for i := range maxScripts {
+	for i := range packs.MaxScripts {
 		pack := fmt.Sprint("p", i)
 		m.do(by("bob", script(pack, "1")), by("bob", submit(task(i, typed(pack+".f"), released("1")))))
 	}

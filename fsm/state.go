@@ -346,7 +346,8 @@ type contents struct {
 func (s *State) load(db *store.DB) (use func(), err error) {
 	mem := tables.NewMemtable()
 	c := &contents{db: db, mem: mem, index: newIndex(ready.New(mem.Rates.Put)), uploads: newUploads()}
-	c.subjects = newSubjects(mem)
+	c.finished.failed = map[packRelease]int{}
+	c.subjects = newSubjects(mem, releaseTasks{c.index.ready, c.finished.failed})
 	var level uint32
 	err = db.View(func(tx store.Tx) error {
 		m := tables.ReadMeta(tx)

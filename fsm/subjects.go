@@ -7,6 +7,7 @@ import (
 	"pytasks/fsm/internal/subject"
 	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/keys"
+	"pytasks/fsm/internal/subject/packs"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/subject/webhooks"
@@ -20,21 +21,21 @@ import (
 // by which the reads in aliases.go find it.
 type subjects struct {
 	variables *variables.Subject
-	packs     map[string]*Pack
 	keys      *keys.Subject
 	users     *users.Subject
 	webhooks  *webhooks.Subject
 	audit     *audit.Subject
+	packs     *packs.Subject
 }
 
-// newSubjects gives each subject its tables.
-func newSubjects(m *tables.Memtable) (s subjects) {
+// newSubjects gives each subject its tables. tasks is nil for an excerpt, which gets no commands.
+func newSubjects(m *tables.Memtable, tasks packs.Tasks) (s subjects) {
 	s.variables = variables.New(m.Variables)
-	s.packs = m.Packs.ByName
 	s.keys = keys.New(m.SigningKeys, m.Rotation)
 	s.users = users.New(m.Users)
 	s.webhooks = webhooks.New(m.Webhooks, s.users.Record)
 	s.audit = audit.New(m.Audits)
+	s.packs = packs.New(m.Packs, tasks)
 	return s
 }
 

@@ -3,6 +3,8 @@ package fsm
 import (
 	"fmt"
 	"testing"
+
+	"pytasks/fsm/internal/subject/packs"
 )
 
 func unlisted(pack, release string) *Command {
@@ -14,11 +16,11 @@ func TestUnlistedScripts(t *testing.T) {
 	m := newCluster(t)
 	m.ok(levelRaise(Level3), unlisted("p", "u"), script("p", "s1"), script("p", "s2"), unlisted("p", "u"))
 	m.hasPack("u s1 s2", "s2", "s1")
-	for i := range keptScripts + 1 {
+	for i := range packs.KeptScripts + 1 {
 		m.ok(unlisted("p", fmt.Sprint(i)))
 	}
-	if p := m.Pack("p"); p.Current != "s2" || p.Previous != "s1" || len(p.Releases) != 2+keptUnlisted {
-		t.Errorf("got %d releases, of which %q is current; want %d and s2", len(p.Releases), p.Current, 2+keptUnlisted)
+	if p := m.Pack("p"); p.Current != "s2" || p.Previous != "s1" || len(p.Releases) != 2+packs.KeptUnlisted {
+		t.Errorf("got %d releases, of which %q is current; want %d and s2", len(p.Releases), p.Current, 2+packs.KeptUnlisted)
 	}
 	m.ok(packRemove(&PackRemove{Name: "p", Release: "s2"}))
 	if got := m.Pack("p").Current; got != "s1" {

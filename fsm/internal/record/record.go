@@ -89,3 +89,10 @@ func Detach[M any, P Pointer[M]](m P) P {
 	_ = detached.UnmarshalVT(data)
 	return detached
 }
+
+// Share returns how much a user may have of a limit that is reached. users counts this user and all others
+// who have some of it. Shares come on top of the limit, so that one user can fill it without blocking
+// anybody. Apply uses Share, so changing it needs a higher cluster level.
+//
+//fsm:export
+func Share(limit int64, users int) int64 { return max(1, limit/int64(2*max(1, users))) }

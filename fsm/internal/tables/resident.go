@@ -21,9 +21,9 @@ const (
 
 // Resident is a table whose records are all in memory, so reading it cannot fail.
 type Resident[R comparableMessage] struct {
-	ByName map[string]R // only Put may change it
-	Dirty  bool         // set by Put, see TakeDirty
+	ByName map[string]R // only the methods of Resident may change it
 
+	dirty bool // see TakeDirty
 	table *Table[string, R]
 	bytes *int // Memtable.Bytes
 }
@@ -41,7 +41,7 @@ func addResident[M any, P record.Pointer[M]](m *Memtable, bucket []byte, prefix 
 
 // Put replaces a record, which must share no memory with the log entry. nil deletes it.
 func (t *Resident[R]) Put(name string, r R) {
-	name, t.Dirty = strings.Clone(name), true
+	name, t.dirty = strings.Clone(name), true
 	t.table.Put(name, r)
 	if r == *new(R) {
 		delete(t.ByName, name)
@@ -51,9 +51,15 @@ func (t *Resident[R]) Put(name string, r R) {
 	*t.bytes += r.SizeVT()
 }
 
+// PutQuietly replaces a record that exists. The change counts neither for TakeDirty nor for the memtable's bytes.
+func (t *Resident[R]) PutQuietly(name string, r R) {
+	t.table.Put(name, r)
+	t.ByName[name] = r
+}
+
 // TakeDirty reports whether a record has changed since the last call.
 func (t *Resident[R]) TakeDirty() (dirty bool) {
-	dirty, t.Dirty = t.Dirty, false
+	dirty, t.dirty = t.dirty, false
 	return dirty
 }
 

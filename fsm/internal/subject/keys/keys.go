@@ -109,14 +109,10 @@ func (s *Subject) IsRevoked(actor *record.Actor) bool {
 // SigningKeys returns the keys that sign tokens, nil if there are none yet.
 //
 //fsm:export
-func (s *Subject) SigningKeys() *record.SigningKeys {
-	return s.keys.ByName[""]
-}
+func (s *Subject) SigningKeys() *record.SigningKeys { return s.keys.ByName[""] }
 
 // SecretRotation returns the rotation of the cluster secret that is in progress, nil if there is
 // none.
 //
 //fsm:export
-func (s *Subject) SecretRotation() *record.SecretRotation {
-	return s.rotation.ByName[""]
-}
+func (s *Subject) SecretRotation() *record.SecretRotation { return s.rotation.ByName[""] }

@@ -130,16 +130,12 @@ func (s *Subject) StartNewCluster(index uint64) {
 // Webhook returns the record of a webhook, nil if there is none.
 //
 //fsm:export
-func (s *Subject) Webhook(name string) *record.Webhook {
-	return s.table.ByName[name]
-}
+func (s *Subject) Webhook(name string) *record.Webhook { return s.table.ByName[name] }
 
 // Webhooks returns the records of all webhooks, sorted by name.
 //
 //fsm:export
-func (s *Subject) Webhooks() []*record.Webhook {
-	return s.table.Sorted()
-}
+func (s *Subject) Webhooks() []*record.Webhook { return s.table.Sorted() }
 
 // localUser is the name under which programs on a node's machine act. They are administrators, even if the
 // user with this name is not.
