@@ -7,10 +7,10 @@ from typing import Any
 
 from .._base.notices import tell
 from .._checks.seeds import check_seeds
+from .._program.classifier import check_files
 from .._program.contents import memory_of
 from .._program.origins import Origins
 from .._program.reach import Reach, Variable
-from .._program.resources import check_files
 from .._program.views import address_of, bounds_of, is_array, overlapping
 from .._source.statements import CURRENT, changed_by, names_in
 

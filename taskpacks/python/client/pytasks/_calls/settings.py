@@ -25,17 +25,17 @@ from .._base.runtime import original
 from .._checks.assigned_variables import check_assigned
 from .._checks.library_settings import Setters
 from .._program import hooks
+from .._program.classifier import Kind, classify, has_metaclass, is_stale
 from .._program.extraction import Definitions
 from .._program.markers import markers_in, nans_in
 from .._program.options import Options
-from .._program.origins import MACHINE_VARIABLE, Origin, Origins, has_metaclass, is_code
+from .._program.origins import MACHINE_VARIABLE, Origin, Origins, is_code
 from .._program.packing import NotData, Packer, Secret
 from .._program.reach import Reach, Variable, read_code
-from .._program.resources import is_stale
 from .._program.texts import sources_of
 from .._program.values import (
     fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_per_process, is_proxy, literal,
-    looks_secret, reference_to, secret_in, snapshot,
+    looks_secret, secret_in, snapshot,
 )
 from .._source.cells import UNSET, Scope
 from .._source.definitions import fingerprint as tree_hash
@@ -182,35 +182,32 @@ class Look:
         return variable.name not in cells.sources
 
     def differs_from_import(self, variable: Variable) -> bool:
-        source, value, is_member = self.origins.source(variable.scope), variable.value, len(variable.path) > 1
-        makers = source.makers_of(variable.path[0])
+        """Is the policy of a @task: see _program/classifier.py."""
+        source, value = self.origins.source(variable.scope), variable.value
+        kind, makers = classify(variable, self.origins), source.makers_of(variable.path[0])
         if not makers:
-            return self.is_changed(variable) if is_member else not self.is_side_effect(variable)
-        if is_proxy(value):
-            return False
+            return not self.is_side_effect(variable) if kind is Kind.NEW else self.is_changed(variable)
         if value is sys.argv:
             return len(sys.argv) > 1 and not has_secret_option(sys.argv)
-        if not is_member and reference_to(value) == (variable.module, variable.name):
+        if kind is Kind.DEFINITION:
             self.check_definition(variable, makers)
-            return False
-        constant = UNSET if is_member else source.constant(variable.name)
-        if constant is not UNSET:
+        elif kind is Kind.CONSTANT:
+            constant = source.constant(variable.name)
             if fingerprint(constant) != fingerprint(value) and repr(constant) != repr(value):
                 return not self.is_side_effect(variable)
             if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
                 self.watch(variable)
-            return False
-        origin = self.origins.of_variable(variable)
-        if is_per_process(value) or not is_member and not origin.is_input and self.origins.is_imported_again(variable):
-            return False
-        if origin.variables and origin.variables <= self.secrets and not origin.arguments and not origin.typed:
-            return self.is_changed(variable, by_name=True)  # the worker reads them: see secrets.py
-        if origin.is_input:
-            return not (is_member and has_metaclass(variable))
-        if origin.machine or is_member and has_metaclass(variable):
+        elif kind is Kind.INPUT:
+            origin = self.origins.of_variable(variable)
+            if origin.variables <= self.secrets and not origin.arguments and not origin.typed:
+                return self.is_changed(variable, by_name=True)  # the worker reads them: see origins.statements_for
+            return not has_metaclass(variable)
+        elif kind is Kind.LOCAL:
             return self.is_changed(variable, by_name=True)
-        is_random = origin.chance and not is_code(value)
-        return is_random or self.is_changed(variable) or self.origins.is_changed_through_other(variable)
+        elif kind is Kind.COMPUTED:
+            is_random = self.origins.of_variable(variable).chance and not is_code(value)
+            return is_random or self.is_changed(variable) or self.origins.is_changed_through_other(variable)
+        return False
 
     def is_side_effect(self, variable: Variable) -> bool:
         """Reports whether a function of the import gives a variable its value, and does so on the worker too."""

@@ -14,30 +14,26 @@ import types
 from typing import Any, Iterable
 
 from .._base import runtime
-from .._base.module_names import NOTEBOOK, NoSource
+from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
 from .._checks.hashes import check_calls
 from .._checks.library_settings import Setters
 from .._checks.seeds import is_generator
 from .._program import script
+from .._program.classifier import Kind, check_files, classify, is_stale
 from .._program.contents import parts_of
 from .._program.extraction import Definitions
 from .._program.markers import markers_in, nans_in
-from .._program.origins import MACHINE_VARIABLE, Origins, has_metaclass, is_code
+from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.reach import Reach, Variable
-from .._program.resources import check_files, is_stale
-from .._program.values import (
-    fingerprint, has_secret_option, is_immutable, is_per_process, is_proxy, looks_secret, reference_to, secret_in,
-)
+from .._program.values import fingerprint, has_secret_option, is_immutable, is_per_process, looks_secret, secret_in
 from .._source import own_modules
-from .._source.cells import UNSET, Scope, header_in, main_block
+from .._source.cells import Scope, header_in, main_block
 from .._source.main_block import cell_of, file_of, is_own, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
-
-__all__ = ["NoSource", "Program", "program_of"]
 
 
 def program_of(objects: Iterable[object]) -> Program:
@@ -182,26 +178,25 @@ class Program:
         return not is_chosen and not self.origins.is_defined_again(self.main, name)
 
     def travels(self, variable: Variable) -> bool:
+        """Is the policy of an Executor: see _program/classifier.py."""
         value, is_member = variable.value, len(variable.path) > 1
         if variable.scope is self.main and self.definitions and not is_member:
             if variable.name in self.definitions.sources:
                 return False
         if CURRENT in variable.path and not secret_in(variable.path[0], value):
             return True
-        is_made = is_member or bool(self.origins.source(variable.scope).makers_of(variable.name))
-        if is_made and is_proxy(value) or isinstance(value, types.ModuleType) or is_made and is_per_process(value):
+        kind = classify(variable, self.origins)
+        if kind in (Kind.PROXY, Kind.DEFINITION, Kind.PER_PROCESS) or isinstance(value, types.ModuleType):
             return False
-        if is_made and reference_to(value) == (variable.module, variable.name):
+        if kind is Kind.CONSTANT and is_per_process(value):
             return False
+        if kind in (Kind.IMPORTED, Kind.LOCAL) or kind in (Kind.CONSTANT, Kind.COMPUTED) and is_code(value):
+            return self.origins.is_changed(variable, by_name=True)
         origin = self.origins.of_variable(variable)
-        if is_made and not origin.is_input:
-            is_own_kind = origin.machine or is_code(value) or self.origins.is_imported_again(variable)
-            if is_own_kind or is_member and has_metaclass(variable):
-                return self.origins.is_changed(variable, by_name=True)
         secret = secret_in(variable.name, value)
-        if variable.is_guess and (secret or not is_made and not callable(value) and fingerprint(value) is None):
+        if variable.is_guess and (secret or kind is Kind.NEW and not callable(value) and fingerprint(value) is None):
             return False
-        if secret and self.origins.source(variable.scope).constant(variable.name) is not UNSET:
+        if secret and kind is Kind.CONSTANT:
             return self.origins.is_changed(variable)
         if secret and (origin.variables or is_from_environment(value)):
             tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
@@ -210,7 +205,7 @@ class Program:
         if is_generator(value):
             tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a"
                  " seed to each call" % variable.name)
-        if not is_made:
+        if kind is Kind.NEW:
             return True
         content = fingerprint(value)
         if content is None:

@@ -8,6 +8,7 @@ carries the global variables that its functions use.
     extraction.py   takes definitions out of a notebook, or out of a script that must not run
     reach.py        finds the variables that a function uses
     origins.py      finds out whether the worker's import gives a variable the same value
+    classifier.py   sorts variables into kinds by that, for both policies
     contents.py     finds what variables have in common
     options.py      reads and sets the options of libraries
     loader.py and state.py are the worker's side

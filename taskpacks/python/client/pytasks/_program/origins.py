@@ -302,12 +302,6 @@ class Origins:
         return [node for node in self.functions[id(source)] if (node.name, first_line(node)) == place]
 
 
-def has_metaclass(variable: Variable) -> bool:
-    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
-    owner = Variable(variable.scope, variable.path[:-1], None).read()
-    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
-
-
 def is_part(word: str, name: str) -> bool:
     """Reports whether code may make the name of an environment variable from a word, with a prefix or as one."""
     return name == word or name.endswith("_" + word) or word.endswith("_") and name.startswith(word)

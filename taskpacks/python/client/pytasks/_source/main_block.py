@@ -34,6 +34,7 @@ class Source:
             self.local = []
         self.makers: dict[str, list[ast.stmt]] = {}  # the imported statements that set or change each variable
         self.bound: set[str] = set()
+        self.constants: dict[str, object] = {}  # a large table takes long to evaluate
         for node in self.imported:
             self.bound |= bound_by(node)
             for name in bound_by(node) | changed_by(node):
@@ -47,6 +48,11 @@ class Source:
 
     def constant(self, name: str) -> object:
         """Returns the value that the import gives a variable, if the source spells it out. Otherwise UNSET."""
+        if name not in self.constants:
+            self.constants[name] = self.evaluate(name)
+        return self.constants[name]
+
+    def evaluate(self, name: str) -> object:
         makers = self.makers_of(name)
         if len(makers) != 1 or not isinstance(makers[0], (ast.Assign, ast.AnnAssign)) or makers[0].value is None:
             return UNSET

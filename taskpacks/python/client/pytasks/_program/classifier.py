@@ -1,7 +1,13 @@
-"""Finds the variables that cannot be copied, and for which the worker's own object is the wrong one."""
+"""Classifies a variable by what a worker's import makes of it. Two policies decide by that kind whether it travels:
+
+    Program.travels            an Executor pickles all that a forked process would have
+    Look.differs_from_import   a @task sends data, and only what has a reason to differ
+
+The rest of this file is about the objects that neither can copy, and for which the worker's own is the wrong one."""
 
 from __future__ import annotations
 
+import enum
 import gc
 import io
 import os
@@ -9,9 +15,11 @@ import re
 from typing import Any
 
 from .._base.notices import tell
+from .._source.cells import UNSET
 from .contents import parts_of
 from .origins import Origins
 from .reach import Variable, attributes_of
+from .values import is_per_process, is_proxy, reference_to
 
 WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
 # Classes whose instances hold none of the program's data, so that any other one does as well.
@@ -20,6 +28,45 @@ TOOL_NAME = re.compile(
     r"|redis|resource|pool|poolmanager|executor|socket|context|loop|environment|template)$"
 )
 TOOL_MODULES = ("_io", "_thread", "threading", "asyncio", "_contextvars", "_csv", "csv", "ctypes", "flask", "fastapi")
+
+
+class Kind(enum.Enum):
+    NEW = "no statement of the import sets it"
+    PROXY = "it stands for another object, and must not be looked at"
+    DEFINITION = "the function or class with this name"
+    CONSTANT = "the source spells out its first value"
+    PER_PROCESS = "a copy would be wrong, as that of a logger is"
+    INPUT = "it depends on how the program was started"
+    IMPORTED = "an import statement gives it this value"
+    LOCAL = "it describes the machine, or a library has built it with its class"
+    COMPUTED = "any other result of the import"
+
+
+def classify(variable: Variable, origins: Origins) -> Kind:
+    """Returns the first Kind that fits."""
+    source, value, is_global = origins.source(variable.scope), variable.value, len(variable.path) == 1
+    if is_global and not source.makers_of(variable.name):
+        return Kind.NEW
+    if is_proxy(value):
+        return Kind.PROXY
+    if is_global and reference_to(value) == (variable.module, variable.name):
+        return Kind.DEFINITION
+    if is_global and source.constant(variable.name) is not UNSET:
+        return Kind.CONSTANT
+    if is_per_process(value):
+        return Kind.PER_PROCESS
+    origin = origins.of_variable(variable)
+    if origin.is_input:
+        return Kind.INPUT
+    if is_global and origins.is_imported_again(variable):
+        return Kind.IMPORTED
+    return Kind.LOCAL if origin.machine or has_metaclass(variable) else Kind.COMPUTED
+
+
+def has_metaclass(variable: Variable) -> bool:
+    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
+    owner = Variable(variable.scope, variable.path[:-1], None).read() if len(variable.path) > 1 else None
+    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
 
 
 def is_stale(variable: Variable, origins: Origins, remote: frozenset[int]) -> bool:
