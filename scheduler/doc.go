@@ -12,7 +12,8 @@
 //	     placement:      │ which task starts next, and on which node
 //	     schedules:      │ which schedules are due
 //
-// The packages below internal decide without I/O: this one gives them the state, the nodes and the time.
+// Placement, schedules and explanations (why a task waits) are packages below internal. They do no I/O:
+// this one gives them the state, the nodes and the time.
 // Package workflows decides about the steps of workflows. It sends its commands like any other caller.
 //
 // The scheduler does not run tasks, and it does not replicate the log.

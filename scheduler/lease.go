@@ -3,7 +3,6 @@ package scheduler
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"time"
 
@@ -137,22 +136,6 @@ func lossLevel(n *fsm.Node) slog.Level {
 	return slog.LevelWarn
 }
 
-// explainSilence says how long a started task stays on its node, nil if the node answers.
-func (t *term) explainSilence(task *fsm.Task) *fsm.Explanation {
-	silence := t.workers.silentFor(task.NodeBoot.GetNode())
-	if silence < maxHeartbeatAge {
-		return nil
-	}
-	name := t.state.Node(task.NodeBoot.GetNode()).GetName()
-	e := &fsm.Explanation{Reason: fmt.Sprintf(
-		"node %s has not answered for %s, but may still run it; the attempt counts as lost in %s",
-		name, formatDuration(silence), formatDuration(t.leaseOf(task)-silence))}
-	if task.Lease() > fsm.MinLease {
-		e.Advice = "If the machine is gone for good, `pytasks node rm --force " + name + "` ends the wait."
-	}
-	return e
-}
-
 // suspect checks whether a node's process is still running. Only one check of each node runs at a
 // time.
 func (t *term) suspect(id string) {
@@ -217,4 +200,12 @@ func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string)
 	if err != nil { // upkeep tries again when the node's lease has expired
 		t.log.Log(ctx, lossLevel(n), "could not declare the node down yet", "node", n.Name, "err", err)
 	}
+}
+
+// silenceOf returns for how long the node of a started task has not answered, 0 if it does, and the task's lease.
+func (t *term) silenceOf(task *fsm.Task) (silence, lease time.Duration) {
+	if silence = t.workers.silentFor(task.NodeBoot.GetNode()); silence < maxHeartbeatAge {
+		return 0, 0
+	}
+	return silence, t.leaseOf(task)
 }

@@ -75,7 +75,7 @@ func TestFloodOfResults(t *testing.T) {
 		time.Sleep(keepFreshIfTight - time.Second)
 		upkeep()
 		d.is(fsm.Status_PENDING, fsm.Key(next.Key))
-		if got := term.explainWait(d.record(fsm.Key(next.Key))).Reason; !strings.Contains(got, "disk") {
+		if got := term.Explain(d.record(fsm.Key(next.Key))).Reason; !strings.Contains(got, "disk") {
 			t.Errorf("got the reason %q, want the disk", got)
 		}
 		time.Sleep(time.Second)

@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/explanations"
+	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/workflows"
 )
 
@@ -242,4 +244,30 @@ func (s *Scheduler) Progress(key fsm.Key, attempt uint32) *fsm.Progress {
 		return nil
 	}
 	return t.progress.get(a.NodeBoot.GetNode(), key, attempt)
+}
+
+// Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil
+// for other tasks, or if this node is not the leader.
+func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
+	t := s.term.Load()
+	if t == nil {
+		return nil
+	}
+	leader := explanations.Leader{
+		State: s.state, NowMs: max(s.Time(), s.state.Now()), Paused: t.isPaused(),
+		Silence: t.silenceOf, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits,
+		Fits: func(task *fsm.Task) (fsm.QueueKey, []placement.Fit) {
+			return t.placer.Fits(t.workers.list(), time.Now(), task)
+		},
+	}
+	if t.clockReady() { // before that, the clock would start with this node's own time, which may be wrong
+		leader.NowMs = t.clock.now()
+	}
+	return leader.Explain(task)
+}
+
+// WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""
+// if one could.
+func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {
+	return explanations.WhyNoNode(nodes, where, needs)
 }

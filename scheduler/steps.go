@@ -2,7 +2,6 @@ package scheduler
 
 import (
 	"context"
-	"slices"
 
 	"pytasks/fsm"
 	"pytasks/fsm/results"
@@ -28,7 +27,7 @@ const (
 
 // maxPartsAhead returns how many parts of a step may be unfinished now.
 func (t *term) maxPartsAhead(step *fsm.Task) int {
-	if t.workers.shortOfDisk() != nil || t.explainPinned(step) != nil {
+	if reason, _ := t.whyPinned(step); reason != "" || t.workers.shortOfDisk() != nil {
 		return 0
 	}
 	p, maxTasks, maxBytes := t.portions.Queued(step.Owner), int64(t.cfg.MaxQueued), t.cfg.MaxQueuedBytes
@@ -45,34 +44,14 @@ func (t *term) maxPartsAhead(step *fsm.Task) int {
 	return maxPartsAhead
 }
 
-// explainPinned says why a step may not create parts, nil if it may. While a user's unfinished workflows keep
+// whyPinned says why a step may not create parts, "" if it may. While a user's unfinished workflows keep
 // too many results, only the newest one continues. So a workflow of any size can end, and so can one that a
 // step of an older workflow has started and waits for.
-func (t *term) explainPinned(step *fsm.Task) *fsm.Explanation {
-	reason, newest := t.pinnedTooMuch(step.Owner)
-	if reason == "" || newest == fsm.Key(step.Step.Workflow) {
-		return nil
+func (t *term) whyPinned(step *fsm.Task) (reason string, newest fsm.Key) {
+	if reason, newest = t.pinnedTooMuch(step.Owner); reason != "" && newest == fsm.Key(step.Step.Workflow) {
+		return "", newest
 	}
-	return &fsm.Explanation{
-		Reason: "waits with its parts: its owner's " + reason,
-		Advice: "Only the newest of them, " + newest.String() + ", creates parts. Wait until it has ended, or cancel it.",
-	}
-}
-
-// wantsParts reports whether it is the turn of a step, and it has parts left to create.
-func (t *term) wantsParts(task *fsm.Task) bool {
-	if !task.WaitsForSteps() {
-		return !task.Status.Final() && task.Parts.GetCreated() < task.Parts.GetTotal()
-	}
-	w, err := t.state.Workflow(fsm.Key(task.Step.Workflow).String())
-	if err != nil || int(task.Step.Step) >= len(w.Steps) {
-		return false
-	}
-	step := w.Steps[task.Step.Step]
-	return step.Each != nil && !slices.ContainsFunc(step.After, func(i uint32) bool {
-		_, _, isUnfinished := t.state.CurrentAttempt(fsm.Key(w.Steps[i].Task))
-		return isUnfinished
-	})
+	return reason, newest
 }
 
 // addFirstSteps starts the steps of a new workflow that wait for nothing, in the entry that creates

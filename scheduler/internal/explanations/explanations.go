@@ -1,4 +1,6 @@
-package scheduler
+// Package explanations says why a task waits, in words for its owner. It does no I/O: the state and what the
+// leader knows go in, and an fsm.Explanation comes out.
+package explanations
 
 import (
 	"fmt"
@@ -11,56 +13,184 @@ import (
 	"pytasks/scheduler/internal/placement"
 )
 
-// Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil
-// for other tasks, or if this node is not the leader.
-func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
-	t := s.term.Load()
-	if t == nil {
-		return nil
-	}
-	e := t.explainWait(task)
+// State is the part of fsm.State that explanations read.
+type State interface {
+	Node(number uint32) *fsm.Node
+	Workflow(id string) (*fsm.Workflow, error)
+	CurrentAttempt(k fsm.Key) (fsm.Assignment, fsm.Status, bool)
+	PendingLines(queue fsm.QueueKey) []*fsm.Line
+	VisitPending(line *fsm.Line, after uint64, visit func(fsm.PendingTask) bool)
+	LimitsOf(k fsm.Key) []fsm.LimitUse
+	ExplainAfter(t *fsm.Task) *fsm.Explanation
+	EqualTask(t *fsm.Task) (*fsm.Task, error)
+}
+
+// Leader is what the leader knows at one moment. All fields are required.
+type Leader struct {
+	State  State
+	NowMs  int64 // the cluster's time
+	Paused bool  // no task starts, because results flood the disk
+	// Fits returns the queue of a pending task, and how each node suits it.
+	Fits func(*fsm.Task) (fsm.QueueKey, []placement.Fit)
+	// Silence returns for how long the node of a started task has not answered, 0 if it does, and the lease.
+	Silence func(*fsm.Task) (silence, lease time.Duration)
+	// Pinned says what keeps a step from creating parts, "" if nothing does, and which workflow may create them.
+	Pinned func(step *fsm.Task) (reason string, newest fsm.Key)
+	// WhyWaits says what a step waits for.
+	WhyWaits func(step *fsm.Task) string
+}
+
+// Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil for
+// other tasks.
+func (l *Leader) Explain(task *fsm.Task) *fsm.Explanation {
+	e := l.explainWait(task)
 	if ends := task.EndsAt(); e != nil && ends != 0 {
 		end := "; its deadline is in "
 		if ends != task.Deadline.GetTimerMs() {
 			end = "; expires in "
 		}
-		e.Reason += end + formatDuration(time.Duration(max(0, ends-t.clock.now()))*time.Millisecond)
+		e.Reason += end + l.until(ends)
 	}
 	return e
 }
 
-func (t *term) explainWait(task *fsm.Task) *fsm.Explanation {
-	if t.wantsParts(task) {
-		if e := t.explainPinned(task); e != nil {
-			return e
+// until says how long it is until a time of the cluster.
+func (l *Leader) until(ms int64) string {
+	return formatDuration(time.Duration(max(0, ms-l.NowMs)) * time.Millisecond)
+}
+
+func (l *Leader) explainWait(task *fsm.Task) *fsm.Explanation {
+	if l.wantsParts(task) {
+		if reason, newest := l.Pinned(task); reason != "" {
+			return &fsm.Explanation{
+				Reason: "waits with its parts: its owner's " + reason,
+				Advice: "Only the newest of them, " + newest.String() + ", creates parts. Wait until it has ended, or cancel it.",
+			}
 		}
 	}
 	switch task.Status {
 	case fsm.Status_SCHEDULED, fsm.Status_RETRY:
 		if task.Cache.GetWaiting() {
-			return t.explainEqual(task)
+			return l.explainEqual(task)
 		}
 		if task.WaitsForSteps() {
-			return &fsm.Explanation{Reason: t.workflows.WhyWaits(task)}
+			return &fsm.Explanation{Reason: l.WhyWaits(task)}
 		}
-		return t.explainDelayed(task)
+		return l.explainDelayed(task)
 	case fsm.Status_PENDING:
-		if t.isPaused() {
+		if l.Paused {
 			return &fsm.Explanation{Reason: "waits for a few seconds, until recent results have made room on the disk"}
 		}
-		return t.explainPending(task)
+		return l.explainPending(task)
 	case fsm.Status_STARTED:
-		return t.explainSilence(task)
+		return l.explainSilence(task)
 	}
 	return nil
 }
 
-func (t *term) explainPending(task *fsm.Task) *fsm.Explanation {
-	queue, nodes := t.placer.Fits(t.workers.list(), time.Now(), task)
+// wantsParts reports whether it is the turn of a step, and it has parts left to create.
+func (l *Leader) wantsParts(task *fsm.Task) bool {
+	if !task.WaitsForSteps() {
+		return !task.Status.Final() && task.Parts.GetCreated() < task.Parts.GetTotal()
+	}
+	w, err := l.State.Workflow(fsm.Key(task.Step.Workflow).String())
+	if err != nil || int(task.Step.Step) >= len(w.Steps) {
+		return false
+	}
+	step := w.Steps[task.Step.Step]
+	return step.Each != nil && !slices.ContainsFunc(step.After, func(i uint32) bool {
+		_, _, isUnfinished := l.State.CurrentAttempt(fsm.Key(w.Steps[i].Task))
+		return isUnfinished
+	})
+}
+
+// explainSilence says how long a started task stays on its node, nil if the node answers.
+func (l *Leader) explainSilence(task *fsm.Task) *fsm.Explanation {
+	silence, lease := l.Silence(task)
+	if silence == 0 {
+		return nil
+	}
+	name := l.State.Node(task.NodeBoot.GetNode()).GetName()
+	e := &fsm.Explanation{Reason: fmt.Sprintf(
+		"node %s has not answered for %s, but may still run it; the attempt counts as lost in %s",
+		name, formatDuration(silence), formatDuration(lease-silence))}
+	if task.Lease() > fsm.MinLease {
+		e.Advice = "If the machine is gone for good, `pytasks node rm --force " + name + "` ends the wait."
+	}
+	return e
+}
+
+// explainDelayed explains a task that waits for other tasks or for a time.
+func (l *Leader) explainDelayed(task *fsm.Task) *fsm.Explanation {
+	if e := l.State.ExplainAfter(task); e != nil {
+		return e
+	}
+	left := l.until(task.DueMs + task.ClockOffsetMs)
+	past := task.PastAttempts
+	switch {
+	case task.Status != fsm.Status_RETRY:
+		return &fsm.Explanation{Reason: "starts in " + left}
+	case len(past) > 0 && past[len(past)-1].Reason == fsm.ReasonAgain:
+		return &fsm.Explanation{Reason: "runs again in " + left}
+	}
+	return &fsm.Explanation{Reason: fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempts(), left)}
+}
+
+// explainEqual explains a task that waits for the result of an equal one.
+func (l *Leader) explainEqual(task *fsm.Task) *fsm.Explanation {
+	equal, _ := l.State.EqualTask(task) // without it, the explanation is only less exact
+	if equal == nil || equal.Status == fsm.Status_STARTED {
+		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
+	}
+	e := l.explainWait(equal)
+	e.Reason = "gets the result of the equal task " + equal.ID() + ", which waits: " + e.Reason
+	return e
+}
+
+// explainLimits says which limit holds a task back, nil if none does.
+func (l *Leader) explainLimits(limits []fsm.LimitUse) *fsm.Explanation {
+	for _, u := range limits {
+		if u.Free > 0 {
+			continue
+		}
+		tasks := "tasks with the key " + u.Key
+		switch {
+		case u.Type == "*":
+			tasks = "tasks"
+		case u.Type != "":
+			tasks = "tasks of " + strings.TrimSuffix(u.Type, ".*")
+		}
+		switch {
+		case u.Paused:
+			return &fsm.Explanation{
+				Reason: tasks + " are paused",
+				Advice: "To start them again, use `pytasks limit resume " + quoteType(u.Type) + "`.",
+			}
+		case u.OpensMs > 0 && (u.Limit == 0 || u.Running < int(u.Limit)):
+			return &fsm.Explanation{Reason: fmt.Sprintf(
+				"waits for its turn: at most %s %s start, and the next one can in %s",
+				u.Rate.Text(), tasks, l.until(u.OpensMs))}
+		}
+		return &fsm.Explanation{Reason: fmt.Sprintf(
+			"waits for its turn: %d of %d %s are running", u.Running, u.Limit, tasks)}
+	}
+	return nil
+}
+
+// quoteType quotes a task type for a shell if it has a *.
+func quoteType(taskType string) string {
+	if strings.Contains(taskType, "*") {
+		return "'" + taskType + "'"
+	}
+	return taskType
+}
+
+func (l *Leader) explainPending(task *fsm.Task) *fsm.Explanation {
+	queue, nodes := l.Fits(task)
 	e := explain(nodes, queue, task)
-	if limited := t.explainLimits(t.state.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
+	if limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
 		e = limited
-	} else if before := t.waitingBefore(task, queue); before != "" && e.Advice == "" {
+	} else if before := l.waitingBefore(task, queue); before != "" && e.Advice == "" {
 		e.Reason += "; " + before + " before it"
 	}
 	for _, n := range nodes {
@@ -74,14 +204,14 @@ const maxCountedBefore = 1000
 
 // waitingBefore says how many tasks of the same queue start before a task, "" if there are none.
 // Users take turns, so each other user has at most one more task before it than its owner.
-func (t *term) waitingBefore(task *fsm.Task, queue fsm.QueueKey) string {
+func (l *Leader) waitingBefore(task *fsm.Task, queue fsm.QueueKey) string {
 	higher, others, own := 0, map[string]int{}, 0
-	for _, line := range t.state.PendingLines(queue) {
+	for _, line := range l.State.PendingLines(queue) {
 		if uint32(line.Priority) < task.Priority {
 			continue
 		}
 		count := 0
-		t.state.VisitPending(line, 0, func(p fsm.PendingTask) bool {
+		l.State.VisitPending(line, 0, func(p fsm.PendingTask) bool {
 			if line.Owner == task.Owner && uint32(line.Priority) == task.Priority && p.Order >= task.Order {
 				return false
 			}
@@ -341,70 +471,4 @@ func formatDuration(d time.Duration) string {
 		return "less than a second"
 	}
 	return d.Round(time.Second).String()
-}
-
-// explainLimits says which limit holds a task back, nil if none does.
-func (t *term) explainLimits(limits []fsm.LimitUse) *fsm.Explanation {
-	for _, l := range limits {
-		if l.Free > 0 {
-			continue
-		}
-		tasks := "tasks with the key " + l.Key
-		switch {
-		case l.Type == "*":
-			tasks = "tasks"
-		case l.Type != "":
-			tasks = "tasks of " + strings.TrimSuffix(l.Type, ".*")
-		}
-		switch {
-		case l.Paused:
-			return &fsm.Explanation{
-				Reason: tasks + " are paused",
-				Advice: "To start them again, use `pytasks limit resume " + quoteType(l.Type) + "`.",
-			}
-		case l.OpensMs > 0 && (l.Limit == 0 || l.Running < int(l.Limit)):
-			left := time.Duration(max(0, l.OpensMs-t.clock.now())) * time.Millisecond
-			return &fsm.Explanation{Reason: fmt.Sprintf(
-				"waits for its turn: at most %s %s start, and the next one can in %s",
-				l.Rate.Text(), tasks, formatDuration(left))}
-		}
-		return &fsm.Explanation{Reason: fmt.Sprintf(
-			"waits for its turn: %d of %d %s are running", l.Running, l.Limit, tasks)}
-	}
-	return nil
-}
-
-// quoteType quotes a task type for a shell if it has a *.
-func quoteType(taskType string) string {
-	if strings.Contains(taskType, "*") {
-		return "'" + taskType + "'"
-	}
-	return taskType
-}
-
-// explainDelayed explains a task that waits for other tasks or for a time.
-func (t *term) explainDelayed(task *fsm.Task) *fsm.Explanation {
-	if e := t.state.ExplainAfter(task); e != nil {
-		return e
-	}
-	left := formatDuration(time.Duration(max(0, task.DueMs+task.ClockOffsetMs-t.clock.now())) * time.Millisecond)
-	past := task.PastAttempts
-	switch {
-	case task.Status != fsm.Status_RETRY:
-		return &fsm.Explanation{Reason: "starts in " + left}
-	case len(past) > 0 && past[len(past)-1].Reason == fsm.ReasonAgain:
-		return &fsm.Explanation{Reason: "runs again in " + left}
-	}
-	return &fsm.Explanation{Reason: fmt.Sprintf("attempt %d failed; the next one starts in %s", task.Attempts(), left)}
-}
-
-// explainEqual explains a task that waits for the result of an equal one.
-func (t *term) explainEqual(task *fsm.Task) *fsm.Explanation {
-	equal, _ := t.state.EqualTask(task) // without it, the explanation is only less exact
-	if equal == nil || equal.Status == fsm.Status_STARTED {
-		return &fsm.Explanation{Reason: "an equal task is running; this one gets its result"}
-	}
-	e := t.explainWait(equal)
-	e.Reason = "gets the result of the equal task " + equal.ID() + ", which waits: " + e.Reason
-	return e
 }
