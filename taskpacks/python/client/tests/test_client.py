@@ -142,7 +142,7 @@ class ClientTest(unittest.TestCase):
 
         for value in (float("nan"), -float("inf")):
             with self.assertRaisesRegex(ValueError, "x is (nan|-inf), which JSON cannot represent: declare it as Optional"):
-                half.submit(value).result()  # this node takes no tags, which submit does not wait to learn
+                half.submit(value)  # this node takes no tags
         half.submit(1.5, float("nan")).cancel()
 
     def test_gathers(self):

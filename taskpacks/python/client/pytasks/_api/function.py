@@ -4,18 +4,20 @@ import contextvars
 import itertools
 import json
 import math
+import time
 
 from .._base import runtime
-from .._base.json_text import loads
 from .._base.signature import signature as signature_of
 from .._calls.arguments import Parameters, shrink
-from .._calls.locate import _located as located, locate, settings_for
+from .._calls.future import TaskFuture
+from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
 from .._program.script import _scripts as scripts
-from .._transport.deferred_tags import Guess, MustAsk, guess, refusal, warn, write_call
+from .._transport.features import refusal
 from .._transport.nodes import Nodes
 from .._transport.tracing import current_traceparent
 from .._values.converted import has_tags
+from .._values.failures import ClusterError
 from .._values.plain import encode, to_json
 
 # The Workflow whose block the current code is in, or None.
@@ -76,25 +78,41 @@ class RemoteTask:
         return None
 
     def start(self, args, kwargs):
-        """Starts a task."""
-        is_map = self.settings is not None  # it would wait for the cluster again for each call
+        """Starts a task. The first call that needs tags waits until the cluster has said whether it takes them. If it
+        does not, or no node answers, the future gets the error, as for any call that the cluster refuses."""
         queue = self.cluster._queue
         nodes = queue.nodes
-        request = write_call(self.type, lambda: self.with_context(self.describe(args, kwargs), nodes), nodes, is_map)
+        try:
+            request = self.with_context(self.describe(args, kwargs), nodes)
+        except ClusterError as err:
+            # A map would wait again for the upload of each call.
+            if getattr(err, "_is_for_future", False) and not (self.settings is not None and nodes.has_tags):
+                if nodes.unanswered is None or nodes.unanswered[0] is not err:
+                    nodes.unanswered = err, time.monotonic()
+            elif err.code != "upgrade_needed":
+                raise
+            return self.not_submitted(err.with_traceback(None))
         return self.cluster._submit(request, self.look_again if len(request) > 2000 else None, queue)
+
+    def not_submitted(self, err):
+        """Returns a future with an error."""
+        future = TaskFuture(self.cluster._queue, json.dumps({"type": self.type}))
+        future.fail(err)
+        return future
 
     def with_context(self, request, nodes):
         """Adds what only a call that starts now has, unlike a step or a schedule: the tasks before it, and the trace."""
         more = ""
         for option in ("after", "on_abort") if self._options else ():
-            if option in self._options and not nodes.takes_tags():  # nodes of earlier releases would ignore it
+            if option in self._options and not nodes.takes_tags(max_age=0):  # nodes of earlier releases would ignore it
                 raise refusal("The option %s cannot be used with this cluster." % option, nodes)
         if "after" in self._options:
             more = ',"after":' + json.dumps(ids_of(self._options["after"]))
         traceparent = "" if "traceparent" in self._options else current_traceparent()
         if traceparent and traceparent != runtime.current().traceparent:  # a child inherits that of its parent
-            # Nodes of earlier releases, which take no tags, would warn about the option.
-            if nodes.has_tags or guess.get() is not None and nodes.takes_tags():
+            # Nodes of earlier releases, which take no tags, would warn about the option. For an installed task, the
+            # answer with its description has told.
+            if nodes.has_tags or self.task is not None and nodes.takes_tags():
                 more += ',"traceparent":%s' % json.dumps(traceparent)
         return "%s%s}" % (request[:-1], more) if more else request
 
@@ -104,21 +122,7 @@ class RemoteTask:
 
     def current_settings(self):
         """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
-        if self.task is None or Nodes.eager is not None:
-            return ""
-        queue = self.cluster._queue
-        if queue.nodes.has_tags:
-            return settings_for(self.task, queue)
-        # settings_for remembers what it has written, so it must not depend on a guess. request leaves the settings out
-        # if need be. But what goes into the script of a notebook depends on the true answer.
-        if not getattr(located.get(self.task), "notebook", None):
-            try:
-                return Guess(True).run(lambda: settings_for(self.task, queue))
-            except MustAsk:
-                pass
-        if guess.get() is not None:
-            raise MustAsk
-        return settings_for(self.task, queue)
+        return "" if self.task is None or Nodes.eager is not None else settings_for(self.task, self.cluster._queue)
 
     def current_parameters(self):
         return self.parameters
@@ -146,11 +150,7 @@ class RemoteTask:
             refuse_nan(arguments, description.signature)
         description.check(text)
         settings = self.current_settings() if self.settings is None else self.settings
-        if settings and not self.task.type and not self.cluster._queue.nodes.takes_tags():
-            from .._transport.settings_fallback import advice_for, explain
-
-            warn(lambda: explain(self.type, loads(settings), advice_for(self.cluster._queue.nodes)))
-        elif settings:
+        if settings:
             text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
         return '{"type":%s,"args":%s%s}' % (to_json(self.type), text, self._suffix)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import time
@@ -10,7 +9,6 @@ from typing import Any
 
 from .._base import runtime
 from .._base.text import clean_variable
-from .._calls.future import TaskFuture
 from .._calls.locate import check_wrapper
 from .._source import application
 from .._transport.connection import is_temporary
@@ -93,9 +91,7 @@ class ApplicationTask(InstalledTask):
         except ClusterError as err:
             if self.workflow() is not None:
                 raise
-            future = TaskFuture(self.cluster._queue, json.dumps({"type": self.type}))
-            future.fail(err)  # as for a script
-            return future
+            return self.not_submitted(err)  # as for a script
         return chosen.submit(*args, **kwargs)
 
     def map(self, /, *iterables: Any, **named: Any) -> Any:

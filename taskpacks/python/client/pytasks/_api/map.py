@@ -72,7 +72,11 @@ class TaskMap:
         self.task = object.__new__(type(task))  # copy.copy would import the program's copyreg.py, if it has one
         vars(self.task).update(vars(task))
         self.task.cluster = task.cluster._chosen()  # after pytasks.local() has ended, its calls must not go elsewhere
-        self.task.settings = self.task.current_settings()
+        try:
+            self.task.settings = self.task.current_settings()
+        except ClusterError as err:  # if no node answers, the calls report that
+            if not getattr(err, "_is_for_future", False):
+                raise
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
         sizes = [size_of(items) for items in iterables]
         calls = map(arguments, iterables[0]) if unpack else ((args, {}) for args in zip(*iterables))

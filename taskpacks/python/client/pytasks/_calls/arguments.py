@@ -9,13 +9,12 @@ import collections
 import inspect
 import itertools
 import json
-import operator
 import re
 import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
 
 from .._base.json_text import JSONError, loads
-from .._transport import deferred_tags
+from .._transport.features import refusal
 from .._values import converted
 from .._values.annotations import NOT_ARRAYS, Annotation, read_annotation
 from .._values.converted import (
@@ -128,8 +127,7 @@ class Parameters:
                 # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
                 arguments["**" + name if name in self.names or name.startswith(("$", "**")) else name] = value
         if self.is_exact and not cluster._queue.nodes.takes_tags(max_age=0):
-            why = "%s is exact, which this cluster cannot take." % self.type
-            raise deferred_tags.refusal(why, cluster._queue.nodes)
+            raise refusal("%s is exact, which this cluster cannot take." % self.type, cluster._queue.nodes)
         if self.is_simple and converted.is_small_json(arguments):
             text: str = dump(arguments)
             if not converted.needs_tags(text):
@@ -234,19 +232,16 @@ class Writer:
             return wrap("note", self.choose(value, annotation, MAX_TEXT), ',"object":%d' % self.objects[id(value)])
         if type(value) is not Shared:
             return self.choose(value, annotation, MAX_TEXT)
-        guess = deferred_tags.guess.get()
-        if operator.length_hint(value.value) * 2 > value.max_text and self.takes_tags() and guess:
-            raise deferred_tags.MustAsk  # it becomes a file, so writing it for a guess would be wasted
-        key = self.nodes, annotation, self.parameters.is_exact, guess.answer if guess else self.nodes.has_tags
+        key = self.nodes, annotation, self.parameters.is_exact, self.nodes.has_tags
         if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
             self.files = []
-            value.written[key] = self.choose(value.value, annotation, value.max_text), time.monotonic()
+            text = self.choose(value.value, annotation, value.max_text)
+            key = *key[:-1], self.nodes.has_tags  # choose may have asked the cluster
+            value.written[key] = text, time.monotonic()
             if self.files:
                 from .._transport.transfer import lasting
 
                 value.files[key] = [lasting(file) for file in self.files]
-        if guess and converted.has_tags(value.written[key][0]):
-            guess.is_used = True
         return value.written[key][0]
 
     def choose(self, value: Any, annotation: Annotation, max_text: int) -> str:
@@ -347,7 +342,7 @@ class Writer:
             what = "an argument" if self.name in ("", "**") else "the argument " + self.name
             text = "%s of %s has %s, which is converted to JSON. %s" % (what, self.parameters.type, part, effect)
             remedy = "{}." if self.parameters.reads_tags else "Only a task in Python can get it as it is."
-            deferred_tags.warn(lambda: warn_once(text + remedy.format(self.nodes.remedy)))
+            warn_once(text + remedy.format(self.nodes.remedy))
 
 
 def shrink(request: str, nodes: Any) -> str:

@@ -20,9 +20,9 @@ WAIT = 0.5  # for the result, in seconds; the node's warnings about a task arriv
 HEADERS = VALUES + ": exact\r\nIdempotency-Key: %s\r\n"
 
 
-def is_possible(request: object, nodes: Any) -> bool:
+def is_possible(request: str, nodes: Any) -> bool:
     """Reports whether a call needs nothing but one small request. request is its JSON."""
-    if type(request) is not str or len(request) > MAX_SIZE or not shortcut.is_possible(nodes):
+    if len(request) > MAX_SIZE or not shortcut.is_possible(nodes):
         return False
     # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
     if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):

@@ -294,6 +294,7 @@ class TaskFuture(concurrent.futures.Future):
             return value.get() if type(value) is Received else value
         finally:
             if self._unread is not None and self.done():
+                self.queue.nodes.unanswered = None  # the program may try again
                 self._acknowledge()
 
     def _wait(self, timeout=None):

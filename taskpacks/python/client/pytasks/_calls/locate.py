@@ -66,6 +66,12 @@ def settings_for(task, queue):
             if script.notebook:
                 script.notebook.check_classes(err)
             raise
+        if not queue.nodes.has_tags:
+            settings.written_at = float("-inf")  # the next call may come after an upgrade
+            if not script.notebook and not settings.look.values and (settings.look.options or settings.look.again):
+                from .._transport.settings_fallback import advice_for, explain
+
+                explain(task.fn.__name__, {}, advice_for(queue.nodes))  # Look names only variables
         if settings.look is not look:
             from .._checks.hashes import check_task
 

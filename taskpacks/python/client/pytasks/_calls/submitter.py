@@ -15,7 +15,6 @@ import weakref
 
 from .._base import interruptible, runtime, unread_calls
 from .._transport.connection import TEMPORARY
-from .._transport.deferred_tags import decide
 from .._values.failures import ClusterError
 from . import direct as _direct, future as _future
 from .locate import script_in, send_script
@@ -219,7 +218,6 @@ class Submitter:
         while parts:
             batch = parts[0]
             try:
-                batch = parts[0] = decide(batch, self.queue.nodes)
                 if batch:
                     self.post(batch)
                 parts.popleft()

@@ -23,8 +23,7 @@ from .._base.unread_calls import Loss, log
 from .._calls import cancel, submitter
 from .._calls.future import FINAL, TaskFuture
 from .._calls.refusals import is_too_large
-from .._transport.deferred_tags import refusal
-from .._transport.features import UPGRADE
+from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError
 from . import answers, capacity, display, records
 from .cleanup import Cleaner

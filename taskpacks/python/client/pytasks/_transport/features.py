@@ -55,6 +55,11 @@ def ask(nodes: Any) -> None:
         backoff.pause()
 
 
+def refusal(text: str, nodes: Any) -> ClusterError:
+    """Returns the error for a call that needs tags, after nodes.takes_tags has said no."""
+    return ClusterError("%s %s." % (text, nodes.remedy), "upgrade_needed", 409)
+
+
 def has_nodes_below(nodes: Any, level: int) -> bool:
     """Reports whether a node says that some have a release without a level. If it cannot say, the answer is no."""
     try:

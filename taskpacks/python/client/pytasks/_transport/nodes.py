@@ -19,7 +19,6 @@ from .._values.plain import Tagged, decode_answer
 from .backoff import Backoff, Stopwatch
 from .connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, explain_tls, is_temporary, not_a_node
 from .credentials import proxy_hint, read_proxy, read_token
-from .deferred_tags import MustAsk, guess
 from .large_bodies import exchange
 from .login import Renewal
 from .tracing import current_traceparent
@@ -58,6 +57,9 @@ class Nodes:
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
         self.has_tags = False  # whether a node has said that the cluster takes tags
         self.asked_at = None  # when takes_tags last asked for that
+        # The error of a call whose takes_tags got no answer, and its time. Until the program has seen it, the next calls
+        # fail with it, as those of a batch do. Otherwise each call of a loop would wait for the cluster again.
+        self.unanswered = None
         self.is_checked_for_plots = False  # see Options.check_cluster
         self.remedy = ""  # after takes_tags has said no: a sentence with what to do about it, without a full stop
         self.reset()
@@ -129,17 +131,15 @@ class Nodes:
 
     def takes_tags(self, max_age=ASK_AFTER):
         """Reports whether the cluster takes exact values. An upgrade changes that, so a no counts for max_age seconds."""
-        current = guess.get()
-        if current is not None:
-            current.is_used = True
-            return current.answer
         if not self.has_tags and (self.asked_at is None or time.monotonic() - self.asked_at >= max_age):
             from .features import ask
 
+            if self.unanswered is not None and time.monotonic() - self.unanswered[1] < ASK_AFTER:
+                raise self.unanswered[0]
             try:
                 ask(self)
             except ClusterError as err:
-                err._is_for_future = True
+                err._is_for_future = True  # see RemoteTask.start
                 raise
             self.asked_at = time.monotonic()
         return self.has_tags
@@ -148,13 +148,10 @@ class Nodes:
         """Makes sure that the cluster has a local File, and returns it as a JSON object."""
         from .transfer import upload
 
-        is_value = file._parts is not None  # the program has passed no File
-        if is_value and guess.get() is not None:
-            raise MustAsk
         try:
             upload(self, file)
         except ClusterError as err:
-            err._is_for_future = is_value and is_temporary(err)
+            err._is_for_future = file._parts is not None and is_temporary(err)  # the program has passed no File
             raise
         return file._as_json()
 

@@ -7,7 +7,6 @@ import hashlib
 import io
 import json
 import math
-import threading
 import unittest
 import warnings
 import weakref
@@ -29,13 +28,10 @@ def exact(value):
 class TagsTest(TestWithNode):
     def setUp(self):
         super().setUp()
-        self.has_tags, self.answers = False, threading.Event()
-        self.answers.set()
-        self.addCleanup(self.answers.set)
+        self.has_tags = False
         end_headers = Handler.end_headers
 
         def with_header(handler):
-            self.answers.wait(60)
             if self.has_tags:
                 handler.send_header("Pytasks-Values", "exact")
             end_headers(handler)
@@ -43,14 +39,16 @@ class TagsTest(TestWithNode):
         self.patch("fake.Handler.end_headers", with_header)
         self.node.level = 2
 
-    def test_submit_does_not_wait_for_the_answer(self):
+    def test_first_call_that_needs_tags_asks(self):
         self.has_tags, value = True, [(1,)]
-        self.answers.clear()
-        future = exact.submit(value)
-        self.assertFalse(pytasks.cluster._queue.nodes.has_tags)
+        futures = [exact.submit(value), exact.submit(value)]
         value.clear()
-        self.answers.set()
-        self.assertEqual(self.sent(future)["args"], {"value": [{"$pytasks": "tuple", "value": [1]}]})
+        for future in futures:
+            self.assertEqual(self.sent(future)["args"], {"value": [{"$pytasks": "tuple", "value": [1]}]})
+        self.assertEqual(self.node.count("/whoami"), 1)
+
+    def test_plain_call_does_not_ask(self):
+        self.assertEqual((add.remote(1), self.node.count("/whoami")), (2, 0))
 
     def test_old_cluster_gets_json_until_it_is_upgraded(self):
         received.shown.clear()
@@ -78,6 +76,15 @@ class TagsTest(TestWithNode):
         for future in add.submit(math.inf), exact.submit((1,)), exact.submit(bytes(1 << 20)):
             self.assertIsInstance(future.exception(60), ClusterError)
             self.assertIn("Cannot reach", str(future.exception()))
+
+    def test_calls_fail_together_if_no_node_answers(self):
+        self.patch("pytasks._transport.nodes.ASK_AFTER", 3600)
+        ask = self.patch("pytasks._transport.features.ask", side_effect=ClusterError("Cannot reach the node"))
+        futures = [exact.submit((n,)) for n in range(3)]
+        errors = [*exact.map([(1,), (2,)], errors="return"), *(future.exception() for future in futures)]
+        self.assertEqual((list(map(str, errors)), ask.call_count), (["Cannot reach the node"] * 5, 1))
+        ask.side_effect = lambda nodes: setattr(nodes, "has_tags", True)
+        self.assertIn("$pytasks", self.sent(exact.submit((1,)))["args"]["value"])
 
     def test_uploaded_value_needs_no_garbage_collection(self):
         gc.disable()
