@@ -265,7 +265,7 @@ class Parameters(TestWithNode):
             step = smooth.map([1], window=7)
             with self.assertRaisesRegex(TypeError, "map has no option window in a workflow"):
                 smooth.options(window=2).map([1])
-        self.assertIn('"args":{"x":{"$item":""},"window":7}', step._request)
+        self.assertIn('"args":{"x":{"$item":""},"window":7}', step._request.as_json())
 
     def test_map_read_inside_a_workflow(self):
         run = add.map(range(3), window=1)

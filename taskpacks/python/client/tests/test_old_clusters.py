@@ -5,7 +5,6 @@ import contextlib
 import gc
 import hashlib
 import io
-import json
 import math
 import unittest
 import warnings
@@ -18,6 +17,7 @@ import pytasks
 from pytasks import ClusterError, task
 from pytasks._base import notices
 from pytasks._calls import received
+from pytasks._calls.submission import Submission
 
 
 @task(name="x.main.wait", exact=True)
@@ -124,7 +124,7 @@ class TagsTest(TestWithNode):
         calls = [("add", {"x": 1, **settings}), ("add", {"x": 2}), ("wait", settings)]
         notices._told.clear()
         with contextlib.redirect_stderr(io.StringIO()) as printed:
-            futures = [pytasks.cluster._submit(json.dumps({"type": "x.main." + n, "args": a})) for n, a in calls]
+            futures = [pytasks.cluster._submit(Submission.of({"type": "x.main." + n, "args": a})) for n, a in calls]
             self.assertEqual([self.sent(future)["args"] for future in futures], [{"x": 1}, {"x": 2}, settings])
         self.assertRegex(printed.getvalue(), "^pytasks: add uses STEPS, which may differ .* packs:write\n$")
 

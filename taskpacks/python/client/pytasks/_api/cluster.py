@@ -93,7 +93,7 @@ class Cluster(Tasks):
         return queue.for_call(self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN"))
 
     def _submit(self, request, look_again=None, queue=None):
-        """Queues a task, which is JSON as for POST /task. Returns a TaskFuture. If the cluster refuses the
+        """Queues a Submission. Returns a TaskFuture. If the cluster refuses the
         arguments, look_again returns the request for the current release. queue is _queue, if the caller has it."""
         if runtime.runtime.importing:
             raise RuntimeError(

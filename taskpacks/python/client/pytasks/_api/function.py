@@ -3,7 +3,6 @@
 import contextvars
 import itertools
 import json
-import math
 import time
 
 from .._base import runtime
@@ -12,13 +11,13 @@ from .._calls.arguments import Parameters, shrink
 from .._calls.future import TaskFuture
 from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
+from .._calls.submission import SETTINGS, Submission
 from .._program.script import _scripts as scripts
 from .._transport.features import refusal
 from .._transport.nodes import Nodes
 from .._transport.tracing import current_traceparent
-from .._values.converted import has_tags
 from .._values.failures import ClusterError
-from .._values.plain import encode, to_json
+from .._values.plain import encode
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
@@ -37,10 +36,9 @@ class RemoteTask:
         self._options = options or {}
         self.step_options = {key: value for key, value in self._options.items() if key in STEP_OPTIONS}
         self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
-        self._suffix = "".join(  # the other options, as the end of the JSON in request
-            ",%s:%s" % (json.dumps(key), encode(value, key))
-            for key, value in self._options.items() if key not in STEP_OPTIONS + MAP_OPTIONS
-        )
+        self._written = {  # the other options, as a Submission has them
+            key: encode(value, key) for key, value in self._options.items() if key not in STEP_OPTIONS + MAP_OPTIONS
+        }
 
     def __repr__(self):
         return "<task %s%s>" % (self.type, self.signature)
@@ -92,29 +90,29 @@ class RemoteTask:
             elif err.code != "upgrade_needed":
                 raise
             return self.not_submitted(err.with_traceback(None))
-        return self.cluster._submit(request, self.look_again if len(request) > 2000 else None, queue)
+        return self.cluster._submit(request, self.look_again, queue)
 
     def not_submitted(self, err):
         """Returns a future with an error."""
-        future = TaskFuture(self.cluster._queue, json.dumps({"type": self.type}))
+        future = TaskFuture(self.cluster._queue, Submission(self.type, {}, {}))
         future.fail(err)
         return future
 
     def with_context(self, request, nodes):
         """Adds what only a call that starts now has, unlike a step or a schedule: the tasks before it, and the trace."""
-        more = ""
+        more = {}
         for option in ("after", "on_abort") if self._options else ():
             if option in self._options and not nodes.takes_tags(max_age=0):  # nodes of earlier releases would ignore it
                 raise refusal("The option %s cannot be used with this cluster." % option, nodes)
         if "after" in self._options:
-            more = ',"after":' + json.dumps(ids_of(self._options["after"]))
+            more["after"] = json.dumps(ids_of(self._options["after"]))
         traceparent = "" if "traceparent" in self._options else current_traceparent()
         if traceparent and traceparent != runtime.current().traceparent:  # a child inherits that of its parent
             # Nodes of earlier releases, which take no tags, would warn about the option. For an installed task, the
             # answer with its description has told.
             if nodes.has_tags or self.task is not None and nodes.takes_tags():
-                more += ',"traceparent":%s' % json.dumps(traceparent)
-        return "%s%s}" % (request[:-1], more) if more else request
+                more["traceparent"] = json.dumps(traceparent)
+        return request.with_options(more) if more else request
 
     def look_again(self, request, err):
         """Returns what to send instead of a request that the cluster has refused."""
@@ -128,14 +126,14 @@ class RemoteTask:
         return self.parameters
 
     def describe(self, args, kwargs):
-        """Returns a call as JSON for POST /task."""
+        """Returns a call as a Submission."""
         return self.request(self, args, kwargs)
 
     def check(self, arguments):
         """Does nothing: if the code of a task is on this machine, only the node checks the arguments."""
 
     def request(self, description, args, kwargs):
-        """Returns a call as JSON for POST /task. description has the signature and checks the arguments."""
+        """Returns a call as a Submission. description has the signature and checks the arguments."""
         try:
             arguments = description.parameters.bind(args, kwargs)
         except TypeError as err:
@@ -145,14 +143,12 @@ class RemoteTask:
             if unknown and "missing" in str(err):
                 also = "; there is no argument %s" % ", ".join(map(repr, unknown))
             raise TypeError("%s: %s%s" % (self.type, err, also)) from None
-        text = description.parameters.write(arguments, self.cluster)
-        if "null" in text and not (description.parameters.reads_tags and has_tags(text)):
-            refuse_nan(arguments, description.signature)
-        description.check(text)
+        members = description.parameters.write(arguments, self.cluster)
+        description.check(members)
         settings = self.current_settings() if self.settings is None else self.settings
         if settings:
-            text = '%s%s"$settings":%s}' % (text[:-1], "," if arguments else "", settings)
-        return '{"type":%s,"args":%s%s}' % (to_json(self.type), text, self._suffix)
+            members[SETTINGS] = settings
+        return Submission(self.type, members, self._written)
 
     def encode(self, arguments, name="arguments"):
         """Returns arguments as JSON. If they contain files, it sends those to the cluster first. name is what errors
@@ -214,18 +210,6 @@ def count_positional(items):
     else:
         first = list(itertools.islice(items, 1))
     return len(first[0]) if first and hasattr(first[0], "__len__") and not isinstance(first[0], dict) else 0, (items,)
-
-
-def refuse_nan(arguments, signature):
-    """Raises a ValueError if an argument must be a number and is NaN or infinite. encode has written null for it,
-    and the node's error would not say why."""
-    for name, value in arguments.items():
-        annotation = getattr(signature.parameters.get(name), "annotation", None)
-        must_be_float = getattr(annotation, "__name__", str(annotation)) == "float"
-        if must_be_float and isinstance(value, float) and not math.isfinite(value):
-            raise ValueError(
-                "%s is %s, which JSON cannot represent: declare it as Optional[float], and pass None" % (name, value)
-            )
 
 
 def of_task(task, cluster, known=None):

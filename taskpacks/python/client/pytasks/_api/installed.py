@@ -7,6 +7,7 @@ from urllib.parse import quote
 from .._base.errors import not_celery
 from .._base.json_text import loads
 from .._calls.arguments import Parameters
+from .._calls.submission import write_object
 from .._values.failures import ClusterError, InvalidCall
 from .function import RemoteTask
 
@@ -101,14 +102,12 @@ class InstalledTask(RemoteTask):
         """Starts a task. If the cluster refuses the arguments, the pack may have a new release with other parameters.
         Then the task is sent again as that release expects it."""
         known = self.description()
-        plain = self.describe(args, kwargs, known)
         queue = self.cluster._queue
-        request = self.with_context(plain, queue.nodes)
-        context = request[len(plain) - 1:]  # look_again runs in another thread, which has another trace
+        request = self.with_context(self.describe(args, kwargs, known), queue.nodes)
 
         def look_again(refused, err):
-            if isinstance(err, TypeError):
-                return self.request(self.description(known), args, kwargs)[:-1] + context
+            if isinstance(err, TypeError):  # the options stay, because this runs in a thread with another trace
+                return refused._replace(args=self.request(self.description(known), args, kwargs).args)
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
         return self.cluster._submit(request, look_again, queue)
@@ -117,7 +116,7 @@ class InstalledTask(RemoteTask):
         return self.description().parameters
 
     def describe(self, args, kwargs, known=None):
-        """Returns a call as JSON for POST /task. If the arguments do not fit the known Description, looks for a newer
+        """Returns a call as a Submission. If the arguments do not fit the known Description, looks for a newer
         one."""
         known = known or self.description()
         try:
@@ -165,7 +164,7 @@ class Description:
         self.parameters = Parameters(task["type"], self.signature, task.get("annotations"), task.get("exact", False))
 
     def check(self, arguments):
-        check(self.schema, loads(arguments))
+        check(self.schema, loads(write_object(arguments)))
 
 
 def read_pack(cluster, name, patience=None):

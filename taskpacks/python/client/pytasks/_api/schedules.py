@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from .._calls.future import TaskFuture
 from .._calls.received import readable
+from .._calls.submission import write_object
 from .._values.plain import Tagged
 from .installed import InstalledTask
 
@@ -43,8 +44,8 @@ class Schedules:
         for option in {**task.step_options, **task.map_options}:
             raise TypeError("the task of a schedule cannot have the option %s" % option)
         body = {"name": name, "cron": cron, "timezone": timezone, "missed": missed, "overlap": overlap}
-        request = '%s,"task":%s}' % (json.dumps(body)[:-1], task.describe((), args or {}))
-        return self._request("POST", "", request)
+        members = {key: json.dumps(value) for key, value in body.items()}
+        return self._request("POST", "", write_object({**members, "task": task.describe((), args or {}).as_json()}))
 
     def __iter__(self) -> Iterator[Dict[str, Any]]:
         return iter(self._request("GET", "")["schedules"])

@@ -91,8 +91,8 @@ class Step(Placeholder):
     The result of map is a list. The result of a step that was skipped is None.
     """
 
-    def __init__(self, workflow, name, request="", line=""):
-        """request is the step as JSON, and line says where the program has made it."""
+    def __init__(self, workflow, name, request=None, line=""):
+        """request is the step as a Submission, and line says where the program has made it."""
         self.name, self._workflow, self._request, self._line = name, workflow, request, line
         self._future = None
 

@@ -7,7 +7,6 @@ other calls can take as an argument. The end of the block sends all steps in one
 import asyncio
 import concurrent.futures
 import json
-import os
 import re
 import sys
 import time
@@ -16,13 +15,13 @@ from typing import Dict, Optional
 from urllib.parse import quote
 
 from .._base import runtime
-from .._base.json_text import loads
 from .._calls.arguments import STEP_TEXT, has_item, share
 from .._calls.future import FINAL, SKIPPED
+from .._calls.locate import locate, script_in, send_script
 from .._calls.options import MAP_OPTIONS
 from .._calls.received import readable, without_tags
+from .._calls.submission import post, write_object
 from .._calls.submitter import use_installed
-from .._calls.locate import locate, script_in, send_script
 from .._program.script import _scripts as scripts
 from .._transport.backoff import Backoff
 from .._transport.connection import is_temporary
@@ -118,15 +117,15 @@ class Workflow:
             self._state = "it was not sent, because its block raised a %s" % kind.__name__
 
     def _add(self, task, args, kwargs, each=None):
-        """Adds a call of a pytasks._api.function.RemoteTask. With each, it is called for each item."""
+        """Adds a call of a pytasks._api.function.RemoteTask. With each, which is JSON, it is called for each item."""
         chosen = task.cluster._chosen()
         if self._cluster not in (None, chosen):
             raise ValueError("%s is on a different cluster than the steps before it" % task.type)
         self._cluster = chosen
         options = task.step_options
-        request = loads(task.describe(args, kwargs))
-        refuse_texts(dump(request["args"]), [item, *self.steps.values()])
-        wrong = {"id", "delay", "eta"} & request.keys()
+        request = task.describe(args, kwargs)
+        refuse_texts(write_object(request.args), [item, *self.steps.values()])
+        wrong = {"id", "delay", "eta"} & request.options.keys()
         if wrong:
             raise TypeError("steps of a workflow cannot have the option %s" % wrong.pop())
         name = options.get("name") or re.sub(r"[^A-Za-z0-9_]", "_", task.type.rpartition(".")[2])[:MAX_NAME]
@@ -136,16 +135,16 @@ class Workflow:
         while name in self.steps:
             count += 1
             name = "%s_%d" % (first, count)
-        request["name"] = name
+        more = {"name": dump(name)}
         if each is not None:
-            request["each"] = each
+            more["each"] = each
         if "when" in options:
-            request["if"] = loads(task.encode(condition(options["when"]), "when"))
+            more["if"] = task.encode(condition(options["when"]), "when")
         if "on_failure" in options:
-            request["on_failure"] = options["on_failure"]
+            more["on_failure"] = dump(options["on_failure"])
         if "after" in options:
-            request["after"] = self._names(options["after"])
-        step = self.steps[name] = Step(self, name, dump(request), line_of_caller())
+            more["after"] = dump(self._names(options["after"]))
+        step = self.steps[name] = Step(self, name, request.with_options(more), line_of_caller())
         return step
 
     def _names(self, after):
@@ -188,7 +187,7 @@ class Workflow:
         if has_item(options):
             items = []
         options = {name: share(value, STEP_TEXT) for name, value in options.items()}
-        return self._add(task, items, options, loads(each))
+        return self._add(task, items, options, each)
 
     def _send(self):
         """Sends the workflow. The cluster starts it once, even if the request has to be repeated."""
@@ -196,13 +195,10 @@ class Workflow:
             raise ValueError("the workflow %s has no steps: call submit or map of a task in its block" % self.name)
         self._state = "the cluster has refused it"
         nodes = self._cluster._queue.nodes
-        steps = ",".join(step._request for step in self.steps.values())
-        body = '{"name":%s,"steps":[%s]}' % (json.dumps(self.name), steps)
-        headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}
         sent: set = set()
         while self._id is None:
             try:
-                answer = nodes.request("POST", "/workflows", body.encode(), headers)
+                answer = post(nodes, [step._request for step in self.steps.values()], self.name)
                 self._id = answer["id"]
                 for warning in answer.get("warnings", ()):
                     print("pytasks: %s" % warning, file=sys.stderr)
@@ -231,7 +227,7 @@ class Workflow:
         """Adds the step and its line to an error of the cluster."""
         for fault, step in self._faults(err):
             refusal = type(err)(fault["message"], err.code, err.status, [fault])
-            better = explain_type(refusal, without_tags(step._request))
+            better = explain_type(refusal, without_tags(step._request.as_json()))
             return type(err)("%s, step %s: %s" % (step._line, step.name, better), err.code, err.status, err.errors)
         return err
 

@@ -9,6 +9,7 @@ import collections
 import inspect
 import itertools
 import json
+import math
 import re
 import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
@@ -21,6 +22,7 @@ from .._values.converted import (
     SCALARS, SMALL_TEXT, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap,
 )
 from .._values.plain import dump, encode
+from .submission import Members, Submission
 
 Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
 
@@ -77,6 +79,19 @@ def dump_without_files(tree: Any) -> str:
     return str(encode(tree, "arguments", lambda file: None))
 
 
+def write_small(arguments: dict[str, Any]) -> Members | None:
+    """Writes the arguments of most calls quickly. Returns None if one of them may need tags."""
+    members = {}
+    for name, value in arguments.items():
+        if type(value) is int and value.bit_length() < 64 or type(value) is float and math.isfinite(value):
+            members[name] = repr(value)  # several times faster than dump
+        else:
+            members[name] = dump(value)
+            if converted.needs_tags(members[name]):
+                return None
+    return members
+
+
 IMMUTABLE = SCALARS | {bytes, tuple, Shared}
 
 
@@ -120,38 +135,49 @@ class Parameters:
             arguments[name] = named[name]
         return arguments
 
-    def write(self, arguments: dict[str, Any], cluster: Any) -> str:
-        """Returns bound arguments as a JSON object. It sends their files to the cluster first."""
+    def write(self, arguments: dict[str, Any], cluster: Any) -> Members:
+        """Returns the JSON of each bound argument. It sends their files to the cluster first."""
         if self.keywords in arguments:
             for name, value in arguments.pop(str(self.keywords)).items():
                 # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
                 arguments["**" + name if name in self.names or name.startswith(("$", "**")) else name] = value
         if self.is_exact and not cluster._queue.nodes.takes_tags(max_age=0):
             raise refusal("%s is exact, which this cluster cannot take." % self.type, cluster._queue.nodes)
-        if self.is_simple and converted.is_small_json(arguments):
-            text: str = dump(arguments)
-            if not converted.needs_tags(text):
-                return text
+        members = write_small(arguments) if self.is_simple and converted.is_small_json(arguments) else None
+        if members is not None:
+            return members
         writer = Writer(self, cluster._queue.nodes)
         if self.is_exact:
             values = [value for name, value in arguments.items() if name != self.rest]
             values += arguments.get(str(self.rest), ())
             ids = collections.Counter(id(value) for value in values if type(value) not in IMMUTABLE)
             writer.objects = {key: n for n, (key, count) in enumerate(ids.items()) if count > 1}
-        text = self.write_all(writer, arguments)
+        members = self.write_all(writer, arguments)
         if self.is_exact and writer.has_common_parts() and writer.join(values):
-            text = self.write_all(writer, arguments)
-        return text
+            members = self.write_all(writer, arguments)
+        if not (self.reads_tags and writer.nodes.has_tags):
+            self.refuse_nan(arguments)
+        return members
 
-    def write_all(self, writer: Writer, arguments: dict[str, Any]) -> str:
-        members = []
+    def write_all(self, writer: Writer, arguments: dict[str, Any]) -> Members:
+        members = {}
         for name, value in arguments.items():
             if name == self.rest:
-                text = "[%s]" % ",".join(writer.write(name, inner, "[%d]" % n) for n, inner in enumerate(value))
+                parts = (writer.write(name, inner, "[%d]" % n) for n, inner in enumerate(value))
+                members[name] = "[%s]" % ",".join(parts)
             else:
-                text = writer.write(name, value)
-            members.append("%s:%s" % (json.dumps(name), text))
-        return "{%s}" % ",".join(members)
+                members[name] = writer.write(name, value)
+        return members
+
+    def refuse_nan(self, arguments: dict[str, Any]) -> None:
+        """Raises a ValueError if an argument must be a number and is NaN or infinite. Without tags it is null, and the
+        node's error would not say why."""
+        for name, value in arguments.items():
+            if isinstance(value, float) and not math.isfinite(value):
+                annotation = getattr(self.signature.parameters.get(name), "annotation", None)
+                if getattr(annotation, "__name__", str(annotation)) == "float":
+                    why = "%s is %s, which JSON cannot represent" % (name, value)
+                    raise ValueError(why + ": declare it as Optional[float], and pass None")
 
     def write_item(self, value: Any, where: str, cluster: Any) -> str:
         """Returns an item of a map in a workflow. Only the worker knows which parameters get its parts."""
@@ -345,15 +371,12 @@ class Writer:
             warn_once(text + remedy.format(self.nodes.remedy))
 
 
-def shrink(request: str, nodes: Any) -> str:
+def shrink(request: Submission, nodes: Any) -> Submission:
     """Returns a call with its long arguments in files, for nodes with a low --max-args or --max-body."""
-    if not nodes.takes_tags():
-        return request
     from .._values import exact
 
-    call, changed = loads(request), False
-    for name, value in call["args"].items():
-        text = dump(value)
-        if len(text) > SMALL_TEXT and '{"$' not in text:  # the cluster must see files, tags and references
-            call["args"][name], changed = exact.encode(value, name, SMALL_TEXT // 2), True
-    return str(encode(call, "arguments", nodes.upload)) if changed else request
+    args = dict(request.args)
+    for name, text in request.args.items():
+        if len(text) > SMALL_TEXT and '{"$' not in text and nodes.takes_tags():  # it must see files, tags and steps
+            args[name] = encode(exact.encode(loads(text), name, SMALL_TEXT // 2), "arguments", nodes.upload)
+    return request._replace(args=args)

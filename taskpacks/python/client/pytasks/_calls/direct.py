@@ -5,7 +5,6 @@ repeats the request with the same Idempotency-Key to learn the task's id, and co
 
 from __future__ import annotations
 
-import os
 import time
 from typing import Any
 
@@ -14,15 +13,16 @@ from .._transport import shortcut
 from .._transport.connection import is_temporary
 from .._transport.nodes import VALUES
 from .._values.failures import ClusterError
+from .submission import Submission, new_key
 
 MAX_SIZE = 4 << 10  # of a call, in bytes, because the answer repeats the arguments
 WAIT = 0.5  # for the result, in seconds; the node's warnings about a task arrive no sooner
 HEADERS = VALUES + ": exact\r\nIdempotency-Key: %s\r\n"
 
 
-def is_possible(request: str, nodes: Any) -> bool:
-    """Reports whether a call needs nothing but one small request. request is its JSON."""
-    if len(request) > MAX_SIZE or not shortcut.is_possible(nodes):
+def is_possible(request: Submission, nodes: Any) -> bool:
+    """Reports whether a call needs nothing but one small request."""
+    if request.size > MAX_SIZE or not shortcut.is_possible(nodes):
         return False
     # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
     if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):
@@ -35,8 +35,8 @@ def is_possible(request: str, nodes: Any) -> bool:
 class DirectCall:
     """A request to POST /task, which the cluster may have got."""
 
-    def __init__(self, request: str, nodes: Any) -> None:
-        self.nodes, self.body, self.key = nodes, request.encode(), "py-" + os.urandom(16).hex()
+    def __init__(self, request: Submission, nodes: Any) -> None:
+        self.nodes, self.body, self.key = nodes, request.as_json().encode(), new_key()
         self.answer: Any = None  # the task, as the API describes it
 
     def attempt(self) -> bool:

@@ -5,13 +5,11 @@ import concurrent.futures
 import contextlib
 import copy
 import os
-import re
 import threading
 from typing import Optional
 from urllib.parse import quote
 
 from .._base import interruptible, runtime
-from .._base.json_text import loads
 from .._base.unread_calls import Loss, Reporter, log
 from .._values.failures import ClusterError, explain_type, failure_of
 from .._values.plain import Tagged
@@ -51,8 +49,8 @@ class TaskFuture(concurrent.futures.Future):
     """
 
     def __init__(self, queue, request=None, id=None, look_again=None):
-        """Takes the task's JSON if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
-        look_again gets the JSON and the error, and returns the JSON to try instead."""
+        """Takes the task's Submission if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
+        look_again gets it and the error, and returns the Submission to try instead."""
         super().__init__()
         self.queue, self.request, self.look_again = queue, request, look_again
         self.direct = None  # a DirectCall, once the thread that waits for the result has sent the request
@@ -67,7 +65,7 @@ class TaskFuture(concurrent.futures.Future):
     def __repr__(self):
         return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
 
-    # ---- What _queue calls ----
+    # ---- What the Submitter and the Watcher call ----
 
     def queued(self, id):
         self._id, self.request, self.look_again, self.direct = id, None, None, None
@@ -85,7 +83,7 @@ class TaskFuture(concurrent.futures.Future):
             if self.request != refused:
                 return True
         try:
-            err = explain_type(err, without_tags(self.request))
+            err = explain_type(err, without_tags(self.request.as_json()))
         except (ValueError, RecursionError):
             pass  # the value cannot be shown
         self.fail(err)
@@ -118,7 +116,7 @@ class TaskFuture(concurrent.futures.Future):
             # to its traceback. A copy has no traceback, which would keep the future alive.
             err = copy.copy(err)
         if not self.is_queued() and not self.done():
-            self._unread = Reporter(Loss("the task " + type_in(self.request), err))
+            self._unread = Reporter(Loss("the task " + self.request.type, err))
             if self._acknowledged:
                 self._acknowledge()
         try:
@@ -346,11 +344,6 @@ def part_of(task, name):
     """Returns the args or the result of a task, as a Received if it may have tags."""
     part = task[name]
     return Received(part) if type(task) is Tagged and type(part) in (list, dict) else part
-
-
-def type_in(request):
-    """Returns the type of a task, which is JSON as for POST /task. Its arguments may be too large to decode."""
-    return loads(re.match(r'{"type": ?("[^"]*")', request).group(1))
 
 
 TaskFuture.__module__ = "pytasks"

@@ -1,14 +1,15 @@
 """Finds the script and the settings for the call of a task, and sends the script if the cluster lacks it."""
 
 import os
-import re
 import sys
 import threading
 
 from .._base import runtime
 from .._base.runtime import original
 from .._program.script import CELLS, _known, _scripts, pack_name, script_of, script_of_cells
+from .._transport.features import advice_for
 from .._values.plain import encode
+from .submission import explain_loss
 
 HASHES = "hashes: "  # see hashWarning in launch.go
 INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
@@ -69,9 +70,7 @@ def settings_for(task, queue):
         if not queue.nodes.has_tags:
             settings.written_at = float("-inf")  # the next call may come after an upgrade
             if not script.notebook and not settings.look.values and (settings.look.options or settings.look.again):
-                from .._transport.settings_fallback import advice_for, explain
-
-                explain(task.fn.__name__, {}, advice_for(queue.nodes))  # Look names only variables
+                explain_loss(task.fn.__name__, {}, advice_for(queue.nodes))  # Look names only variables
         if settings.look is not look:
             from .._checks.hashes import check_task
 
@@ -92,11 +91,8 @@ def check_wrapper(task, checked, source=None):
 
 
 def script_in(request):
-    """Returns the Script that a task names as its release, or None. request is the task as JSON."""
-    for release in reversed(re.findall(r'"release": ?"([^"]+)"', request)):  # the args before it may have such text
-        if release in _scripts:
-            return _scripts[release]
-    return None
+    """Returns the Script that a Submission names as its release, or None."""
+    return _scripts.get(str(request.release))
 
 
 def send_script(script, nodes):

@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 from .._values.failures import ClusterError
-from .future import type_in
+from .submission import Submission
 
 
-def use_installed(request: str, err: ClusterError) -> ClusterError:
-    """Returns the error for a task whose code the caller may not send. request is the task as JSON."""
+def use_installed(request: Submission, err: ClusterError) -> ClusterError:
+    """Returns the error for a task whose code the caller may not send."""
     if not err.code:
         return err  # it is from a proxy
-    if '"args":{"workers":' in request[:400] and ".call." in type_in(request):
+    if "workers" in request.args and ".call." in request.type:
         return err  # the call of an Executor has no installed code
     text = (
         "%s Your program has to send its own copy of the code for this call. If the pack is installed, call cluster.%s"
         " instead."
     )
-    better = ClusterError(text % (err, type_in(request)), err.code, err.status)
+    better = ClusterError(text % (err, request.type), err.code, err.status)
     better.__suppress_context__ = True
     return better
 
@@ -41,9 +41,9 @@ def is_too_large(err: BaseException) -> bool:
     return isinstance(err, ClusterError) and err.status == 413
 
 
-def too_large(request: str, err: ClusterError) -> ClusterError:
+def too_large(request: Submission, err: ClusterError) -> ClusterError:
     """Returns the error for a task whose arguments are too large."""
     text = "The call of %s is too large: it has %.1f MiB as JSON. %s"
     if err.code:  # else it is from a proxy, whose limit is also for files
         text += " Pass large data as a pytasks.File. The flags --max-args and --max-body of the nodes set the limits."
-    return ClusterError(text % (type_in(request), len(request) / 2**20, err), err.code, err.status, err.errors)
+    return ClusterError(text % (request.type, request.size / 2**20, err), err.code, err.status, err.errors)

@@ -41,7 +41,7 @@ from .._source.cells import UNSET, Scope
 from .._source.definitions import fingerprint as tree_hash
 from .._source.main_block import in_order, is_own, main_frames
 from .._source.statements import CURRENT, DEFINITIONS, configures, same_scope
-from .._transport.settings_fallback import advice_for
+from .._transport.features import advice_for
 from .._values.plain import encode
 from .links import check_sharing, views_in
 

@@ -19,6 +19,7 @@ from .._values.failures import ClusterError
 from . import direct as _direct, future as _future
 from .locate import script_in, send_script
 from .refusals import refuse, use_installed
+from .submission import post
 from .watcher import Watcher, here
 
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
@@ -191,7 +192,7 @@ class Submitter:
         """Returns the next futures that fit into one request."""
         batch, size = [], 0
         while self.gathered and len(batch) < MAX_BATCH:
-            size += len(self.gathered[0].request)
+            size += self.gathered[0].request.size
             if batch and size > self.max_bytes:
                 break
             future = self.gathered.popleft()
@@ -228,7 +229,7 @@ class Submitter:
             if len(batch) > 1 and not faults and (err.status in (409, 413) or err.code == "queue_full"):
                 # One task has an id that is taken, or the tasks are too large or too many together.
                 if err.status == 413:
-                    self.max_bytes = min(self.max_bytes, sum(len(future.request) for future in batch) // 2)
+                    self.max_bytes = min(self.max_bytes, sum(future.request.size for future in batch) // 2)
                 parts[0] = batch[len(batch) // 2:]
                 parts.appendleft(batch[: len(batch) // 2])
             elif err.status == 0 or err.status in TEMPORARY:  # do not wait again for each batch
@@ -249,9 +250,7 @@ class Submitter:
         direct, batch[0].direct = batch[0].direct, None
         answer = direct and direct.confirm()
         if answer is None:
-            body = '{"tasks":[%s]}' % ",".join([future.request for future in batch])
-            headers = {"Idempotency-Key": "py-" + os.urandom(16).hex()}  # so that no task is queued twice
-            answer = self.queue.nodes.request("POST", "/tasks/batch", body.encode(), headers, divisible=len(batch) > 1)
+            answer = post(self.queue.nodes, [future.request for future in batch])
         if len(answer.get("ids", ())) != len(batch):
             raise ClusterError("The answer to POST /tasks/batch is not from a pytasks node.")
         for future, id in zip(batch, answer["ids"]):

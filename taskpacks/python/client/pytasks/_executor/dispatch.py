@@ -23,6 +23,7 @@ from .._base.unread_calls import Loss, log
 from .._calls import cancel, submitter
 from .._calls.future import FINAL, TaskFuture
 from .._calls.refusals import is_too_large
+from .._calls.submission import Submission
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError
 from . import answers, capacity, display, records
@@ -205,8 +206,7 @@ class Dispatcher:
 
         task._when_done(finish)
 
-    def request_for(self, chunk: Chunk) -> str:
-        """Returns the JSON for POST /task."""
+    def request_for(self, chunk: Chunk) -> Submission:
         job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
         arguments, seconds = [call.arguments for call in calls], None if job.has_fixed_tasks() else LONGEST
         checks = job.guesses_chunks and first.number == 0 or job.is_cut
@@ -225,7 +225,7 @@ class Dispatcher:
             "args": {"workers": workers, "call": preview, "data": data},
             **self.options, "release": first.code.release,
         }
-        return json.dumps(task, separators=(",", ":"), default=Upload.reference)
+        return Submission.of(task, json.JSONEncoder(separators=(",", ":"), default=Upload.reference).encode)
 
     def claim(self, chunk: Chunk, rest: Optional[List[Call]] = None) -> bool:
         """Ends a chunk, and lets the calls in rest wait again. Returns False if it has been aborted."""

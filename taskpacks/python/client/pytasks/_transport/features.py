@@ -60,6 +60,11 @@ def refusal(text: str, nodes: Any) -> ClusterError:
     return ClusterError("%s %s." % (text, nodes.remedy), "upgrade_needed", 409)
 
 
+def advice_for(nodes: Any) -> str:
+    """Returns nodes.remedy as the end of a sentence."""
+    return str(nodes.remedy[:1].lower() + nodes.remedy[1:])
+
+
 def has_nodes_below(nodes: Any, level: int) -> bool:
     """Reports whether a node says that some have a release without a level. If it cannot say, the answer is no."""
     try:

@@ -21,7 +21,6 @@ from .connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, 
 from .credentials import proxy_hint, read_proxy, read_token
 from .large_bodies import exchange
 from .login import Renewal
-from .tracing import current_traceparent
 
 SLOWEST_UPLOAD = 50_000  # bytes per second
 PATIENCE = 20  # how long to try again while no node can answer, in seconds
@@ -29,7 +28,6 @@ LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
 VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
-SETTINGS = b'"$settings":'
 ASK_AFTER = 1  # how long the answer counts that a cluster takes no tags, in seconds
 WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
 
@@ -101,19 +99,6 @@ class Nodes:
     def request(self, method, path, body=None, headers=None, wait=0, divisible=False):
         """Sends a request and returns the JSON of the answer. wait is how long the node may take to answer,
         in seconds."""
-        if path == "/workflows" and method == "POST" and current_traceparent():
-            headers = {**(headers or {}), "traceparent": current_traceparent()}
-        try:
-            return self.request_once(method, path, body, headers, wait, divisible)
-        except ClusterError as err:
-            if err.status not in (401, 403) or path not in ("/tasks/batch", "/workflows") or SETTINGS not in (body or b""):
-                raise
-            refused = err.with_traceback(None)
-        from .settings_fallback import post_again
-
-        return post_again(self, path, body, headers or {}, divisible, refused)
-
-    def request_once(self, method, path, body, headers, wait, divisible):
         text = self.open(method, path, body, headers, wait, read=Response.finish_slow, divisible=divisible)
         try:
             return self.decode(text)

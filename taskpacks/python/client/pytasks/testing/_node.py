@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import json
 import os
 import threading
 import time
@@ -15,6 +14,7 @@ from .._api.cluster import Cluster
 from .._base import runtime
 from .._base.json_text import loads
 from .._calls.future import FINAL, TaskFuture
+from .._calls.submission import Submission
 from .._program import hooks as _hooks
 from .._transport.nodes import Nodes
 from .._values.failures import ClusterError, InvalidCall
@@ -82,7 +82,7 @@ class Node:
 
     # ---- Accepting calls ----
 
-    def submit(self, request: str, look_again: Any) -> TaskFuture:
+    def submit(self, request: Submission, look_again: Any) -> TaskFuture:
         future, caller = Future(self.cluster._queue, request, look_again=look_again), self.current()
         while True:
             try:
@@ -98,8 +98,8 @@ class Node:
             self.run_ready(None if caller is None else record)
         return future
 
-    def accept(self, request: str, parent: RecordedCall | None) -> RecordedCall:
-        options = loads(request)
+    def accept(self, request: Submission, parent: RecordedCall | None) -> RecordedCall:
+        options = loads(request.as_json())
         type, args = options.pop("type"), options.pop("args")
         release = options.pop("release") if str(options.get("release")).startswith((RELEASE, "script+")) else ""
         code = self.tasks.find(type, release)
@@ -197,7 +197,7 @@ class Node:
         handler = record.options.get("on_abort", record._code.on_abort)
         if reason in ("timeout", "cancelled") and handler not in (None, "none"):
             type = handler if isinstance(handler, str) else self.locate(handler)[0]
-            self.accept('{"type":%s,"args":%s,"on_abort":"none"}' % (json.dumps(type), record._args), record)
+            self.accept(Submission.of({"type": type, "args": loads(record._args), "on_abort": "none"}), record)
         self.watch(futures)
 
 
@@ -234,7 +234,7 @@ class EagerCluster(Cluster):
     def _chosen(self) -> Cluster:
         return self  # a map stays with it, also after the end
 
-    def _submit(self, request: str, look_again: Any = None, queue: Any = None) -> TaskFuture:
+    def _submit(self, request: Submission, look_again: Any = None, queue: Any = None) -> TaskFuture:
         return self._node.submit(request, look_again)
 
     def _pack(self, name: str, outdated: object = None, max_age: object = None) -> EagerPack:
