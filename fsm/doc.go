@@ -2,12 +2,40 @@
 // applying them produces, and typed functions that write to it. It opens no connections. It does
 // not know which node is the leader, or which node should run a task.
 //
-// Read fsm.proto first: it defines every command and record. internal/record has them as Go types.
-// apply.go lists what each command does, and state.go holds the records. internal/tables lists the
-// buckets in which they are stored; package store reads and writes the file, and detects damage to
-// it. Package internal/ready knows which pending tasks may start.
+// Read fsm.proto first: it defines every command and record. Then apply.go lists what each command does, and
+// state.go holds the records.
 //
 //	Queue.Submit ──Command──▶ Log (the leader) ──Entry──▶ raft ──▶ FSM.Apply ──▶ State
+//
+// # Where a line belongs
+//
+// A package imports only those below it in this list. TestImportOrder checks that.
+//
+//	fsm                 a task's life: queue, attempts, nodes, limits, workflows, schedules, files, events, purges
+//	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs; none imports another
+//	internal/subject    what a subject knows about the current command
+//	internal/tables     the buckets, their encodings, and the changes that are not written yet
+//	store               the file, and the checks for damage to it
+//	internal/record     the Go types of fsm.proto, and methods that need only their fields
+//	internal/ready      which pending tasks may start
+//
+// refs and results are for the users of fsm, and Apply does not call them.
+//
+// # Subjects
+//
+// A subject is a part of the state that neither reads nor writes the record of a task. It cannot reach State, takes
+// no lock, and opens no transaction. Each is a type Subject with the same shape; variables is the smallest:
+//
+//   - New gets the subject's own tables, and a function or a small interface for what else it must know.
+//   - Each command is a method, which dispatch calls. It takes the command, and a subject.Input if it needs the
+//     time, the level or the sender. It returns the code of the outcome.
+//   - Each read is a method with the mark fsm:export. `go generate` gives State a method with the same name that
+//     holds the lock, in aliases.go. With the same mark, a constant, type or function gets an alias there.
+//   - There is no code for snapshots. A snapshot has all buckets, and a restore loads the tables and calls New again.
+//
+// subjects.go connects them. Where a command of a subject also changes tasks, that part is in fsm: removing a user
+// or an API key pauses schedules (subjects.go), removing or installing a pack fails or moves tasks (packs.go), and
+// webhooks keep events from being purged (events.go).
 //
 // # Rules for Apply
 //
@@ -38,7 +66,7 @@
 //
 // A task uses either a pack that is compiled into the nodes, or one release of an installed pack.
 // It keeps that release, even if a newer one is installed while it waits, unless it follows the
-// latest one: see latest.go. PackKey names what a task needs, and nodes report the same keys for what
+// latest one: see packs.go. PackKey names what a task needs, and nodes report the same keys for what
 // they can run. A task may also require labels of its node, and resources, which it may share with a
 // Group. QueueKey contains all of that, and each QueueKey has its own queue.
 //
@@ -58,21 +86,21 @@
 //
 // A step with "each" runs once for each item of a list. These runs are the parts of the step, and each
 // part is a task of its own. The keys of the parts are consecutive, so a part's key shows to which step
-// it belongs: see parts.go. The log entry that ends the last part also ends the step, and the entry that
+// it belongs. The log entry that ends the last part also ends the step, and the entry that
 // ends the last step also ends the workflow. If a step ends before its parts, no further part starts,
 // and the next Ticks cancel them, a limited number each. The tasks of an unfinished workflow are not
 // purged.
 //
 // # Tasks that depend on others
 //
-// A task with After is SCHEDULED until the tasks with those ids have finished, see after.go. A Finish with
-// Again lets the same task run again, with other arguments or after other tasks, see again.go. A task with
-// OnAbort gets a handler if it ends without its code knowing, see abort.go. The model of TestModel does not
+// A task with After is SCHEDULED until the tasks with those ids have finished. A Finish with
+// Again lets the same task run again, with other arguments or after other tasks. A task with
+// OnAbort gets a handler if it ends without its code knowing. See links.go. The model of TestModel does not
 // know these: TestLinkedTasks checks them.
 //
 // # Checkpoints
 //
-// A running attempt can store its state in the task's record, where the next attempt finds it: see checkpoint.go.
+// A running attempt can store its state in the task's record, where the next attempt finds it: see attempts.go.
 //
 // # Cached results
 //
@@ -91,28 +119,21 @@
 //
 // Each new status of a task or a workflow is an event. putTask and putWorkflow add the events, so no
 // command has to. The id of an event is its position in the log, and every node has the same events:
-// see events.go. The state also knows which events each webhook has received.
+// see events.go.
 //
-// # Users, keys and the audit log
-//
-// The state contains the users, the keys that sign their tokens, the environment variables for
-// tasks, and the current rotation of the cluster secret. It does not check permissions: package
-// httpapi does that when a request arrives. User.Epoch is the log index of the password, and tokens
-// from earlier epochs are invalid. To replace keys or a rotation, a command names the version that
-// it replaces. So if two nodes do it at once, one of them is refused. The last administrator cannot
-// be removed.
+// # Who sent a command
 //
 // Command.Actor is the user who sent a command. New tasks belong to that user, and each user has
 // their own Idempotency-Keys. The audit log records the command.
 //
 // The Actor also says with which key or token the request came, and which state of its user the node saw. Apply
-// refuses the command if that was revoked in between: see revoked.go. Revoking an API key pauses the schedules
+// refuses the command if that was revoked in between: see actors.go. Revoking an API key pauses the schedules
 // and disables the webhooks whose Origin it is.
 //
 // # Limits that users share
 //
 // The state counts what each user has: unfinished tasks, finished ones, Idempotency-Keys and uploads. A
-// Purge takes from the users who have most, and the leader admits those who have little: see shares.go.
+// Purge takes from the users who have most, and the leader admits those who have little: see finished.go.
 // Like all counts, these are derived from the records when the store is opened.
 //
 // # Nodes without the log
@@ -124,8 +145,8 @@
 // # Adding a command
 //
 //  1. Add its message to fsm.proto, and to Command with the next number. Run `make generate`.
-//  2. Write its apply function, and add its row to the table in commands.go. Its level is the current
-//     value of MaxLevel, now Level4. Do not write MaxLevel there: it rises after each release.
+//  2. Write its apply function, call it in dispatch, and add its row to internal/record/commands.go. Its level is
+//     the current value of MaxLevel, now Level4. Do not write MaxLevel there: it rises after each release.
 //  3. Add it to the tests: the model (model_test.go), the random commands (draw_test.go) and
 //     goldenCommands (golden_test.go). Then write its golden bytes:
 //     go test ./fsm -run TestGoldenCommands -update
@@ -165,13 +186,13 @@
 // The level is part of the state, so all nodes switch at the same log entry. This also applies to
 // new fields of records (Task, Node, ...) and to new values in them: below Level4, the state must be
 // the same, byte for byte, as the previous release produces from the same log. TestSavedLogs checks
-// that. A new bucket is a field of memtable and a line in newMemtable. It also needs a new snapshot
+// that. A new bucket is a field of tables.Memtable and a line in NewMemtable. It also needs a new snapshot
 // format with its level, in formats (snapshot.go).
 //
 // # Adding a field to a task
 //
-// Add it to NewTask, with the steps above, and to Task under the same name. Copy it in newTask and in
-// clone, both in task.go: tests fail if one of them leaves it out. You need not check the level there:
+// Add it to NewTask, with the steps above, and to Task under the same name. Copy it in newTask, in
+// submit.go: a test fails if that leaves it out. You need not check the level there:
 // as long as it is too low, the log contains no NewTask with the field. If the node that runs the task
 // needs the field, also copy it in forNode, in package scheduler.
 //

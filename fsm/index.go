@@ -97,7 +97,7 @@ type index struct {
 	calls      map[string]*call     // by waitKey
 	unanswered *btree.BTreeG[*call] // those with waiting tasks, but none that runs
 
-	// Tasks that wait for others, see after.go.
+	// Tasks that wait for others, see links.go.
 	waiters map[Key]*waiter
 	awaited map[ownedID]*awaitedID
 
