@@ -22,7 +22,7 @@ from orders import (
     picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
 )
 from pytasks._transport import shortcut
-from pytasks.celery import _ahead, _attempt, _chords, _client, _waiting
+from pytasks.celery import _attempt, _chords, _client, _waiting
 
 PATIENCE = 120  # only a test that fails waits that long
 client = _client.broker_of(app)
@@ -284,10 +284,10 @@ class Callers(unittest.TestCase):
         self.assertEqual((lost.call_count, len(client.request("GET", "/task?id=" + id)["items"])), (1, 1))
 
     def test_reads_ahead(self):
-        app.backend.unread = _ahead.Unread()
+        app.backend.unread = _waiting.Unread()
         results = [add.delay(n, 0) for n in range(20)] + [decline.delay(), add.apply_async([1, 1], countdown=3600)]
         list(_waiting.records(client, [result.id for result in results[:21]], PATIENCE))
-        with mock.patch.object(_ahead, "GATHER", PATIENCE):
+        with mock.patch.object(_waiting, "GATHER", PATIENCE):
             self.assertEqual(get(results[0]), 0)
         self.assertIn(results[1].id, app.backend.unread.records)
         self.assertEqual([get(result) for result in results[:20]], list(range(20)))

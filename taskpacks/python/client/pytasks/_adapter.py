@@ -12,10 +12,9 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Opt
 from ._api import cluster
 from ._api.task import is_labels
 from ._base.signature import signature
-from ._transport.nodes import VALUES
+from ._transport.nodes import PLAIN as PLAIN
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
-PLAIN = {VALUES: "plain"}  # adapters have their own ways to write values that JSON lacks
 NO_TIME_LIMIT = 10 * 365 * 24 * 3600  # the longest timeout that the cluster accepts, in seconds
 MAX_TAG = 64
 ANY = {"kind": "any"}

@@ -7,21 +7,20 @@ from __future__ import annotations
 
 import collections
 import itertools
-import json
-import re
 import threading
 import time
 import weakref
 from typing import Any, Iterable
 
-from .._transport import backoff as _backoff
+from .._transport.backoff import Backoff
+from .._transport.finished import MAX_IDS, FinishedTasks
 from .._values.failures import ClusterError
 from .._values.plain import Tagged
-from .prefetch import Fetcher
+from .received import Received
 
 MAX_STREAMS = 4
 MAX_LARGE_STREAMS = 16  # the limit instead if many new tasks would mean asking again for many others
-MAX_IDS = 10_000  # that one request can wait for
+MAX_DOWNLOADS = 4  # threads
 FEW_IDS = 100  # asking again for so many costs little
 IDLE = 60.0  # how long a thread waits for work, in seconds
 TURN = 5.0  # how long one request waits if other ids need their turn, in seconds
@@ -55,7 +54,7 @@ class Watcher:
         self.streams: list[Stream] = []  # guarded by lock
         self.dropped: collections.deque[Any] = collections.deque()  # the garbage collector appends each dead Watch
         self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
-        self.fetcher = Fetcher(here)
+        self.fetcher = Fetcher()
 
     def add(self, futures: Iterable[Any]) -> None:
         """Waits for the results of futures whose tasks are queued."""
@@ -155,7 +154,7 @@ class Stream:
 
     def run(self) -> None:
         here.hand_over = self.retire
-        backoff = _backoff.Backoff()
+        backoff = Backoff()
         while ids := self.next_ids(backoff):
             try:
                 if self.read(ids):
@@ -173,7 +172,7 @@ class Stream:
                     self.fail(id, err)
                 backoff.reset()
 
-    def next_ids(self, backoff: _backoff.Backoff) -> list[str]:
+    def next_ids(self, backoff: Backoff) -> list[str]:
         """Waits for work, and returns the ids for the next request. Returns none if the thread must end."""
         with self.changed:
             self.watcher.forget_dropped()
@@ -193,23 +192,17 @@ class Stream:
 
     def read(self, ids: list[str]) -> bool:
         """Asks for results, and passes them on. Returns False if the answer has ended early without any."""
-        nodes = self.watcher.nodes
-        body = json.dumps({"ids": ids}).encode()
-        response = nodes.open("POST", "/tasks/wait", body, patience=_backoff.STREAM_PATIENCE)
-        left, began, first_result = len(ids), time.monotonic(), 0.0
+        answer = FinishedTasks(self.watcher.nodes, ids)
+        response, began, first_result = answer.response, time.monotonic(), 0.0
         try:
             with self.changed:
                 if self.outdated:
                     return True
                 self.response = response
-            for lines in response.lines():
-                for line in filter(bool, lines):
-                    if not self.deliver(line):  # the last line says why the node stops
-                        nodes.avoid(response.address)
-                        return left < len(ids)
-                    left -= 1
-                if left:
-                    nodes.keep_token_valid()
+            for tasks in answer:
+                for task, line in tasks:
+                    self.deliver(task, line)
+                left = answer.left
                 with self.watcher.lock:
                     self.watcher.forget_dropped()
                     waiting = len(self.watches)
@@ -218,10 +211,10 @@ class Stream:
                     return True
                 if left and not waiting:
                     return True
-                if len(ids) > FEW_IDS and 0 < len(lines[-1]) < SHORT_LINE:
+                if len(ids) > FEW_IDS and tasks and len(tasks[-1][1]) < SHORT_LINE:
                     first_result = first_result or time.monotonic()
                     self.gather(response, (time.monotonic() - first_result) * left / (len(ids) - left))
-            return left < len(ids) or self.outdated
+            return answer.left < len(ids) or self.outdated
         finally:
             with self.changed:
                 self.response = None
@@ -236,32 +229,21 @@ class Stream:
                 if not self.outdated:
                     self.changed.wait(pause)
 
-    def deliver(self, line: bytes) -> bool:
-        """Passes a line of the answer to the futures of its task. Returns False if it is about no task."""
-        try:
-            task = self.watcher.nodes.decode(line)
-        except (ValueError, RecursionError, MemoryError) as err:  # asking again would bring the same line
-            start = re.match(rb'{"id": ?"([^"]+)"', line)
-            if start is None:
-                raise ClusterError("The answer to POST /tasks/wait is not from a pytasks node: %s" % err) from None
-            self.fail(start[1].decode(), ClusterError("This program cannot read the result of the task: %r" % err))
-            return True
-        if "id" not in task:
-            return False
+    def deliver(self, task: Any, line: bytes) -> None:
+        """Passes a task to its futures. line is its JSON."""
         futures = self.take(task["id"])
         if futures and type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line:
             task.pop("args", None)
             self.watcher.fetcher.add(futures, task)
-            return True
+            return
         for future in futures:
             try:
                 if "status" in task:
                     future.finish(task)
                 else:
-                    future.fail(ClusterError(task["message"], task["code"], 404))
+                    future.fail(ClusterError(task["message"], task["code"], 404 if task["code"] else 0))
             except Exception as err:
                 future.fail(err)
-        return True
 
     def fail(self, id: str, err: BaseException) -> None:
         for future in self.take(id):
@@ -272,3 +254,68 @@ class Stream:
         with self.watcher.lock:
             watches = self.watches.pop(id, ())
         return [future for watch in watches if (future := watch()) is not None]
+
+
+class Fetcher:
+    """Finishes futures whose results are in files, which it downloads as soon as their tasks have finished. A Stream
+    has other futures to serve. And the program may ask much later, when the cluster has deleted the task."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.waiting: collections.deque[tuple[list[Any], Any]] = collections.deque()  # guarded by lock
+        self.threads: set[threading.Thread] = set()  # those that count toward MAX_DOWNLOADS; guarded by lock
+
+    def add(self, futures: list[Any], task: Any) -> None:
+        """Takes the futures of a task that has succeeded, and the task as the API describes it."""
+        with self.lock:
+            self.waiting.append((futures, task))
+        self.start()
+
+    def start(self) -> None:
+        thread = threading.Thread(target=self.run, name="pytasks downloads", daemon=True)
+        with self.lock:
+            if not self.waiting or len(self.threads) >= MAX_DOWNLOADS:
+                return
+            self.threads.add(thread)
+        try:
+            thread.start()
+        except RuntimeError:  # the program ends, or has too many threads
+            with self.lock:
+                self.threads.discard(thread)
+            while self.finish_next():
+                pass
+
+    def hand_over(self) -> None:
+        """Lets another thread continue while a done-callback waits in this one."""
+        with self.lock:
+            self.threads.discard(threading.current_thread())
+        self.start()
+
+    def run(self) -> None:
+        here.hand_over = self.hand_over
+        while self.finish_next():
+            pass
+
+    def finish_next(self) -> bool:
+        """Finishes the futures of one task. Returns False if there is none."""
+        with self.lock:
+            if not self.waiting:
+                self.threads.discard(threading.current_thread())
+                return False
+            futures, task = self.waiting.popleft()
+        try:
+            task["result"] = Received(task["result"])
+            task["result"].load()
+            for future in futures:
+                future.finish(task)
+        except BaseException as err:  # nobody else would notice
+            for future in futures:
+                future.fail(explain(err, task["id"]))
+        return True
+
+
+def explain(err: BaseException, id: str) -> BaseException:
+    if not isinstance(err, ClusterError):
+        return err
+    text = "Task %s has succeeded, but its result is in a file that did not arrive: %s" % (id, err)
+    return ClusterError(text, err.code, err.status)

@@ -28,6 +28,7 @@ LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
 VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
+PLAIN = {VALUES: "plain"}  # for adapters, which have their own ways to write values that JSON lacks
 ASK_AFTER = 1  # how long the answer counts that a cluster takes no tags, in seconds
 WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
 

@@ -17,7 +17,6 @@ from kombu.utils.functional import LRUCache
 from .._adapter import Record
 from .._base import runtime
 from . import _attempt, _chords, _client, _ids, _internals, _messages, _outcomes, _publish, _url, _waiting
-from ._ahead import Unread
 from ._outcomes import Outcome
 from ._payload import KEY
 
@@ -38,7 +37,7 @@ class Backend(BaseBackend):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.target = _url.parse(self.url or "")
-        self.unread = Unread()
+        self.unread = _waiting.Unread()
 
     @property
     def cluster(self) -> _client.Client:

@@ -1,6 +1,7 @@
 # mypy: disable-error-code="import"
 """Waits for the results of tasks, in the caller's thread and on one connection."""
 
+import collections
 import contextlib
 import itertools
 import json
@@ -10,18 +11,26 @@ from typing import Any, Callable, Dict, Generator, Iterable, Iterator, List, Opt
 
 from celery.exceptions import TimeoutError
 
-from .._adapter import PLAIN, Record
+from .._adapter import Record
 from .._base import runtime
-from .._transport import backoff as _backoff
+from .._transport import shortcut
+from .._transport.backoff import STREAM_PATIENCE, Backoff
+from .._transport.finished import MAX_IDS, FinishedTasks
 from .._values.failures import ClusterError
 from . import _ids, _outcomes, _publish
 from ._client import Client, Refused, refused
-from ._outcomes import Outcome
+from ._outcomes import FINISHED, Outcome
 
-MAX_IDS = 10_000  # of one request
 MAX_BESIDE = 100  # tasks for which a wait also notices a result from outside
 LONGEST_REQUEST = 60.0  # seconds; between requests, the client renews its token
 LOOK_AGAIN = 1.0  # seconds between reads for a task that has finished without a result
+
+# For Unread.
+MAX_UNREAD = 100_000
+FEW, MANY = 16, 2000  # tasks of one request; fewer are read one by one
+MAX_BYTES = 8 << 20  # of the results of one request
+GATHER = 0.02  # how long a request waits for those that have not finished, in seconds
+PAUSE = 20  # results to read one by one after a request that has brought no others
 
 
 def read(client: Client, celery_id: str, id: str = "") -> Tuple[Outcome, Optional[Record]]:
@@ -59,27 +68,20 @@ def outcome_of(client: Client, record: Record) -> Outcome:
 def finished(client: Client, ids: List[str], seconds: float, patience: float, query: str = "") -> Iterator[Record]:
     """Yields tasks as they finish, for some seconds. It raises a ConnectionError if the answer ends too early."""
     nodes = client.nodes
-    path = "/tasks/wait?timeout=%.3f%s" % (max(seconds, 0.001), query)
+    query = "?timeout=%.3f%s" % (max(seconds, 0.001), query)
     try:
         nodes.keep_token_valid()
-        response = nodes.open("POST", path, json.dumps({"ids": ids}).encode(), PLAIN, seconds, patience)
+        answer = FinishedTasks(nodes, ids, query, seconds, patience, is_plain=True)
     except ClusterError as err:
         raise refused(err) from None
-    left, batches = len(ids), response.lines()
-    try:
-        for lines in batches:
-            records = [json.loads(line) for line in lines if line]
-            left -= sum("id" in record for record in records)
-            is_over = not left or any(record.get("code") == "unfinished" for record in records)
-            if is_over:
-                list(batches)  # keeps the connection for the next request
-            yield from (record for record in records if "id" in record)
-            if is_over:
-                return
-    finally:
-        response.close()
-    nodes.avoid(response.address)
-    raise ConnectionError("the node has not sent all results")
+    with contextlib.closing(answer.response):
+        for tasks in answer:
+            if not answer.left or answer.has_timed_out:
+                list(answer.lines)  # keeps the connection for the next request, also if the caller stops reading
+            yield from (record for record, _ in tasks)
+    if answer.left and not answer.has_timed_out:
+        nodes.avoid(answer.response.address)
+        raise ConnectionError("the node has not sent all results")
 
 
 def records(
@@ -89,10 +91,10 @@ def records(
     raises Celery's TimeoutError."""
     left = dict.fromkeys(ids)
     end, next_tick = time.monotonic() + (timeout or math.inf), time.monotonic() + tick
-    backoff = _backoff.Backoff()
+    backoff = Backoff()
     while left:
         now = time.monotonic()
-        seconds, patience = min(end - now, next_tick - now, LONGEST_REQUEST), min(end - now, _backoff.STREAM_PATIENCE)
+        seconds, patience = min(end - now, next_tick - now, LONGEST_REQUEST), min(end - now, STREAM_PATIENCE)
         window = list(itertools.islice(left, MAX_IDS))
         try:
             # A node that had no time to look would say that a finished task has not finished.
@@ -154,3 +156,58 @@ def results(
                     raise TimeoutError("The operation timed out.")
                 time.sleep(max(0, min(LOOK_AGAIN, end - time.monotonic())))
                 on_tick()
+
+
+class Unread:
+    """The tasks whose AsyncResult the program still has, but has not read. Several threads may use it.
+
+    It speeds up AsyncResult.get for tasks that this program has sent. With Redis, their results arrive by
+    themselves."""
+
+    def __init__(self) -> None:
+        self.ids: "collections.OrderedDict[str, None]" = collections.OrderedDict()  # oldest first
+        self.records: Dict[str, Record] = {}  # of those that have arrived
+        self.window, self.pause = FEW, 0
+
+    def add(self, id: str) -> None:
+        self.records.pop(id, None)
+        self.ids[id] = None
+        if len(self.ids) > MAX_UNREAD:
+            self.ids.popitem(last=False)
+
+    def discard(self, id: str) -> None:
+        self.ids.pop(id, None)
+        self.records.pop(id, None)
+
+    def __contains__(self, id: str) -> bool:
+        return id in self.ids or id in self.records
+
+    def take(self, client: Client, id: str, seconds: float) -> Optional[Record]:
+        """Returns a task if it finishes within seconds. Otherwise, or after an error, the caller waits as usual."""
+        with contextlib.suppress(ClusterError, Refused, ConnectionError):
+            self.pause -= 1
+            if id not in self.records and len(self.ids) >= FEW and self.pause < 0:
+                self.read_ahead(client, id)
+            record = self.records.pop(id, None)
+            if record is None:
+                path = "/task/%s?omit_args=1&wait=%.3f" % (_ids.cluster_id(id), seconds)
+                record = json.loads(shortcut.exchange(client.nodes, "GET", path) or "null")
+            return record if record and record["status"] in FINISHED else None
+        return None
+
+    def read_ahead(self, client: Client, id: str) -> None:
+        """Reads a task with the oldest others, because programs mostly get results in the order of their calls."""
+        try:
+            others = list(itertools.islice(self.ids, self.window))
+        except RuntimeError:  # another thread has changed them
+            return
+        ids = {_ids.cluster_id(one): one for one in (id, *others)}
+        count = size = 0
+        for record in finished(client, list(ids), GATHER, patience=0):
+            one = ids[record["id"]]
+            if self.ids.pop(one, False) is None and "status" in record:
+                self.records[one] = record
+                count, size = count + 1, size + len(repr(record["result"]))
+            if size > MAX_BYTES:
+                break
+        self.window, self.pause = min(max(4 * count, FEW), MANY), 0 if count > 1 else PAUSE
