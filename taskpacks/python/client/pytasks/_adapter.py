@@ -12,7 +12,7 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, NamedTuple, Opt
 from ._api import cluster
 from ._api.task import is_labels
 from ._base.signature import signature
-from ._transport.nodes import PLAIN as PLAIN
+from ._transport.nodes import PLAIN
 
 KEEP_TYPES = 60  # seconds; a submission also tells when its pack has changed
 NO_TIME_LIMIT = 10 * 365 * 24 * 3600  # the longest timeout that the cluster accepts, in seconds

@@ -27,7 +27,7 @@ from fake import SCHEMA, Node
 import pytasks
 from pytasks import TaskFailed, cluster, task
 from pytasks._base import runtime
-from pytasks._calls import cancel, future as _future
+from pytasks._calls import cancel
 from pytasks._transport import backoff
 from pytasks._transport.connection import Response, split_lines
 from pytasks._transport.nodes import Nodes
@@ -564,7 +564,7 @@ class ClientTest(unittest.TestCase):
         locked, forked = threading.Event(), threading.Event()
 
         def get_result():
-            with _future.cancelling, future._condition:  # the thread that gets the results holds them for a moment
+            with future._cancelling, future._condition:  # the thread that gets the results holds them for a moment
                 locked.set()
                 forked.wait(30)
 

@@ -24,7 +24,7 @@ class WithDirectCalls(TestWithNode):
     def setUp(self):
         super().setUp()
         self.patch("pytasks._transport.nodes.Nodes.learn", lambda nodes: None)  # its thread would take the connection
-        self.patch("pytasks._calls.direct.WAIT", 30)
+        self.patch("pytasks._calls.submitter.DIRECT_WAIT", 30)
         self.submitter = cluster._queue.submitter
         cluster._queue.nodes.request("GET", "/packs/x")
         wait_for_work = self.submitter.wait_for_work
@@ -65,7 +65,7 @@ class Answers(WithDirectCalls):
         self.assertEqual((len(add.remote(1)), self.posts()), (500_000, ["/task"]))
 
     def test_slow_task(self):
-        self.patch("pytasks._calls.direct.WAIT", 0.001)
+        self.patch("pytasks._calls.submitter.DIRECT_WAIT", 0.001)
         self.node.wait_answers = [b'{"id":"a","status":"SUCCESS","result":7}\n']
         self.assertEqual((wait.options(id="a").remote(), self.posts()), (7, ["/task", "/tasks/wait"]))
 

@@ -154,7 +154,7 @@ class Values(TestWithNode):
         self.assertEqual(len(self.sent(wait.submit("x" * 3_000_000))["args"]["n"]), 3_000_000)
 
     def test_proxy_that_ignores_expect(self):
-        self.patch("pytasks._transport.large_bodies.CONSENT_TIMEOUT", 0.01)
+        self.patch("pytasks._transport.connection.CONSENT_TIMEOUT", 0.01)
         self.patch("fake.Handler.handle_expect_100", return_value=True)
         self.test_large_body_that_fits()
 

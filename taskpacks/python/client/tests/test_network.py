@@ -23,7 +23,7 @@ from pytasks._calls.future import TaskFuture
 from pytasks._program.options import Options
 from pytasks._calls.locate import send_script
 from pytasks._program.script import Script
-from pytasks._transport import login as _login
+from pytasks._transport import login
 from pytasks._transport.nodes import Nodes
 
 END = {"end": True}
@@ -289,10 +289,10 @@ class CtrlC(TestWithNode):
         self.interrupts(lambda: cluster._queue.submitter.wait_until(lambda: False), "wait_until")
 
     def test_login_in_another_thread(self):
-        login = _login.Login("ann", "secret")
-        login.lock = threading.Lock()
-        login.lock.acquire()
-        self.interrupts(lambda: login.valid_token(None), "valid_token")
+        user = login.Login("ann", "secret")
+        user.lock = threading.Lock()
+        user.lock.acquire()
+        self.interrupts(lambda: user.valid_token(None), "valid_token")
 
     def test_answers(self):
         self.patch("pytasks._transport.nodes.ANSWER_TIMEOUT", 3600)

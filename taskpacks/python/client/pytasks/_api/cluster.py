@@ -113,7 +113,7 @@ class Cluster(Tasks):
         try:
             task = future.info()
         except ClusterError as err:
-            from .ids import complete
+            from .listing import complete
 
             whole = complete(future.queue.nodes, id) if err.status == 404 else None
             if whole is None:
@@ -166,7 +166,7 @@ class Cluster(Tasks):
 
         since="1h" begins with those of the last hour. To continue later, pass the "id" of the last event as after.
         """
-        from .events import follow
+        from .listing import follow
 
         filters = {"status": status, "type": type, "tag": tag, "owner": owner, "workflow": workflow, "kind": kind}
         return follow(self._queue.nodes, filters, since, after)

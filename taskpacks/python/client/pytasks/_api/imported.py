@@ -22,7 +22,7 @@ VARIABLE = "PYTASKS_APPLICATION"
 ASK_AGAIN = 5  # how long the answer counts that a project is not installed, in seconds
 INSTALL = "Run `pytasks pack install .` in the project's folder"
 
-projects: dict[str, Any] = {}  # the result of _application.find, by folder
+projects: dict[str, Any] = {}  # the result of application.find, by folder
 checked: set[Any] = set()  # for check_wrapper
 not_installed: dict[tuple[str, str], float] = {}  # when a cluster has said so, by its address and the pack
 

@@ -16,7 +16,6 @@ from .._values.plain import Tagged
 from .received import Received, readable, without_tags
 from .watcher import before_blocking
 
-cancelling = threading.RLock()  # held while a future becomes cancelled
 FINAL = ("SUCCESS", "FAILURE", "REVOKED")
 SKIPPED = "SKIPPED"
 
@@ -47,6 +46,8 @@ class TaskFuture(concurrent.futures.Future):
     If an await is cancelled, for example by a timeout or because a browser has disconnected, the task
     continues. To stop it, call cancel().
     """
+
+    _cancelling = threading.RLock()  # held while a future becomes cancelled
 
     def __init__(self, queue, request=None, id=None, look_again=None):
         """Takes the task's Submission if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
@@ -125,7 +126,7 @@ class TaskFuture(concurrent.futures.Future):
             pass
 
     def _set_cancelled(self):
-        with cancelling:
+        with self._cancelling:
             if not self.cancelled() and super().cancel():
                 self.set_running_or_notify_cancel()  # tells as_completed and wait
 

@@ -2,8 +2,10 @@
 
 Submitter sends tasks in batches: while one request is under way, the next batch gathers. So a single
 call is sent at once, and a loop needs few requests. Its daemon thread starts when it is needed. Then a
-Watcher waits for the results. A caller that waits for the only task sends it itself: see _calls/direct.py.
+Watcher waits for the results. A caller that waits for the only task sends it itself: see DirectCall.
 """
+
+from __future__ import annotations
 
 import atexit
 import collections
@@ -12,14 +14,16 @@ import sys
 import threading
 import time
 import weakref
+from typing import Any
 
 from .._base import interruptible, runtime, unread_calls
-from .._transport.connection import TEMPORARY
+from .._transport import shortcut
+from .._transport.connection import is_temporary
+from .._transport.nodes import VALUES, CallNodes
 from .._values.failures import ClusterError
-from . import direct as _direct, future as _future
+from .future import TaskFuture
 from .locate import script_in, send_script
-from .refusals import refuse, use_installed
-from .submission import post
+from .submission import Submission, new_key, post
 from .watcher import Watcher, here
 
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
@@ -30,6 +34,9 @@ IDLE = 60  # how long the thread waits for work, in seconds
 SOON = 1  # the cluster usually queues a task within this time, in seconds
 STREAK = 8  # after so many direct calls in a row, add expects another one and does not wake the thread
 TICK = 0.01  # how often the thread then looks for a task that nobody waits for, in seconds
+MAX_DIRECT = 4 << 10  # the size of a direct call, in bytes, because the answer repeats the arguments
+DIRECT_WAIT = 0.5  # for its result, in seconds; the node's warnings about a task arrive no sooner
+DIRECT_HEADERS = VALUES + ": exact\r\nIdempotency-Key: %s\r\n"
 DIRECT_PAUSE = 1  # how long to make no direct calls after one had to be repeated, in seconds
 
 
@@ -80,9 +87,9 @@ class Submitter:
                 is_alone = not self.sending and len(self.gathered) == 1 and self.gathered[0] is future
                 if not is_alone or self.thread is None or self.is_urgent or time.monotonic() < self.direct_after:
                     return
-                if not _direct.is_possible(future.request, self.queue.nodes):
+                if not can_be_direct(future.request, self.queue.nodes):
                     return
-                call = future.direct = _direct.DirectCall(future.request, self.queue.nodes)
+                call = future.direct = DirectCall(future.request, self.queue.nodes)
                 self.direct = future
                 self.gathered.remove(future)
             if call.attempt():
@@ -232,7 +239,7 @@ class Submitter:
                     self.max_bytes = min(self.max_bytes, sum(future.request.size for future in batch) // 2)
                 parts[0] = batch[len(batch) // 2:]
                 parts.appendleft(batch[: len(batch) // 2])
-            elif err.status == 0 or err.status in TEMPORARY:  # do not wait again for each batch
+            elif is_temporary(err):  # do not wait again for each batch
                 with self.changed:
                     self.sending = [*self.sending, *self.gathered]
                     parts.append(list(self.gathered))
@@ -294,6 +301,108 @@ class Submitter:
         return futures
 
 
+# ---- Direct calls ----
+
+
+def can_be_direct(request: Submission, nodes: Any) -> bool:
+    """Reports whether a call needs nothing but one small request."""
+    if request.size > MAX_DIRECT or not shortcut.is_possible(nodes):
+        return False
+    # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
+    if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):
+        return False
+    if nodes.login is not None:
+        return bool(nodes.login.began <= time.time() < nodes.login.renew_at - 1)
+    return not nodes.token or not nodes.renewal.is_due(nodes.token)
+
+
+class DirectCall:
+    """Runs a single call with one request to POST /task, in the thread that waits for its result.
+
+    That thread makes one attempt, and handles only a success. In every other case the Submitter's thread takes over. It
+    repeats the request with the same Idempotency-Key to learn the task's id, and continues as for any other task."""
+
+    def __init__(self, request: Submission, nodes: Any) -> None:
+        self.nodes, self.body, self.key = nodes, request.as_json().encode(), new_key()
+        self.answer: Any = None  # the task, as the API describes it
+
+    def attempt(self) -> bool:
+        """Sends the request. Returns True if the answer has the result, and there is nothing else to do."""
+        text = shortcut.exchange(self.nodes, "POST", "/task?wait=%s" % DIRECT_WAIT, self.body, DIRECT_HEADERS % self.key)
+        if text is None:
+            return False
+        try:
+            task = self.nodes.decode(text)
+        except (ValueError, RecursionError, MemoryError):
+            return False  # the Watcher explains it
+        if not isinstance(task, dict) or "id" not in task:
+            return False
+        self.answer = task
+        self.nodes.learn()
+        # A result with a preview may be in a file.
+        return task.get("status") == "SUCCESS" and "result" in task and not ("warnings" in task or b'"preview"' in text)
+
+    def confirm(self) -> dict[str, Any] | None:
+        """Makes sure that the cluster has the task, and returns what POST /tasks/batch would answer. Returns None if
+        the cluster refuses it: only the errors of a batch say what to repair."""
+        try:
+            task = self.answer or self.nodes.request("POST", "/task", self.body, {"Idempotency-Key": self.key})
+        except ClusterError as err:
+            if is_temporary(err) or err.status >= 500:
+                raise
+            return None
+        if "id" not in task:
+            raise ClusterError("The answer to POST /task is not from a pytasks node.")
+        return {"ids": [task["id"]], "warnings": task.get("warnings", ())}
+
+
+# ---- Refusals ----
+
+
+def use_installed(request: Submission, err: ClusterError) -> ClusterError:
+    """Returns the error for a task whose code the caller may not send."""
+    if not err.code:
+        return err  # it is from a proxy
+    if "workers" in request.args and ".call." in request.type:
+        return err  # the call of an Executor has no installed code
+    text = (
+        "%s Your program has to send its own copy of the code for this call. If the pack is installed, call cluster.%s"
+        " instead."
+    )
+    better = ClusterError(text % (err, request.type), err.code, err.status)
+    better.__suppress_context__ = True
+    return better
+
+
+def refuse(batch: list[Any], err: ClusterError, faults: list[Any]) -> list[Any]:
+    """Passes an error to the futures that it is about, and returns the futures to send again."""
+    if len(batch) == 1 and err.status == 413:
+        err = too_large(batch[0].request, err)
+    if len(batch) == 1 or not faults:
+        refused = dict.fromkeys(range(len(batch)), err)
+    else:
+        refused = {fault["task"]: type(err)(fault["message"], err.code, err.status, [fault]) for fault in faults}
+    if not any(0 <= index < len(batch) for index in refused):
+        raise err  # sending the same again would not help
+    return [future for index, future in enumerate(batch) if index not in refused or future.refuse(refused[index])]
+
+
+def is_too_large(err: BaseException) -> bool:
+    """Reports whether a node or a proxy has refused a request for its size."""
+    return isinstance(err, ClusterError) and err.status == 413
+
+
+def too_large(request: Submission, err: ClusterError) -> ClusterError:
+    """Returns the error for a task whose arguments are too large."""
+    text = "The call of %s is too large: it has %.1f MiB as JSON. %s"
+    if err.code:  # else it is from a proxy, whose limit is also for files
+        text += " Pass large data as a pytasks.File. The flags --max-args and --max-body of the nodes set the limits."
+    return ClusterError(text % (request.type, request.size / 2**20, err), err.code, err.status, err.errors)
+
+
+# ---- Queues, and the end of the program ----
+
+
 class Queue:
     """The queue of a cluster."""
 
@@ -310,8 +419,6 @@ class Queue:
         if scope is not None and token is not None:
             queue = scope.queues.get(self)
             if queue is None:
-                from .._transport.per_call import CallNodes
-
                 queue = scope.queues.setdefault(self, Queue(CallNodes(self.nodes), is_listed=False))
         elif scope is not None:
             scope.queues[self] = self
@@ -336,7 +443,7 @@ queues: "weakref.WeakSet[Queue]" = weakref.WeakSet()
 
 def start_again():
     """Runs in a child process after a fork, where the threads of the parent do not exist."""
-    _future.cancelling = threading.RLock()  # a thread of the parent may have held the old lock
+    TaskFuture._cancelling = threading.RLock()  # a thread of the parent may have held the old lock
     for queue in {*queues, *current_queues()}:
         queue.submitter.reset()
         queue.watcher.reset()

@@ -22,8 +22,8 @@ from .._base import interruptible, runtime
 from .._base.unread_calls import Loss, log
 from .._calls import cancel, submitter
 from .._calls.future import FINAL, TaskFuture
-from .._calls.refusals import is_too_large
 from .._calls.submission import Submission
+from .._calls.submitter import is_too_large
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError
 from . import answers, capacity, display, records

@@ -13,7 +13,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optio
 from .._api.cluster import cluster
 from .._base import runtime
 from .._calls import options as _options
-from .._calls.refusals import is_too_large
+from .._calls.submitter import is_too_large
 from .._values.failures import ClusterError
 from . import capacity, dispatch, display, sharing
 from .answers import Reader, Wrap

@@ -17,9 +17,10 @@ from .._base.unread_calls import log
 from .._values.failures import ClusterError
 from .._values.plain import Tagged, decode_answer
 from .backoff import Backoff, Stopwatch
-from .connection import ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, explain_tls, is_temporary, not_a_node
+from .connection import (
+    ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, exchange, explain_tls, is_temporary, not_a_node,
+)
 from .credentials import proxy_hint, read_proxy, read_token
-from .large_bodies import exchange
 from .login import Renewal
 
 SLOWEST_UPLOAD = 50_000  # bytes per second
@@ -307,6 +308,25 @@ class Nodes:
             pass  # the token may not allow it; the given addresses still work
         finally:
             self.learning = False
+
+
+class CallNodes(Nodes):
+    """A Nodes with the token of one call in a shared process. Connections, and all that is known about the cluster,
+    belong to another one, so a short call does not pay for them."""
+
+    OWN = frozenset(("shared", "token", "renewal"))
+
+    def __init__(self, shared: Nodes) -> None:
+        self.shared, self.token, self.renewal = shared, None, Renewal()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.shared, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        object.__setattr__(self if name in self.OWN else self.shared, name, value)
+
+    def __del__(self) -> None:  # type: ignore[override]
+        """Leaves the connections open for other calls."""
 
 
 # ---- Errors ----

@@ -11,10 +11,11 @@ from celery.exceptions import NotRegistered
 from kombu.exceptions import OperationalError
 
 from .. import _adapter
-from .._adapter import PLAIN, TaskType, own_cluster
+from .._adapter import TaskType, own_cluster
 from .._api import cluster
 from .._base import runtime
 from .._transport import shortcut
+from .._transport.nodes import PLAIN
 from .._transport.nodes import PATIENCE
 from .._values.failures import ClusterError
 from . import _url
