@@ -201,3 +201,41 @@ func (t *term) pinnedTooMuch(owner string) (reason string, newest fsm.Key) {
 	}
 	return "", newest
 }
+
+const (
+	// maxPartsAhead is how many parts of a step may be unfinished at a time. Further parts are
+	// created before these run out, so that the nodes stay busy.
+	maxPartsAhead = 10_000
+	// fewPartsAhead replaces maxPartsAhead while the queue is more than half full, so that other
+	// users can submit tasks.
+	fewPartsAhead = 100
+)
+
+// maxPartsAhead returns how many parts of a step may be unfinished now.
+func (t *term) maxPartsAhead(step *fsm.Task) int {
+	if reason, _ := t.whyPinned(step); reason != "" || t.workers.shortOfDisk() != nil {
+		return 0
+	}
+	p, maxTasks, maxBytes := t.portions.Queued(step.Owner), int64(t.cfg.MaxQueued), t.cfg.MaxQueuedBytes
+	share := fsm.Share(maxTasks, p.Users)
+	switch {
+	case p.Total.Count >= maxTasks && p.Own.Count >= share,
+		p.Total.Bytes >= maxBytes && p.Own.Bytes >= fsm.Share(maxBytes, p.Users):
+		return 0
+	case p.Total.Count >= maxTasks:
+		return int(min(fewPartsAhead, share))
+	case p.Total.Count >= maxTasks/2 || p.Total.Bytes >= maxBytes/2:
+		return fewPartsAhead
+	}
+	return maxPartsAhead
+}
+
+// whyPinned says why a step may not create parts, "" if it may. While a user's unfinished workflows keep
+// too many results, only the newest one continues. So a workflow of any size can end, and so can one that a
+// step of an older workflow has started and waits for.
+func (t *term) whyPinned(step *fsm.Task) (reason string, newest fsm.Key) {
+	if reason, newest = t.pinnedTooMuch(step.Owner); reason != "" && newest == fsm.Key(step.Step.Workflow) {
+		return "", newest
+	}
+	return reason, newest
+}

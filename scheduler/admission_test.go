@@ -2,10 +2,13 @@ package scheduler
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm"
 )
@@ -242,6 +245,218 @@ func TestTooManyLaterQueues(t *testing.T) {
 		term.commit(requests)
 		if requests.outs[0].Code != fsm.Code_QUEUE_FULL || requests.outs[1].Code != fsm.Code_OK {
 			t.Errorf("got %v, want QUEUE_FULL for other labels, and OK for those of another task", requests.outs)
+		}
+	})
+}
+
+// TestBuildQueueFullInFlight checks that tasks on their way to the log count toward the limit of the
+// queue.
+func TestBuildQueueFullInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 3}, 1)
+		first := term.build([]*request{asked(submit(d.task("p.f"), d.task("p.f")))})
+		r := asked(submit(d.task("p.f"), d.task("p.f")))
+		term.commit(r)
+		if got := r.outs[0].Code; got != fsm.Code_QUEUE_FULL {
+			t.Errorf("got %v, want QUEUE_FULL: two of three are on their way", got)
+		}
+		term.flight.remove(first) // the entry failed
+		r = asked(submit(d.task("p.f"), d.task("p.f")))
+		term.commit(r)
+		if got := r.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("got %v, want OK", got)
+		}
+	})
+}
+
+// sentAgain returns a copy of a command, as if a client repeated it.
+func sentAgain(c *fsm.Command) *fsm.Command { return proto.Clone(c).(*fsm.Command) }
+
+// TestBuildRepeatsPassLimits: if a client misses the answer to a request, for example because the leader
+// died, it can send the request again. It gets the tasks of the first request, even if the queue or the
+// disk is full by now.
+func TestBuildRepeatsPassLimits(t *testing.T) {
+	queueFull := func(d *desk) { d.cfg.MaxQueued = 1 }
+	diskFull := func(d *desk) {
+		if err := d.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, DiskLow: true}); err != nil {
+			d.t.Fatal(err)
+		}
+	}
+	alice := &fsm.Actor{User: "alice"}
+	named := func(n *fsm.NewTask) { n.CustomId = "mine" }
+	keyed := func(tasks ...*fsm.NewTask) *fsm.Command {
+		c := submit(tasks...)
+		c.GetSubmit().IdempotencyKey, c.GetSubmit().KeepKeyMs = "once", time.Hour.Milliseconds()
+		c.Actor = alice
+		return c
+	}
+	raiseLevel := &fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}}
+	workflow := func(d *desk, n byte, key string) *fsm.Command {
+		d.apply(raiseLevel)
+		step := &fsm.NewStep{Step: &fsm.Step{Name: "a"}, Task: d.task("p.f")}
+		return &fsm.Command{Actor: alice, Kind: &fsm.Command_WorkflowStart{WorkflowStart: &fsm.WorkflowStart{
+			Key: (&fsm.Key{0: 200, 1: n})[:], Steps: []*fsm.NewStep{step}, IdempotencyKey: key, KeepKeyMs: time.Hour.Milliseconds(),
+		}}}
+	}
+	for name, calls := range map[string]func(d *desk) (first, again *fsm.Command){
+		"a workflow": func(d *desk) (*fsm.Command, *fsm.Command) {
+			c := workflow(d, 1, "")
+			return c, sentAgain(c)
+		},
+		"an Idempotency-Key of a workflow": func(d *desk) (*fsm.Command, *fsm.Command) {
+			return workflow(d, 1, "once"), workflow(d, 2, "once")
+		},
+		"steps that run again": func(d *desk) (*fsm.Command, *fsm.Command) {
+			d.apply(workflow(d, 1, ""))
+			w, next := fsm.Key{0: 200, 1: 1}, fsm.Key{0: 200, 1: 2}
+			d.apply(&fsm.Command{Kind: &fsm.Command_WorkflowCancel{WorkflowCancel: &fsm.WorkflowCancel{Key: w[:]}}})
+			c := &fsm.Command{Kind: &fsm.Command_WorkflowRerun{WorkflowRerun: &fsm.WorkflowRerun{
+				Key: w[:], Steps: []*fsm.RerunStep{{Key: next[:]}},
+			}}}
+			return c, sentAgain(c)
+		},
+		"a schedule that a user runs now": func(d *desk) (*fsm.Command, *fsm.Command) {
+			d.apply(raiseLevel)
+			d.apply(put("s", "@hourly"))
+			c := &fsm.Command{Kind: &fsm.Command_ScheduleFire{ScheduleFire: &fsm.ScheduleFire{
+				Name: "s", Version: d.state.Schedule("s").Version, Task: d.task("p.f"),
+			}}}
+			return c, sentAgain(c)
+		},
+		"the same call": func(d *desk) (*fsm.Command, *fsm.Command) {
+			c := submit(d.task("p.f"))
+			return c, sentAgain(c)
+		},
+		"a batch": func(d *desk) (*fsm.Command, *fsm.Command) {
+			c := submit(d.task("p.f"), d.task("p.f"))
+			return c, sentAgain(c)
+		},
+		"an id of the client's choice": func(d *desk) (*fsm.Command, *fsm.Command) {
+			return submit(d.task("p.f", named)), submit(d.task("p.f", named))
+		},
+		"an Idempotency-Key": func(d *desk) (*fsm.Command, *fsm.Command) {
+			return keyed(d.task("p.f")), keyed(d.task("p.f"))
+		},
+		"an Idempotency-Key of a batch": func(d *desk) (*fsm.Command, *fsm.Command) {
+			return keyed(d.task("p.f"), d.task("p.f")), keyed(d.task("p.f"), d.task("p.f"))
+		},
+	} {
+		for limit, apply := range map[string]func(*desk){"queue full": queueFull, "disk full": diskFull} {
+			runWithFakeTime(t, name+"/"+limit, func(t *testing.T) {
+				d, old := lead(t, Config{}, 1)
+				first, again := calls(d)
+				other := submit(d.task("p.f"))
+				d.queue(d.task("p.f")) // now one task is enough to fill the queue
+				r := asked(first)
+				old.commit(r)
+				next := d.term()
+				apply(d)
+				repeat, fresh := asked(again), asked(other)
+				next.commit(repeat, fresh)
+				if got := repeat.outs[0]; got.Code != fsm.Code_OK || !slices.Equal(got.Ids, r.outs[0].Ids) {
+					t.Errorf("the repeat got %v, want the tasks %v", got, r.outs[0].Ids)
+				}
+				if got := fresh.outs[0].Code; got != fsm.Code_QUEUE_FULL && got != fsm.Code_DISK_FULL {
+					t.Errorf("a new task got %v, want a refusal", got)
+				}
+			})
+			runWithFakeTime(t, name+"/"+limit+", in flight", func(t *testing.T) {
+				d, term := lead(t, Config{}, 1)
+				first, again := calls(d)
+				d.queue(d.task("p.f"))
+				r, repeat, twice := asked(first), asked(again), asked(sentAgain(again))
+				e := term.build([]*request{r})
+				apply(d)
+				later := term.build([]*request{repeat, twice})
+				term.propose(t.Context(), e)
+				term.propose(t.Context(), later)
+				for _, got := range []*fsm.Outcome{repeat.outs[0], twice.outs[0]} {
+					if got.Code != fsm.Code_OK || !slices.Equal(got.Ids, r.outs[0].Ids) {
+						t.Errorf("the repeat got %v, want the tasks %v", got, r.outs[0].Ids)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestBuildQueueFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{MaxQueued: 5, MaxQueuedBytes: 1000}, 1)
+		two := func() *fsm.Command { return submit(d.task("p.f"), d.task("p.f")) }
+		large := submit(d.task("p.f", argsOf(`{"x":"`+strings.Repeat("x", 1000)+`"}`)))
+		r := asked(two(), two(), two(), submit(d.task("p.f")), large)
+		e := term.commit(r)
+		for i, want := range []fsm.Code{fsm.Code_OK, fsm.Code_OK, fsm.Code_QUEUE_FULL, fsm.Code_OK, fsm.Code_QUEUE_FULL} {
+			if got := r.outs[i].Code; got != want {
+				t.Errorf("command %d of 2, 2, 2, 1 tasks and a large one: got %v, want %v", i+1, got, want)
+			}
+		}
+		if got := len(e.cmds); got != 3 {
+			t.Errorf("the entry has %d commands, want the 3 accepted", got)
+		}
+		// Results are accepted although the queue is full, because they make room.
+		done := asked(finish(fsm.Key(e.cmds[0].GetSubmit().Tasks[0].Key), 1, time.Second))
+		term.commit(done)
+		if got := done.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("an outcome: got %v, want OK", got)
+		}
+		again := asked(submit(d.task("p.f")))
+		term.commit(again)
+		if got := again.outs[0].Code; got != fsm.Code_OK {
+			t.Errorf("after one has finished: got %v, want OK", got)
+		}
+	})
+}
+
+// TestWorkflowQueueFull: the queue must have room for all steps of a workflow. A command that is sent
+// again needs no more room.
+func TestWorkflowQueueFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{MaxQueued: 5}, 1)
+		defer d.close()
+		r := asked(startWorkflow(6))
+		if term.commit(r); r.outs[0].Code != fsm.Code_QUEUE_FULL {
+			t.Errorf("a workflow with 6 steps was answered with %v", r.outs[0])
+		}
+		for range 2 {
+			r = asked(startWorkflow(4))
+			if term.commit(r); r.outs[0].Code != fsm.Code_OK {
+				t.Errorf("a workflow with 4 steps was answered with %v", r.outs[0])
+			}
+		}
+	})
+}
+
+// TestRerunQueueFull: steps that run again need room in the queue, too.
+func TestRerunQueueFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{MaxQueued: 3}, 1)
+		defer d.close()
+		term.commit(asked(startWorkflow(2)))
+		term.commit(asked(&fsm.Command{Kind: &fsm.Command_WorkflowCancel{WorkflowCancel: &fsm.WorkflowCancel{Key: workflowKey[:]}}}))
+		d.queue(d.task("p.f"), d.task("p.f"))
+		one, two := workflowKey.At(10), workflowKey.At(11)
+		r := asked(&fsm.Command{Kind: &fsm.Command_WorkflowRerun{WorkflowRerun: &fsm.WorkflowRerun{
+			Key: workflowKey[:], Steps: []*fsm.RerunStep{{Step: 0, Key: one[:]}, {Step: 1, Key: two[:]}},
+		}}})
+		if term.commit(r); r.outs[0].Code != fsm.Code_QUEUE_FULL {
+			t.Errorf("got %v, want QUEUE_FULL", r.outs[0])
+		}
+	})
+}
+
+// TestPartsAhead: the fuller the queue is, the fewer parts a step may queue, so that there is room for
+// other tasks.
+func TestPartsAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{MaxQueued: 10}, 1)
+		defer d.close()
+		for _, want := range []int{maxPartsAhead, fewPartsAhead, 0} {
+			if got := term.maxPartsAhead(&fsm.Task{}); got != want {
+				t.Errorf("with %d tasks, a step may have %d parts ahead, want %d", d.state.Counts().Live, got, want)
+			}
+			d.queue(d.task("p.f"), d.task("p.f"), d.task("p.f"), d.task("p.f"), d.task("p.f"))
 		}
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/internal/schedules"
+	"pytasks/scheduler/workflows"
 )
 
 const (
@@ -192,6 +193,39 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 		}
 	}
 	e.add(c, o)
+}
+
+// addFirstSteps starts the steps of a new workflow that wait for nothing, in the entry that creates
+// them.
+func (t *term) addFirstSteps(e *entry, round *placement.Round, w *fsm.WorkflowStart) {
+	if len(w.Key) != len(fsm.Key{}) {
+		return
+	}
+	for i, s := range w.Steps {
+		if s.Task == nil || len(s.Step.GetAfter()) > 0 || s.Step.GetEach() != nil || s.Step.GetCondition() != nil ||
+			s.Step.GetCache() != nil {
+			continue
+		}
+		key := fsm.Key(w.Key).At(uint32(i) + 1)
+		run := &fsm.StepRun{Key: key[:], NodeBoot: round.AssignReady(key[:], s.Task)}
+		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
+	}
+}
+
+// addNextSteps starts the steps that wait for nothing but this task, in the entry that finishes it.
+// That saves a write to the log for each step of a chain. If the task does not succeed after all,
+// these commands have no effect.
+func (t *term) addNextSteps(e *entry, round *placement.Round, f *fsm.Finish) {
+	if f.Error != nil || len(f.Key) != len(fsm.Key{}) {
+		return
+	}
+	if a, _, ok := t.state.CurrentAttempt(fsm.Key(f.Key)); !ok || !a.IsStep {
+		return
+	}
+	for _, c := range workflows.After(t.state, fsm.Key(f.Key)) {
+		round.AssignStep(c)
+		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: c}}, origin{})
+	}
 }
 
 // submitOf returns the tasks that a command queues for a user, nil if there are none.

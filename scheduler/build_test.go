@@ -3,13 +3,11 @@ package scheduler
 import (
 	"context"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm"
 )
@@ -300,166 +298,6 @@ func TestBuildNeedsHeartbeat(t *testing.T) {
 	})
 }
 
-// TestBuildQueueFullInFlight checks that tasks on their way to the log count toward the limit of the
-// queue.
-func TestBuildQueueFullInFlight(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		d, term := lead(t, Config{MaxQueued: 3}, 1)
-		first := term.build([]*request{asked(submit(d.task("p.f"), d.task("p.f")))})
-		r := asked(submit(d.task("p.f"), d.task("p.f")))
-		term.commit(r)
-		if got := r.outs[0].Code; got != fsm.Code_QUEUE_FULL {
-			t.Errorf("got %v, want QUEUE_FULL: two of three are on their way", got)
-		}
-		term.flight.remove(first) // the entry failed
-		r = asked(submit(d.task("p.f"), d.task("p.f")))
-		term.commit(r)
-		if got := r.outs[0].Code; got != fsm.Code_OK {
-			t.Errorf("got %v, want OK", got)
-		}
-	})
-}
-
-// sentAgain returns a copy of a command, as if a client repeated it.
-func sentAgain(c *fsm.Command) *fsm.Command { return proto.Clone(c).(*fsm.Command) }
-
-// TestBuildRepeatsPassLimits: if a client misses the answer to a request, for example because the leader
-// died, it can send the request again. It gets the tasks of the first request, even if the queue or the
-// disk is full by now.
-func TestBuildRepeatsPassLimits(t *testing.T) {
-	queueFull := func(d *desk) { d.cfg.MaxQueued = 1 }
-	diskFull := func(d *desk) {
-		if err := d.Heartbeat(&fsm.Heartbeat{NodeBoot: &fsm.NodeBoot{Node: 1, Boot: 1}, DiskLow: true}); err != nil {
-			d.t.Fatal(err)
-		}
-	}
-	alice := &fsm.Actor{User: "alice"}
-	named := func(n *fsm.NewTask) { n.CustomId = "mine" }
-	keyed := func(tasks ...*fsm.NewTask) *fsm.Command {
-		c := submit(tasks...)
-		c.GetSubmit().IdempotencyKey, c.GetSubmit().KeepKeyMs = "once", time.Hour.Milliseconds()
-		c.Actor = alice
-		return c
-	}
-	raiseLevel := &fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}}
-	workflow := func(d *desk, n byte, key string) *fsm.Command {
-		d.apply(raiseLevel)
-		step := &fsm.NewStep{Step: &fsm.Step{Name: "a"}, Task: d.task("p.f")}
-		return &fsm.Command{Actor: alice, Kind: &fsm.Command_WorkflowStart{WorkflowStart: &fsm.WorkflowStart{
-			Key: (&fsm.Key{0: 200, 1: n})[:], Steps: []*fsm.NewStep{step}, IdempotencyKey: key, KeepKeyMs: time.Hour.Milliseconds(),
-		}}}
-	}
-	for name, calls := range map[string]func(d *desk) (first, again *fsm.Command){
-		"a workflow": func(d *desk) (*fsm.Command, *fsm.Command) {
-			c := workflow(d, 1, "")
-			return c, sentAgain(c)
-		},
-		"an Idempotency-Key of a workflow": func(d *desk) (*fsm.Command, *fsm.Command) {
-			return workflow(d, 1, "once"), workflow(d, 2, "once")
-		},
-		"steps that run again": func(d *desk) (*fsm.Command, *fsm.Command) {
-			d.apply(workflow(d, 1, ""))
-			w, next := fsm.Key{0: 200, 1: 1}, fsm.Key{0: 200, 1: 2}
-			d.apply(&fsm.Command{Kind: &fsm.Command_WorkflowCancel{WorkflowCancel: &fsm.WorkflowCancel{Key: w[:]}}})
-			c := &fsm.Command{Kind: &fsm.Command_WorkflowRerun{WorkflowRerun: &fsm.WorkflowRerun{
-				Key: w[:], Steps: []*fsm.RerunStep{{Key: next[:]}},
-			}}}
-			return c, sentAgain(c)
-		},
-		"a schedule that a user runs now": func(d *desk) (*fsm.Command, *fsm.Command) {
-			d.apply(raiseLevel)
-			d.apply(put("s", "@hourly"))
-			c := &fsm.Command{Kind: &fsm.Command_ScheduleFire{ScheduleFire: &fsm.ScheduleFire{
-				Name: "s", Version: d.state.Schedule("s").Version, Task: d.task("p.f"),
-			}}}
-			return c, sentAgain(c)
-		},
-		"the same call": func(d *desk) (*fsm.Command, *fsm.Command) {
-			c := submit(d.task("p.f"))
-			return c, sentAgain(c)
-		},
-		"a batch": func(d *desk) (*fsm.Command, *fsm.Command) {
-			c := submit(d.task("p.f"), d.task("p.f"))
-			return c, sentAgain(c)
-		},
-		"an id of the client's choice": func(d *desk) (*fsm.Command, *fsm.Command) {
-			return submit(d.task("p.f", named)), submit(d.task("p.f", named))
-		},
-		"an Idempotency-Key": func(d *desk) (*fsm.Command, *fsm.Command) {
-			return keyed(d.task("p.f")), keyed(d.task("p.f"))
-		},
-		"an Idempotency-Key of a batch": func(d *desk) (*fsm.Command, *fsm.Command) {
-			return keyed(d.task("p.f"), d.task("p.f")), keyed(d.task("p.f"), d.task("p.f"))
-		},
-	} {
-		for limit, apply := range map[string]func(*desk){"queue full": queueFull, "disk full": diskFull} {
-			runWithFakeTime(t, name+"/"+limit, func(t *testing.T) {
-				d, old := lead(t, Config{}, 1)
-				first, again := calls(d)
-				other := submit(d.task("p.f"))
-				d.queue(d.task("p.f")) // now one task is enough to fill the queue
-				r := asked(first)
-				old.commit(r)
-				next := d.term()
-				apply(d)
-				repeat, fresh := asked(again), asked(other)
-				next.commit(repeat, fresh)
-				if got := repeat.outs[0]; got.Code != fsm.Code_OK || !slices.Equal(got.Ids, r.outs[0].Ids) {
-					t.Errorf("the repeat got %v, want the tasks %v", got, r.outs[0].Ids)
-				}
-				if got := fresh.outs[0].Code; got != fsm.Code_QUEUE_FULL && got != fsm.Code_DISK_FULL {
-					t.Errorf("a new task got %v, want a refusal", got)
-				}
-			})
-			runWithFakeTime(t, name+"/"+limit+", in flight", func(t *testing.T) {
-				d, term := lead(t, Config{}, 1)
-				first, again := calls(d)
-				d.queue(d.task("p.f"))
-				r, repeat, twice := asked(first), asked(again), asked(sentAgain(again))
-				e := term.build([]*request{r})
-				apply(d)
-				later := term.build([]*request{repeat, twice})
-				term.propose(t.Context(), e)
-				term.propose(t.Context(), later)
-				for _, got := range []*fsm.Outcome{repeat.outs[0], twice.outs[0]} {
-					if got.Code != fsm.Code_OK || !slices.Equal(got.Ids, r.outs[0].Ids) {
-						t.Errorf("the repeat got %v, want the tasks %v", got, r.outs[0].Ids)
-					}
-				}
-			})
-		}
-	}
-}
-
-func TestBuildQueueFull(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		d, term := lead(t, Config{MaxQueued: 5, MaxQueuedBytes: 1000}, 1)
-		two := func() *fsm.Command { return submit(d.task("p.f"), d.task("p.f")) }
-		large := submit(d.task("p.f", argsOf(`{"x":"`+strings.Repeat("x", 1000)+`"}`)))
-		r := asked(two(), two(), two(), submit(d.task("p.f")), large)
-		e := term.commit(r)
-		for i, want := range []fsm.Code{fsm.Code_OK, fsm.Code_OK, fsm.Code_QUEUE_FULL, fsm.Code_OK, fsm.Code_QUEUE_FULL} {
-			if got := r.outs[i].Code; got != want {
-				t.Errorf("command %d of 2, 2, 2, 1 tasks and a large one: got %v, want %v", i+1, got, want)
-			}
-		}
-		if got := len(e.cmds); got != 3 {
-			t.Errorf("the entry has %d commands, want the 3 accepted", got)
-		}
-		// Results are accepted although the queue is full, because they make room.
-		done := asked(finish(fsm.Key(e.cmds[0].GetSubmit().Tasks[0].Key), 1, time.Second))
-		term.commit(done)
-		if got := done.outs[0].Code; got != fsm.Code_OK {
-			t.Errorf("an outcome: got %v, want OK", got)
-		}
-		again := asked(submit(d.task("p.f")))
-		term.commit(again)
-		if got := again.outs[0].Code; got != fsm.Code_OK {
-			t.Errorf("after one has finished: got %v, want OK", got)
-		}
-	})
-}
-
 // TestBuildFullEntries checks that an entry has a limited number of assignments, and that the next
 // entry has the rest.
 func TestBuildFullEntries(t *testing.T) {
@@ -619,4 +457,70 @@ func testNewerRefused(t *testing.T) {
 	if got := d.state.Counts().Live; got != 1 {
 		t.Errorf("%d tasks are queued, want 1", got)
 	}
+}
+
+// workflowKey is the key of the workflow in these tests.
+var workflowKey = fsm.Key{0: 1}
+
+// startWorkflow returns a command with a chain of steps that run p.f. The second step refers to the first.
+func startWorkflow(steps int) *fsm.Command {
+	w := &fsm.WorkflowStart{Key: workflowKey[:]}
+	for i := range uint32(steps) {
+		s := &fsm.NewStep{Step: &fsm.Step{Name: "s" + string('0'+rune(i))}, Task: &fsm.NewTask{Type: "p.f", Args: []byte(`{}`)}}
+		if i > 0 {
+			s.Step.After = []uint32{i - 1}
+			s.Task.Args = []byte(`{"x":{"$from":"s0"}}`)
+		}
+		w.Steps = append(w.Steps, s)
+	}
+	return &fsm.Command{Kind: &fsm.Command_WorkflowStart{WorkflowStart: w}}
+}
+
+// leadWorkflows is like lead, at the level that workflows need.
+func leadWorkflows(t *testing.T, cfg Config, slots ...uint32) (*desk, *term) {
+	d, term := lead(t, cfg, slots...)
+	d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level2}}})
+	return d, term
+}
+
+// TestStepsInOneEntry: the entry that starts a workflow also starts its first steps, and the entry that
+// finishes a step also starts the next one. The notice to the node already has the result of the first
+// step.
+func TestStepsInOneEntry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{}, 2)
+		defer d.close()
+		r := asked(startWorkflow(2))
+		term.commit(r)
+		if len(r.outs) != 1 || r.outs[0].Code != fsm.Code_OK {
+			t.Fatalf("the outcomes are %v", r.outs)
+		}
+		d.is(fsm.Status_STARTED, workflowKey.At(1))
+		d.is(fsm.Status_SCHEDULED, workflowKey.At(2))
+		term.commit(asked(finish(workflowKey.At(1), 1, time.Second)))
+		d.is(fsm.Status_STARTED, workflowKey.At(2))
+		notices := d.cluster.nudges["id1"]
+		if got := string(notices[len(notices)-1].Tasks[0].Args); got != `{"x":1}` {
+			t.Errorf("the node is told to run the second step with %s", got)
+		}
+	})
+}
+
+// TestNoStepAfterFailure: the leader puts the end of a step and the start of the next one into the same
+// entry. If the first step was cancelled before the entry is applied, the next one must not start.
+func TestNoStepAfterFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{}, 2)
+		defer d.close()
+		term.commit(asked(startWorkflow(2)))
+		e := term.build([]*request{asked(finish(workflowKey.At(1), 1, time.Second))})
+		if len(e.cmds) != 2 {
+			t.Fatalf("the entry has %d commands, want one for each step", len(e.cmds))
+		}
+		d.apply(&fsm.Command{Kind: &fsm.Command_Cancel{Cancel: &fsm.Cancel{Id: workflowKey.At(1).String()}}})
+		term.propose(t.Context(), e)
+		d.is(fsm.Status_SCHEDULED, workflowKey.At(2))
+		term.commit(asked(fail(workflowKey.At(1), 1)))
+		d.is(fsm.Status_SCHEDULED, workflowKey.At(2))
+	})
 }

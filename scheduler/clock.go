@@ -59,12 +59,12 @@ type appliedTime struct {
 // have reported.
 func newClock(wall func() time.Time, state State, now int64) *clock {
 	return &clock{
-		wall: wall, start: time.Now(), state: state, slept: cachedSuspended(), suspendedFor: suspended(),
+		wall: wall, start: time.Now(), state: state, slept: cachedSuspended(), suspendedFor: Suspended(),
 		samples: map[uint32]sample{}, last: max(now, state.Now()), wasDown: now == 0,
 	}
 }
 
-// cachedSuspended returns a function like suspended, for one goroutine at a time. It asks the kernel only if a
+// cachedSuspended returns a function like Suspended, for one goroutine at a time. It asks the kernel only if a
 // second has passed by the wall clock, which counts a suspension.
 func cachedSuspended() func() time.Duration {
 	var (
@@ -73,7 +73,7 @@ func cachedSuspended() func() time.Duration {
 	)
 	return func() time.Duration {
 		if second := time.Now().Unix(); second != asked {
-			slept, asked = suspended(), second
+			slept, asked = Suspended(), second
 		}
 		return slept
 	}

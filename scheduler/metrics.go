@@ -112,27 +112,21 @@ const (
 func (m *metrics) forType(taskType string, removable bool) *typeMetrics {
 	t := m.types[taskType]
 	if t == nil && len(m.types) >= maxTypes {
-		taskType = otherType
-		t = m.types[taskType]
+		taskType, t = otherType, m.types[otherType]
 	}
 	if t == nil {
-		t = m.add(taskType)
+		t = &typeMetrics{
+			enqueued: m.enqueued.WithLabelValues(taskType), retries: m.retries.WithLabelValues(taskType),
+			cached: m.cached.WithLabelValues(taskType),
+			wait:   m.wait.WithLabelValues(taskType), run: m.run.WithLabelValues(taskType),
+			total: m.total.WithLabelValues(taskType),
+		}
+		for s := fsm.Status_SUCCESS; s <= fsm.Status_REVOKED; s++ {
+			t.finished[s] = m.finished.WithLabelValues(taskType, s.String())
+		}
+		m.types[strings.Clone(taskType)] = t
 	}
 	t.removable = removable
-	return t
-}
-
-func (m *metrics) add(taskType string) *typeMetrics {
-	t := &typeMetrics{
-		enqueued: m.enqueued.WithLabelValues(taskType), retries: m.retries.WithLabelValues(taskType),
-		cached: m.cached.WithLabelValues(taskType),
-		wait:   m.wait.WithLabelValues(taskType), run: m.run.WithLabelValues(taskType),
-		total: m.total.WithLabelValues(taskType),
-	}
-	for s := fsm.Status_SUCCESS; s <= fsm.Status_REVOKED; s++ {
-		t.finished[s] = m.finished.WithLabelValues(taskType, s.String())
-	}
-	m.types[strings.Clone(taskType)] = t
 	return t
 }
 

@@ -241,3 +241,34 @@ func TestDemandBeyondTimeLimit(t *testing.T) {
 		}
 	})
 }
+
+// TestWorkflowMetrics checks that steps with parts and skipped steps do not count in the run times of
+// tasks, because they do not run themselves.
+func TestWorkflowMetrics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		registry := prometheus.NewRegistry()
+		d, term := leadWorkflows(t, Config{Registry: registry}, 2)
+		defer d.close()
+		start := startWorkflow(2)
+		start.GetWorkflowStart().Steps[0].Step.Each = []byte("[1]")
+		first, second, parts := workflowKey.At(1), workflowKey.At(2), fsm.Key{0: 2}
+		term.commit(asked(start, &fsm.Command{Kind: &fsm.Command_StepRun{StepRun: &fsm.StepRun{
+			Key: first[:], FirstKey: parts[:], Total: 1, Until: 1, NewParts: []*fsm.NewPart{{Args: []byte("{}")}},
+		}}}))
+		if got := series(t, registry)["pytasks_workflows"]; got != 1 {
+			t.Errorf("%v workflows are unfinished, want 1", got)
+		}
+		term.commit() // assigns the part
+		term.commit(asked(finish(parts, 1, time.Second)))
+		term.commit(asked(&fsm.Command{Kind: &fsm.Command_StepEnd{StepEnd: &fsm.StepEnd{Key: second[:], Skipped: true}}}))
+		got := series(t, registry)
+		for name, want := range map[string]float64{
+			"pytasks_workflows": 0, "pytasks_workflows_started_total": 1, "pytasks_workflows_finished_total SUCCESS": 1,
+			"pytasks_tasks_finished_total SUCCESS p.f": 2, "pytasks_task_run_seconds p.f": 1,
+		} {
+			if got[name] != want {
+				t.Errorf("%s is %v, want %v", name, got[name], want)
+			}
+		}
+	})
+}

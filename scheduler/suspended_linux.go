@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// suspended returns how long this machine has been suspended since it was started. Go's monotonic
-// clock does not count that time.
-func suspended() time.Duration {
+// Suspended returns how long this machine has been suspended since it was started, or 0 if the system does
+// not tell. Go's monotonic clock does not count that time.
+func Suspended() time.Duration {
 	var all, awake unix.Timespec
 	if !readClock(unix.CLOCK_BOOTTIME, &all) || !readClock(unix.CLOCK_MONOTONIC, &awake) {
 		return 0

@@ -4,5 +4,5 @@ package scheduler
 
 import "time"
 
-// suspended returns 0, because the time is not known on this system.
-func suspended() time.Duration { return 0 }
+// Suspended returns 0, because the time is not known on this system.
+func Suspended() time.Duration { return 0 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"pytasks/fsm"
+	"pytasks/fsm/results"
 	"pytasks/scheduler/internal/placement"
 	"pytasks/scheduler/internal/schedules"
 	"pytasks/scheduler/workflows"
@@ -29,11 +30,10 @@ const (
 // not in the log.
 type term struct {
 	*Scheduler
-	log      *slog.Logger
-	workers  *workers
-	clock    *clock
-	placer   *placement.Placer
-	progress *progress
+	log     *slog.Logger
+	workers *workers
+	clock   *clock
+	placer  *placement.Placer
 
 	reports       chan *request // commands with IsReport
 	newWork       chan *request // all other commands
@@ -62,21 +62,17 @@ type term struct {
 	// earlierBoots has the boot of each node that was registered when this term began. Those
 	// processes know the cluster's time.
 	earlierBoots map[uint32]uint64
-
-	probing   map[string]bool // guarded by probingMu
-	probingMu sync.Mutex
 }
 
 func newTerm(s *Scheduler, number uint64) *term {
 	t := &term{
 		warnOfDisk: rate.Sometimes{Interval: 10 * time.Minute},
 		Scheduler:  s, log: s.cfg.Logger.With("term", number),
-		clock:    newClock(s.cfg.Now, s.state, s.Time()),
-		agenda:   schedules.New(s.state, s.cfg.Schedules, s.cfg.KeepFinished),
-		progress: newProgress(),
-		reports:  make(chan *request, 64), newWork: make(chan *request, 64),
+		clock:   newClock(s.cfg.Now, s.state, s.Time()),
+		agenda:  schedules.New(s.state, s.cfg.Schedules, s.cfg.KeepFinished),
+		reports: make(chan *request, 64), newWork: make(chan *request, 64),
 		wake: make(chan struct{}, 1), ended: make(chan struct{}),
-		probing: map[string]bool{}, earlierBoots: map[uint32]uint64{},
+		earlierBoots: map[uint32]uint64{},
 	}
 	for _, n := range s.state.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
@@ -241,15 +237,10 @@ func (t *term) gather() []*request {
 	var rs []*request
 	n, bytes := 0, 0
 	for _, lane := range []chan *request{t.reports, t.newWork} {
-		for n < maxEntryCommands && bytes < maxEntryBytes {
-			select {
-			case r := <-lane:
-				t.waitingWeight.Add(-r.weight)
-				rs, n, bytes = append(rs, r), n+len(r.cmds), bytes+r.bytes
-				continue
-			default:
-			}
-			break
+		for len(lane) > 0 && n < maxEntryCommands && bytes < maxEntryBytes {
+			r := <-lane // only run receives, so this does not block
+			t.waitingWeight.Add(-r.weight)
+			rs, n, bytes = append(rs, r), n+len(r.cmds), bytes+r.bytes
 		}
 	}
 	return rs
@@ -259,14 +250,9 @@ func (t *term) gather() []*request {
 func (t *term) close() {
 	t.wg.Wait()
 	defer close(t.ended)
-	for {
-		select {
-		case r := <-t.reports:
+	for rs := t.gather(); rs != nil; rs = t.gather() {
+		for _, r := range rs {
 			r.answer(fsm.ErrNoLeader)
-		case r := <-t.newWork:
-			r.answer(fsm.ErrNoLeader)
-		default:
-			return
 		}
 	}
 }
@@ -426,6 +412,26 @@ func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 		t.cfg.Cluster.NotifyAssigned(id, n)
 	}
 }
+
+// maxNoticeArgs limits the arguments that the leader sends to a node with a new attempt, in bytes, including
+// the results in them. maxNoticeParts limits the length of each list of results.
+const maxNoticeArgs, maxNoticeParts = 64 << 10, 100
+
+// addResults puts small results into the arguments of a step. Otherwise, the node would have to
+// wait until its own state contains them, which can take 200 ms. If addResults cannot do it, the
+// node does.
+func (t *term) addResults(ctx context.Context, task *fsm.Task) {
+	r := &results.Reader{State: t.state, Blobs: noBlobs{}, MaxParts: maxNoticeParts}
+	if filled, err := r.Args(ctx, task, task.Args, maxNoticeArgs); err == nil && task.ArgsBlob == nil {
+		task.Args = filled.JSON
+		task.Files = append(task.Files[:len(task.Files):len(task.Files)], filled.Files...)
+	}
+}
+
+// noBlobs implements results.Blobs for callers that cannot wait for large results.
+type noBlobs struct{}
+
+func (noBlobs) Load(context.Context, *fsm.Blob) ([]byte, error) { return nil, results.ErrTooLarge }
 
 // forNode returns the part of a task's record that the node needs to run it.
 func forNode(t *fsm.Task) *fsm.Task {

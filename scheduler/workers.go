@@ -1,11 +1,15 @@
 package scheduler
 
 import (
+	"context"
+	"errors"
+	"log/slog"
 	"maps"
 	"math"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/fsm"
@@ -32,12 +36,14 @@ type workers struct {
 // member is what the leader knows about one node.
 type member struct {
 	*fsm.Node
-	worker        Worker     // according to the record and the last heartbeat
-	lastHeartbeat time.Time  // or when the lease began
-	heardBoot     uint64     // boot that sent the last heartbeat in this term
-	budget        diskBudget // according to the last heartbeat
-	endsAt        time.Time  // its time limit, if worker.HasTimeLimit
-	isMoving      bool       // see beginMove
+	worker        Worker                      // according to the record and the last heartbeat
+	lastHeartbeat time.Time                   // or when the lease began
+	heardBoot     uint64                      // boot that sent the last heartbeat in this term
+	budget        diskBudget                  // according to the last heartbeat
+	endsAt        time.Time                   // its time limit, if worker.HasTimeLimit
+	progress      map[attemptID]*fsm.Progress // according to the last heartbeat
+	isMoving      bool                        // see beginMove
+	isProbed      atomic.Bool                 // see suspect; needs no lock
 }
 
 func newWorkers(cfg *Config) *workers {
@@ -66,6 +72,9 @@ func (w *workers) refresh() {
 		if m.Node == nil || m.Boot != n.Boot || m.Down && !n.Down {
 			m.lastHeartbeat = now // it has registered, or the term begins: its lease begins too
 		}
+		if n.Down {
+			m.progress = nil
+		}
 		m.Node, m.worker.Record, m.worker.Number, m.worker.Boot, m.worker.ID = n, n, n.Number, n.Boot, n.Id
 		m.worker.Capacity, m.worker.Labels, m.worker.Packs = n.Capacity(), n.AllLabels(), map[string]bool{}
 		for _, name := range w.cfg.Packs(n) {
@@ -81,7 +90,7 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	if n == nil || n.Boot != h.NodeBoot.GetBoot() || n.Down || n.Gone {
 		return false, fsm.ErrStale
 	}
-	now := time.Now()
+	now, progress := time.Now(), progressIn(h)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m := w.byNumber[n.Number]
@@ -94,7 +103,7 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	}
 	more = m.worker.Report(h) || m.heardBoot != n.Boot || now.Sub(m.lastHeartbeat) >= maxHeartbeatAge
 	m.worker.HasTimeLimit, m.endsAt = h.TimeLeftMs > 0, now.Add(time.Duration(h.TimeLeftMs)*time.Millisecond)
-	m.lastHeartbeat, m.heardBoot, m.budget = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}
+	m.lastHeartbeat, m.heardBoot, m.budget, m.progress = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}, progress
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
 	} else {
@@ -110,13 +119,10 @@ func (w *workers) heardFromMost() bool {
 	defer w.mu.Unlock()
 	up, heard := 0, 0
 	for _, n := range w.nodes {
-		if n.Temporary {
-			continue // its clock does not count
+		if n.Down || n.Temporary { // the clock of a temporary node does not count
+			continue
 		}
-		if !n.Down {
-			up++
-		}
-		if !n.Down && n.heardBoot == n.Boot {
+		if up++; n.heardBoot == n.Boot {
 			heard++
 		}
 	}
@@ -179,15 +185,15 @@ func (w *workers) list() []Worker {
 	return out
 }
 
-// byID returns the record of a node, nil if it is not registered or down.
-func (w *workers) byID(id string) *fsm.Node {
+// byID returns a node and its record, nil if it is not registered or down.
+func (w *workers) byID(id string) (*member, *fsm.Node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	i := slices.IndexFunc(w.nodes, func(n *member) bool { return n.Id == id })
 	if i < 0 || w.nodes[i].Down {
-		return nil
+		return nil, nil
 	}
-	return w.nodes[i].Node
+	return w.nodes[i], w.nodes[i].Node
 }
 
 // count returns the number of nodes.
@@ -200,56 +206,34 @@ func (w *workers) count() int {
 // maxProgressText limits the text of a progress, in bytes.
 const maxProgressText = 256
 
-// progress has the progress of running attempts, as the nodes report it in their heartbeats. It is
-// not replicated: a new leader receives it with the next heartbeats.
-type progress struct {
-	mu     sync.Mutex
-	byNode map[uint32]map[fsm.Key]attemptProgress // from the last heartbeat; guarded by mu
-}
-
-type attemptProgress struct {
+// attemptID names an attempt of a task.
+type attemptID struct {
+	key     fsm.Key
 	attempt uint32
-	*fsm.Progress
 }
 
-func newProgress() *progress { return &progress{byNode: map[uint32]map[fsm.Key]attemptProgress{}} }
-
-// update replaces the progress of a node's attempts.
-func (p *progress) update(node uint32, reported []*fsm.TaskProgress) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(reported) == 0 {
-		delete(p.byNode, node)
-		return
+// progressIn returns the progress of the attempts in a heartbeat.
+func progressIn(h *fsm.Heartbeat) map[attemptID]*fsm.Progress {
+	if len(h.Progress) == 0 {
+		return nil
 	}
-	tasks := make(map[fsm.Key]attemptProgress, len(reported))
-	for _, t := range reported {
+	all := make(map[attemptID]*fsm.Progress, len(h.Progress))
+	for _, t := range h.Progress {
 		if len(t.Key) == len(fsm.Key{}) {
-			tasks[fsm.Key(t.Key)] = attemptProgress{
-				t.Attempt, &fsm.Progress{Fraction: fraction(t.Fraction), Text: clip(t.Text)},
-			}
+			all[attemptID{fsm.Key(t.Key), t.Attempt}] = &fsm.Progress{Fraction: fraction(t.Fraction), Text: clip(t.Text)}
 		}
 	}
-	p.byNode[node] = tasks
+	return all
 }
 
-// get returns the progress of an attempt, nil if the node reported none.
-func (p *progress) get(node uint32, key fsm.Key, attempt uint32) *fsm.Progress {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if t, ok := p.byNode[node][key]; ok && t.attempt == attempt {
-		return t.Progress
+// progress returns the progress of an attempt, nil if its node reported none.
+func (w *workers) progress(a fsm.Assignment) *fsm.Progress {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if m := w.byNumber[a.NodeBoot.GetNode()]; m != nil {
+		return m.progress[attemptID{a.Key, a.Attempt}]
 	}
 	return nil
-}
-
-// removeDownNodes forgets the progress of nodes that are down.
-func (p *progress) removeDownNodes(nodes []*fsm.Node) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	maps.DeleteFunc(p.byNode, func(number uint32, _ map[fsm.Key]attemptProgress) bool {
-		return !slices.ContainsFunc(nodes, func(n *fsm.Node) bool { return n.Number == number && !n.Down })
-	})
 }
 
 // fraction limits a number to the range from 0 to 1.
@@ -266,4 +250,191 @@ func clip(s string) string {
 		s = strings.ToValidUTF8(s[:maxProgressText], "")
 	}
 	return strings.Clone(s) // do not keep the heartbeat in memory
+}
+
+// The leader moves the tasks of silent nodes, each when its lease has ended; see fsm.Task.Lease. A node is down
+// once it has none left, or as soon as its process is known to be gone.
+
+const (
+	// probeSilentEvery is how often the leader checks whether the process of a silent node has ended.
+	probeSilentEvery = 3 * time.Second
+	// probeTimeout is how long the leader asks a suspected node, once every probePause, whether its
+	// process is running.
+	probeTimeout = 2 * time.Second
+	probePause   = 50 * time.Millisecond
+)
+
+// silentNode is a node whose shortest leases have ended.
+type silentNode struct {
+	*fsm.Node
+	member *member   // guarded by workers.mu
+	since  time.Time // its last heartbeat, or the start of the term
+}
+
+// silent returns the nodes that have been silent for longer than the shortest lease, except those whose tasks
+// are being moved.
+func (w *workers) silent() (nodes []silentNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, n := range w.nodes {
+		if !n.Down && !n.isMoving && time.Since(n.lastHeartbeat) > w.cfg.Lease {
+			nodes = append(nodes, silentNode{n.Node, n, n.lastHeartbeat})
+		}
+	}
+	return nodes
+}
+
+// silentFor returns the time since a node's last heartbeat, 0 if the node is unknown.
+func (w *workers) silentFor(number uint32) time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if m := w.byNumber[number]; m != nil {
+		return time.Since(m.lastHeartbeat)
+	}
+	return 0
+}
+
+// silenceOf returns for how long the node of a started task has not answered, 0 if it does, and the task's lease.
+func (t *term) silenceOf(task *fsm.Task) (silence, lease time.Duration) {
+	if silence = t.workers.silentFor(task.NodeBoot.GetNode()); silence < maxHeartbeatAge {
+		return 0, 0
+	}
+	return silence, t.leaseOf(task)
+}
+
+// beginMove refuses the heartbeats of a node until endMove. An answer would let the node start an attempt
+// that is just being moved. beginMove returns false if the node is no longer silent.
+func (w *workers) beginMove(n silentNode) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.byNumber[n.Number] != n.member || !n.member.lastHeartbeat.Equal(n.since) {
+		return false
+	}
+	n.member.isMoving = true
+	return true
+}
+
+func (w *workers) endMove(n silentNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	n.member.isMoving = false
+}
+
+// leaseOf returns the lease of a task's current attempt.
+func (t *term) leaseOf(task *fsm.Task) time.Duration {
+	if lease := task.Lease(); lease > fsm.MinLease {
+		return max(lease, t.cfg.Lease)
+	}
+	return t.cfg.Lease
+}
+
+// checkLeases requeues the attempts whose leases have ended, and declares silent nodes down.
+func (t *term) checkLeases(ctx context.Context) {
+	probe := time.Since(t.probedSilent) >= probeSilentEvery
+	if probe {
+		t.probedSilent = time.Now()
+	}
+	for _, n := range t.workers.silent() {
+		silence := time.Since(n.since)
+		requeues, kept := t.expiredAttempts(n.Number, silence)
+		if kept > 0 && probe {
+			t.suspect(n.Id) // no connection is left that would break when the process ends
+		}
+		if kept > 0 && len(requeues) == 0 || !t.workers.beginMove(n) {
+			continue
+		}
+		t.wg.Go(func() { // without a timeout: the commands could still be committed after it
+			defer t.workers.endMove(n)
+			why := "silent for " + silence.Truncate(time.Second).String()
+			if kept == 0 {
+				t.declareDown(ctx, n.Node, why, fsm.ReasonWorkerLost)
+				return
+			}
+			t.log.Log(ctx, lossLevel(n.Node), "moving the tasks whose leases have ended",
+				"node", n.Name, "why", why, "tasks", len(requeues), "kept", kept)
+			if _, err := t.do(ctx, requeues); err != nil {
+				t.log.Debug("could not move the tasks yet", "node", n.Name, "err", err)
+			}
+		})
+	}
+}
+
+// expiredAttempts returns a Requeue for each attempt of a silent node whose lease has ended, and the number
+// of the others.
+func (t *term) expiredAttempts(node uint32, silence time.Duration) (requeues []*fsm.Command, kept int) {
+	for _, a := range t.state.Assigned(node) {
+		task, err := t.state.TaskByKey(a.Key)
+		if err != nil || task == nil || silence <= t.leaseOf(task) {
+			kept++
+			continue
+		}
+		requeues = append(requeues, &fsm.Command{Kind: &fsm.Command_Requeue{Requeue: &fsm.Requeue{
+			Key: task.Key, Attempt: a.Attempt, Reason: fsm.ReasonWorkerLost,
+		}}})
+	}
+	return requeues, kept
+}
+
+// lossLevel returns the level at which to log the loss of a node. Temporary nodes are expected to go.
+func lossLevel(n *fsm.Node) slog.Level {
+	if n.Temporary {
+		return slog.LevelInfo
+	}
+	return slog.LevelWarn
+}
+
+// suspect checks whether a node's process is still running. Only one check of each node runs at a
+// time.
+func (t *term) suspect(id string) {
+	m, n := t.workers.byID(id)
+	if m == nil || m.isProbed.Swap(true) {
+		return
+	}
+	go func() {
+		defer m.isProbed.Store(false)
+		if t.confirmGone(id, n.Boot) {
+			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+			defer cancel()
+			reason := fsm.ReasonWorkerLost
+			if t.state.Node(n.Number).GetDraining() { // it was shutting down, and some tasks did not stop in time
+				reason = fsm.ReasonDrain
+			}
+			t.declareDown(ctx, n, "its process is gone", reason)
+		}
+	}()
+}
+
+// confirmGone asks a node for its boot until the node answers or it is certain that the boot has
+// ended. A process that is just ending does not answer, but its port is still open.
+func (t *term) confirmGone(id string, boot uint64) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	for {
+		found, err := t.cfg.Cluster.Probe(ctx, id)
+		if err == nil {
+			return found > boot
+		}
+		if errors.Is(err, ErrNotRunning) {
+			return true
+		}
+		select {
+		case <-time.After(probePause):
+		case <-ctx.Done():
+			return false
+		case <-t.ended:
+			return false
+		}
+	}
+}
+
+// declareDown records that a boot of a node has ended, so that its tasks run elsewhere.
+func (t *term) declareDown(ctx context.Context, n *fsm.Node, why, reason string) {
+	t.log.Log(ctx, lossLevel(n), "node lost", "node", n.Name, "why", why, "tasks", t.state.Running(n.Number))
+	_ = t.cfg.Fault.At("scheduler.giveup.before")
+	_, err := t.do(ctx, []*fsm.Command{{Kind: &fsm.Command_NodeDown{NodeDown: &fsm.NodeDown{
+		NodeBoot: &fsm.NodeBoot{Node: n.Number, Boot: n.Boot}, Reason: reason,
+	}}}})
+	if err != nil { // upkeep tries again when the node's lease has expired
+		t.log.Log(ctx, lossLevel(n), "could not declare the node down yet", "node", n.Name, "err", err)
+	}
 }

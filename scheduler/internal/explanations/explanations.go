@@ -64,7 +64,8 @@ func (l *Leader) explainWait(task *fsm.Task) *fsm.Explanation {
 		if reason, newest := l.Pinned(task); reason != "" {
 			return &fsm.Explanation{
 				Reason: "waits with its parts: its owner's " + reason,
-				Advice: "Only the newest of them, " + newest.String() + ", creates parts. Wait until it has ended, or cancel it.",
+				Advice: "Only the newest of them, " + newest.String() +
+					", creates parts. Wait until it has ended, or cancel it.",
 			}
 		}
 	}

@@ -277,7 +277,8 @@ type wishes struct {
 
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
-	w := wishes{timeoutMs: task.TimeoutMs, avoid: task.NodeBoot.GetNode(), files: r.filesOf(task), priority: task.Priority}
+	w := wishes{timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
+	w.avoid = task.NodeBoot.GetNode()
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

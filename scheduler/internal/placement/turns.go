@@ -419,6 +419,14 @@ func (r *Round) read(s *pendingLine) {
 	s.passed = nil
 }
 
+const (
+	// maxPassedOver is how many tasks the leader passes over while it builds one entry.
+	maxPassedOver = 256
+	// The leader looks at the tasks that it has passed over again after rescanAfter, plus rescanPerTask for
+	// each. A requeued task may have taken its old place among them.
+	rescanAfter, rescanPerTask = 2 * time.Second, time.Millisecond
+)
+
 // passedOver describes the tasks at the start of a line that were too long for all nodes with room.
 type passedOver struct {
 	last       uint64    // Place of the last one

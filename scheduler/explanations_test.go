@@ -3,6 +3,7 @@ package scheduler
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pytasks/fsm"
@@ -122,4 +123,15 @@ func TestExplain(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestExplainStep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := leadWorkflows(t, Config{}, 1)
+		defer d.close()
+		term.commit(asked(startWorkflow(2)))
+		if e := d.Explain(d.record(workflowKey.At(2))); e == nil || e.Reason != "waits for the step s0" {
+			t.Errorf("the second step %v", e)
+		}
+	})
 }
