@@ -9,7 +9,7 @@ import types
 
 from pytasks import TaskStopped
 from pytasks._base import runtime
-from pytasks._program import hooks as _hooks
+from pytasks._program import hooks
 from pytasks._source.exact_default import is_exact_folder
 from pytasks._values.plain import SIMPLIFIERS, to_json
 
@@ -160,7 +160,7 @@ class Worker(runtime.Runtime):
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
-            _hooks.worker_started()
+            hooks.worker_started()
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
             return 1
@@ -172,7 +172,7 @@ class Worker(runtime.Runtime):
             frame = self.next_request()
             if frame is None:
                 process.wait_for_threads()
-                _hooks.worker_stopping()
+                hooks.worker_stopping()
                 self.close_loop()
                 return 0
             try:
@@ -232,9 +232,9 @@ class Worker(runtime.Runtime):
                 self.running = True
                 values = request["args"] or {}
                 self.pack.prepare(values.pop("$settings", None), task)
-                hooks = _hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request)
-                with hooks:
-                    has_hooks = bool(hooks.running)
+                around = hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request)
+                with around:
+                    has_hooks = bool(around.running)
                     return self.run_task(task, values, has_tags and request.get("tags"))
             finally:
                 self.running = False

@@ -17,7 +17,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from celery.schedules import crontab, schedule
 from kombu import Queue
 
-from pytasks.celery import _beat, _describe, _options, _redis_users, _soft_limit
+from pytasks.celery import _beat, _describe, _options, _redis_users, _worker
 
 
 def job(*args, **kwargs):
@@ -120,14 +120,14 @@ class Tasks(unittest.TestCase):
 
         def work():
             try:
-                with _soft_limit.soft_time_limit(0.01):
+                with _worker.soft_time_limit(0.01):
                     while True:
                         time.sleep(0.01)
             except SoftTimeLimitExceeded:
                 outcomes.append("interrupted")
 
         thread = threading.Thread(target=work, daemon=True)
-        with _soft_limit.soft_time_limit(600):
+        with _worker.soft_time_limit(600):
             thread.start()
             thread.join(180)
         self.assertEqual(outcomes, ["interrupted"])

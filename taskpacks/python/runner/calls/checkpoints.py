@@ -4,27 +4,39 @@ from __future__ import annotations
 
 import _thread
 import collections
+import contextlib
+import importlib
 import json
 import os
 import sys
 import threading
 import time
 from concurrent.futures import Future
-from typing import Any, Iterable
+from typing import Any, Callable, Iterable
 
 from pytasks import TaskStopped
 from pytasks._base import runtime
+from pytasks._base.json_text import JSONError
+from pytasks._values import exact
+from pytasks._values.exact import classes, kinds, writer
+from pytasks._values.exact.tags import Refused, refuse
 from pytasks._values.failures import ClusterError
 from pytasks._values.plain import decode_request
 
 from ..values.files import ResultFiles
 from ..values.results import MAX_RESULT
-from . import checkpoint_values, protocol
+from . import protocol
 
 ASK_EVERY = 0.1  # how often a task that reads stopping asks the node at most, in seconds
 STOP_WAIT = 0.25  # how long the TaskStopped of a stopped attempt may take to arrive, in seconds
 ENDED = b'{"error":"the attempt has ended"}'  # stands for a reply that will not come
 NESTED = "pytasks: this task calls %s locally. Only the task itself has a checkpoint, so that call saves none."
+ADVICE = {  # by the package and the name of a class
+    "numpy.Generator": "save its bit_generator.state",
+    "numpy.RandomState": "save its get_state()",
+    "random.Random": "save its getstate()",
+    "_io._IOBase": "flush it, and save a pytasks.File with its path",
+}
 
 
 class Checkpoints(runtime.Checkpoints):
@@ -54,7 +66,7 @@ class Checkpoints(runtime.Checkpoints):
         with self.lock:
             if self.is_unread:
                 self.check()
-                self.state, self.is_unread = checkpoint_values.read(self.fetch()), False
+                self.state, self.is_unread = read_state(self.fetch()), False
             return self.state
 
     def save(self, state: object) -> None:
@@ -165,7 +177,7 @@ class OnNode(Checkpoints):
                 self.results.returned(file._path)
             return files.send(file)
 
-        text = checkpoint_values.write(state, self.inline, self.folders, send_file)
+        text = write_state(state, self.inline, self.folders, send_file)
         return self.ask('{"save":%s,"files":%s}' % (text, json.dumps(files.paths)))
 
     def move(self) -> None:
@@ -255,3 +267,47 @@ class Shared(OnNode):
             while self.waiting:
                 self.receive(ENDED)
         self.state = self.results = None  # they may be large, and only the garbage collector frees this object
+
+
+def write_state(state: object, inline: int, folders: str, send_file: Callable[[Any], object]) -> str:
+    """Returns the JSON of a state, an exact value. folders contains all that ends with the attempt, or is "".
+    send_file returns the JSON object for a File."""
+
+    def write_path(walk: Any, path: Any) -> Any:
+        is_local = bool(folders) and os.path.realpath(path).startswith(folders + os.sep)
+        if is_local and (os.path.isabs(path) or os.path.isfile(path)):
+            raise Refused("is a path that only this attempt can see: use pytasks.File(%r)" % str(path))
+        return kinds.writer_for(type(path))(walk, path)
+
+    def writer_for(cls: type) -> Callable[[Any, Any], Any]:
+        found = kinds.writer_for(cls)
+        if found in (classes.refuse_other, classes.write_placeholder):
+            return refuse_other
+        return write_path if issubclass(cls, getattr(sys.modules.get("pathlib"), "Path", ())) else found
+
+    try:
+        tree = writer.write(state, "state", inline, writer_for)
+    except JSONError as err:
+        raise TypeError("the checkpoint cannot be saved: " + str(err).partition(": ")[2]) from None
+    return json.dumps(tree, separators=(",", ":"), default=send_file)
+
+
+def refuse_other(walk: Any, value: Any) -> None:
+    advice = [ADVICE[name] for name in classes.lineage(type(value)) if name in ADVICE]
+    raise refuse(value, ": " + (advice[0] if advice else "use a dataclass or a dict, or save pickle.dumps() of it"))
+
+
+def read_state(tree: Any) -> Any:
+    """Reverses write_state. The last attempt may have imported the modules of some classes later in its function."""
+    missing: set[str] = set()
+    try:
+        state = exact.decode(tree, missing=missing.add)
+        if not missing:
+            return state
+    except exact.DecodeError:
+        if not missing:
+            raise
+    for name in missing:
+        with contextlib.suppress(ImportError):  # this imports as much of the name as is a module
+            importlib.import_module(name.rpartition(".")[0])
+    return exact.decode(tree)

@@ -79,7 +79,7 @@ def result_frame(task: Any, result: Any, encode: Callable[[Any], str]) -> str:
 
 def error_frame(pack: Any, err: BaseException, task: Any = None) -> str:
     """Describes the exception of a task. Without a task, another attempt would not help."""
-    described = getattr(err, "_pytasks_frame", None)  # from calls.py or an adapter
+    described = getattr(err, "_pytasks_frame", None)  # from an adapter
     if described is None:
         is_permanent = task is None or not is_adapter(task) and task.is_permanent(err)
         described = dict(describe_error(pack, err, "the task"), permanent=is_permanent)

@@ -1,8 +1,8 @@
 """Watches the functions with which a script looks at files and environment variables, and starts commands.
 
 os.path.exists, glob, or code that catches an OSError would otherwise give another answer than on the caller's machine,
-and nobody would know. Every worker of a script imports this file, so the rest is in lookups.py and
-environment.py."""
+and nobody would know. Every worker of a script imports this file, so the rest is in missed_files.py and
+missed_variables.py."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from _weakref import ref
 
 from pytasks import TaskStopped
 from pytasks._base import runtime
-from pytasks._program import hooks as _hooks
+from pytasks._program import hooks
 from pytasks._values.plain import to_json
 
 from ..calls import protocol
@@ -102,10 +102,10 @@ class SharedCall(runtime.Scope):
 
     def run_with_hooks(self, task: Any) -> str:
         start, has_hooks = self.prepare(task), False
-        hooks = _hooks.around(self.call, protocol.is_adapter(task))
+        around = hooks.around(self.call, protocol.is_adapter(task))
         try:
-            with hooks:
-                has_hooks = bool(hooks.running)
+            with around:
+                has_hooks = bool(around.running)
                 return self.run_task(task, start)
         finally:
             if has_hooks:  # they may have submitted tasks, too

@@ -16,7 +16,7 @@ from typing import Any, Callable, Coroutine
 
 from pytasks import TaskStopped
 from pytasks._base import runtime
-from pytasks._program import hooks as _hooks
+from pytasks._program import hooks
 
 from ..calls import protocol
 from ..calls.loops import cancel_all, event_loop
@@ -155,10 +155,10 @@ class Loop:
 
     async def run_with_hooks(self, call: SharedCall, task: Any) -> str:
         start, has_hooks = call.prepare(task), False
-        hooks = _hooks.around(call.call)
+        around = hooks.around(call.call)
         try:
-            with hooks:
-                has_hooks = bool(hooks.running)
+            with around:
+                has_hooks = bool(around.running)
                 return await self.run_task(call, task, start)
         finally:
             if has_hooks:  # they may have submitted tasks, too

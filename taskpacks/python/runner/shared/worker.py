@@ -1,7 +1,7 @@
 """The worker for tasks with the option concurrency: many calls share this process. See package process for the frames.
 
 One thread reads the requests. Ordinary functions run in threads that are used again, and async functions on the event
-loop of the main thread, where a signal can interrupt one that blocks. The other files named shared_*.py have one call,
+loop of the main thread, where a signal can interrupt one that blocks. The other files of this package have one call,
 the threads, the event loop, the way in which calls are stopped, and what makes the process look like each
 call's own."""
 

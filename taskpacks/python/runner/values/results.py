@@ -1,4 +1,4 @@
-"""Writes results and items as JSON for the node. See pytasks._passing for the tags."""
+"""Writes results and items as JSON for the node. See pytasks._values for the tags."""
 
 from __future__ import annotations
 
@@ -105,17 +105,17 @@ class Results:
 
     def exact_forms(self, value: Any) -> Iterator[str]:
         """Yields the forms of an exact value, the most readable one first."""
-        from pytasks._values import exact as _exact
+        from pytasks._values import exact
 
         # Callers can read the files of an item only when the task has finished.
         if not is_huge(value, self.limit) and (self.files.continues or not not_json(value)):
-            yield self.text_of(_exact.encode(value, "result", None))
+            yield self.text_of(exact.encode(value, "result", None))
         else:
-            tree = _exact.encode(value, "result", self.inline())
+            tree = exact.encode(value, "result", self.inline())
             if self.request.get("step") and type(tree) is dict and tree.get(TAG) == "document":
-                yield self.text_of(_exact.encode(value, "result", self.limit // 2))  # for paths and each
+                yield self.text_of(exact.encode(value, "result", self.limit // 2))  # for paths and each
             yield self.text_of(tree)
-        yield self.text_of(_exact.encode(value, "result", self.inline() // 2))
+        yield self.text_of(exact.encode(value, "result", self.inline() // 2))
 
     def converted_forms(self, value: Any) -> Iterator[str]:
         """Yields the forms of a value that is converted to JSON, the most useful one first."""
@@ -194,8 +194,9 @@ class Results:
             tree = self.with_originals(tree)
         if type(value) is list or type(value) is dict and set(map(type, value)) <= {str}:
             return tree
-        exact = self.original(value, self.inline())
-        return {TAG: "converted", "value": tree, **more, **({"lost": True} if exact is None else {"exact": exact})}
+        original = self.original(value, self.inline())
+        kept = {"lost": True} if original is None else {"exact": original}
+        return {TAG: "converted", "value": tree, **more, **kept}
 
     def for_python(self, value: Any, inline: int) -> Any:
         """Returns the tree of a converted value whose pydantic models have the form that they accept."""
@@ -213,10 +214,10 @@ class Results:
 
     def original(self, value: Any, inline: int) -> Any:
         """Returns the exact tree of a value, or None if it has none."""
-        from pytasks._values import exact as _exact
+        from pytasks._values import exact
 
         try:
-            return _exact.encode(value, "result", inline)
+            return exact.encode(value, "result", inline)
         except JSONError:
             return None
 

@@ -1,4 +1,4 @@
-"""Reads arguments that have tags. See pytasks._passing."""
+"""Reads arguments that have tags. See pytasks._values."""
 
 from __future__ import annotations
 

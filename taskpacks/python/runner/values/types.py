@@ -8,7 +8,7 @@ import re
 import typing
 
 from pytasks._base.signature import annotations_of
-from pytasks._source import hints as _hints
+from pytasks._source.hints import Lenient, Scope, Text, Unknown, is_alias, value_of
 from pytasks._source.hints import fields_of, name_of, split, wrappers_of
 from pytasks._values.plain import message_of, to_array, to_date, to_datetime
 
@@ -52,10 +52,10 @@ class TypeReader:
     def read_indirect(self, hint):
         """Reads hints that stand for others: text, aliases and NewType. Returns None for all others."""
         origin, args = split(hint)
-        if isinstance(hint, _hints.Unknown):
+        if isinstance(hint, Unknown):
             self.unread.append("its type cannot be evaluated (%s)" % hint.why)
             return {"kind": "any"}, None
-        if isinstance(hint, _hints.Lenient):
+        if isinstance(hint, Lenient):
             strict, self.strict = self.strict, False
             try:
                 return self.read(hint.hint)
@@ -64,12 +64,12 @@ class TypeReader:
                 return {"kind": "any"}, None
             finally:
                 self.strict = strict
-        if isinstance(hint, _hints.Text):
+        if isinstance(hint, Text):
             return self.read_alias(hint, lambda: hint.scope.evaluate(hint.text, self.imports), checks=False)
-        if _hints.is_alias(origin):
-            return self.read_alias(hint, lambda: _hints.value_of(origin, args, self.imports), checks=True)
+        if is_alias(origin):
+            return self.read_alias(hint, lambda: value_of(origin, args, self.imports), checks=True)
         if hasattr(hint, "__supertype__") and not isinstance(hint, type):  # NewType("Id", int)
-            return self.read(_hints.Scope(hint).hint(hint.__supertype__))
+            return self.read(Scope(hint).hint(hint.__supertype__))
         return None
 
     def read_alias(self, hint, expand, checks):
@@ -297,7 +297,7 @@ class TypeReader:
         fields, names = [], {}
         for field in cls.__attrs_attrs__:
             owner = next((base for base in cls.__mro__ if field.name in annotations_of(base)), cls)
-            hint = _hints.Scope(owner).hint(field.type) if field.init and field.type and not field.converter else object
+            hint = Scope(owner).hint(field.type) if field.init and field.type and not field.converter else object
             kind, convert = self.read_field(cls, field.name, hint)
             is_required = field.init and repr(field.default) == "NOTHING"
             fields.append((describe_param(field.name, kind, None if is_required else HIDDEN_DEFAULT, None), convert))

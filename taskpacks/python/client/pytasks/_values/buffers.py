@@ -7,7 +7,7 @@ import os
 import pickle
 import weakref
 
-from . import mappings as _mapped
+from .mappings import keep, reuse
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,14 +49,14 @@ def map_file(path: str, is_argument: bool = False) -> memoryview:
     """Maps a file copy-on-write. The mapping stays valid when the file is deleted."""
     with open(path, "rb") as file:
         info = os.fstat(file.fileno())
-        size, old = info.st_size, _mapped.reuse(info)
+        size, old = info.st_size, reuse(info)
         if old is not None:
             return old
         if size >= SMALLEST_MAPPING and len(mappings) < MAX_MAPPINGS:
             mapping = mmap.mmap(file.fileno(), size, access=mmap.ACCESS_COPY)
             mappings.add(mapping)
             if is_argument:
-                _mapped.keep(mapping, info)
+                keep(mapping, info)
             return memoryview(mapping)
         buffer = allocate(size)
         if file.readinto(buffer) != size:

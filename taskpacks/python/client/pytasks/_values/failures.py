@@ -6,8 +6,7 @@ import reprlib
 
 from .._base import runtime, tracebacks
 from .._base.json_text import loads
-from . import exception_classes
-from .exceptions import find_class, is_sent
+from .exceptions import allocate, find_class, find_own, is_sent, keep_shadowed, namespace
 from .plain import decode_typed
 
 
@@ -88,7 +87,7 @@ def class_of(name, bases, own=(), left_out=()):
     bases = [*bases, *(OLD_NAMES[base] for base in bases if base in OLD_NAMES)]
     found = (*own, *(cls for cls in dict.fromkeys(map(find_class, bases)) if cls not in (None, Exception)))
     if (name, found, left_out) not in classes:
-        body = {"__module__": "pytasks", **(exception_classes.namespace(left_out) if own else {})}
+        body = {"__module__": "pytasks", **(namespace(left_out) if own else {})}
         made, usable = TaskFailed, []
         for base in found:
             try:
@@ -119,20 +118,20 @@ def state_of(described):
 
 
 def rebuild(task, name, described, with_own):
-    """Returns the exception of a task with its args and attributes. described is the description from _values/exceptions.py.
+    """Returns the exception of a task with its args and attributes. described comes from exceptions.describe.
     with_own says whether it may inherit from classes outside of the standard library."""
     args, attributes, left_out = state_of(described)
     members = [
         rebuild({**task, "error": member}, member["type"], member, with_own)
         for member in described.get("exceptions", ())
     ]
-    own = tuple(filter(None, map(exception_classes.find_own, described.get("own", ())))) if with_own else ()
+    own = tuple(filter(None, map(find_own, described.get("own", ())))) if with_own else ()
     bases = [base for base in described["classes"] if members or base != "ExceptionGroup"]
     cls = class_of(name, bases, own, left_out if own else ())
     is_group = members and any(base.__name__ == "BaseExceptionGroup" for base in cls.__mro__)
     if is_group:
         args = [args[0], members]
-    error = exception_classes.allocate(cls, *(args if is_group else ()))
+    error = allocate(cls, *(args if is_group else ()))
     TaskFailed.__init__(error, task)
     if members and not is_group:  # before Python 3.11
         error.exceptions = tuple(members)
@@ -148,7 +147,7 @@ def rebuild(task, name, described, with_own):
             except (AttributeError, TypeError):
                 pass  # the class computes it
     if own:
-        exception_classes.keep_shadowed(error, own, attributes)
+        keep_shadowed(error, own, attributes)
     return error
 
 

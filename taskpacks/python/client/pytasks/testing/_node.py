@@ -15,7 +15,7 @@ from .._base import runtime
 from .._base.json_text import loads
 from .._calls.future import FINAL, TaskFuture
 from .._calls.submission import Submission
-from .._program import hooks as _hooks
+from .._program import hooks
 from .._transport.nodes import Nodes
 from .._values.failures import ClusterError, InvalidCall
 from .._values.plain import dump
@@ -61,7 +61,7 @@ class Node:
         try:
             if self.has_started_worker:
                 self.has_started_worker = False
-                self.context.run(_hooks.stop_hooks)
+                self.context.run(hooks.stop_hooks)
             self.loops.close()
         finally:
             active.remove(self)
@@ -163,8 +163,8 @@ class Node:
                 raise
 
     def run(self, record: Any) -> None:
-        if self.hooks and _hooks.started is None:
-            self.context.run(_hooks.worker_started)
+        if self.hooks and hooks.started is None:
+            self.context.run(hooks.worker_started)
             self.has_started_worker = True
         policy = Policy(record.options, record._code.spec)
         while record.status == "STARTED":  # the code may cancel its task

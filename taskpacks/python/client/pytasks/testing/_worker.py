@@ -15,15 +15,14 @@ from typing import Any, Callable
 
 from .._base import runtime
 from .._base.errors import TaskStopped
-from .._program import hooks as _hooks
+from .._program import hooks
 from .._values.failures import ClusterError
 from .._values.plain import decode_with_files, to_json
-from ._checkpoints import Checkpoints
 
 # These modules are not in this package's source, so type checkers cannot find them: see pytasks._runner.
-errors, pack, params, results = (
+errors, checkpoints, event_loops, pack, params, results = (
     importlib.import_module("pytasks._runner." + name)
-    for name in ("base.errors", "packs.pack", "values.params", "values.results")
+    for name in ("base.errors", "calls.checkpoints", "calls.loops", "packs.pack", "values.params", "values.results")
 )
 
 running: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("pytasks_eager_attempt", default=None)
@@ -65,7 +64,7 @@ class Attempt:
         try:
             if not self.hooks:
                 return self.call_code(), None
-            with _hooks.around(self.call, is_eager=True):
+            with hooks.around(self.call, is_eager=True):
                 return self.call_code(), None
         except (Exception, SystemExit, TaskStopped, asyncio.CancelledError) as err:  # Ctrl-C is for the test
             self.record.raised = err
@@ -129,6 +128,31 @@ def unnoticed(refused: list[Any]) -> str:
     return "%s was not submitted: %s" % (lost[0].what, lost[0].why) if lost else ""
 
 
+class Checkpoints(checkpoints.Checkpoints):  # type: ignore[name-defined,misc]
+    """The checkpoints of one attempt. The record keeps the last one for the next attempt."""
+
+    def __init__(self, record: Any, files: Any) -> None:
+        super().__init__(record._code, list(runtime.tasks.values()), record._saved is not None)
+        self.record, self.files, self.first = record, files, record._saved
+
+    def fetch(self) -> Any:
+        text, items = self.first
+        if items and text != "null":
+            yielded = self.record._items or []
+            self.record._items = yielded + items[len(yielded):]
+        tree, files = decode_with_files(text, self.files.has)
+        for file in files:
+            file._path = self.files.copy_of(file)
+        return tree
+
+    def store(self, state: object, continues: bool) -> concurrent.futures.Future[bytes]:
+        text = checkpoints.write_state(state, self.inline, "", self.files.upload)
+        self.record._saved = text, list(self.record._items or ())
+        future: concurrent.futures.Future[bytes] = concurrent.futures.Future()
+        future.set_result(b"{}")
+        return future
+
+
 class Loops:
     """Runs async tasks. As in a worker, they share an event loop, unless one runs inside another."""
 
@@ -152,16 +176,9 @@ class Loops:
             self.idle.append(loop)
 
     def close(self) -> None:
-        async def end() -> None:
-            tasks = asyncio.all_tasks() - {asyncio.current_task()}
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            await asyncio.get_running_loop().shutdown_asyncgens()
-
         while self.idle:
             loop = self.idle.pop()
-            outside_of_loop(lambda: loop.run_until_complete(end()))
+            outside_of_loop(lambda: event_loops.cancel_all(loop))
             loop.close()
 
 

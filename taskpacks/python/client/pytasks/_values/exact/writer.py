@@ -10,10 +10,11 @@ import binascii
 import json
 import math
 import sys
+from itertools import chain, compress, repeat
+from operator import is_
 
 from ..._base.json_text import JSONError
 from ..files import File
-from . import bulk
 from .npy import ALIGNMENT
 from .tags import RESERVED_KEYS, SCALARS, TAG, Refused, is_tag, is_unicode, plain, short, stand_in, tag
 
@@ -32,6 +33,11 @@ MAX_INT = 1 << 14000  # Python converts at most 4300 digits, and takes quadratic
 MAX_REPEATED = 1 << 30  # of the JSON of a tree with shared objects, which can grow exponentially, in bytes
 FEW = 24  # items; checking more of them in bulk is faster
 TAG_SIZE = 60  # about the bytes that a tag adds to its value
+
+# What measure_plain accepts.
+PLAIN = SCALARS | {list, dict}
+MAX_LEVELS = 8
+MAX_TEXT = 1 << 14  # in characters; a longer text may deserve a file
 
 
 class Records:
@@ -179,7 +185,7 @@ class Writer:
 
     def are_plain(self, items: list[Any]) -> bool:
         """Reports whether items need no tags, and counts them if so."""
-        measured = bulk.measure(items)
+        measured = measure_plain(items)
         if measured is None:
             return False
         size, depth, containers = measured
@@ -378,3 +384,47 @@ def document(writer: Writer, tree: Any) -> Tag:
         made["plain"] = True
     check_files(len(files) + 1 + ("pack" in made))
     return made
+
+
+def measure_plain(level: list[Any]) -> tuple[int, int, dict[int, object]] | None:
+    """Returns about the size of the items as JSON, their depth, and the lists and dicts in them by id. Returns None if
+    a part may need a tag. It checks one level of nesting at a time, without Python code for each item."""
+    size = 0
+    containers: dict[int, object] = {}
+    for depth in range(MAX_LEVELS):
+        types = list(map(type, level))
+        present = set(types)
+        if not present <= PLAIN:
+            return None
+        texts, ints, floats, lists, dicts = (
+            [] if cls not in present else level if len(present) == 1
+            else list(compress(level, map(is_, types, repeat(cls))))
+            for cls in (str, int, float, list, dict)
+        )
+        keys = list(chain.from_iterable(dicts))
+        if not set(map(type, keys)) <= {str}:
+            return None
+        names = set(keys)
+        if not (RESERVED_KEYS.isdisjoint(names) and are_texts(names) and are_texts(texts) and are_finite(ints, floats)):
+            return None
+        size += sum(map(len, chain(texts, keys))) + 3 * (len(texts) + len(keys)) + 10 * (len(level) - len(texts))
+        count = len(containers) + len(lists) + len(dicts)
+        for group in lists, dicts:
+            containers.update(zip(map(id, group), group))
+        if len(containers) != count:
+            return None  # one occurs twice
+        if not lists and not dicts:
+            return size, depth, containers
+        level = [*chain.from_iterable(lists), *chain.from_iterable(map(dict.values, dicts))]
+    return None
+
+
+def are_texts(texts: Any) -> bool:
+    return max(map(len, texts), default=0) <= MAX_TEXT and (all(map(str.isascii, texts)) or all(map(is_unicode, texts)))
+
+
+def are_finite(ints: list[int], floats: list[float]) -> bool:
+    try:
+        return math.isfinite(sum(floats) + sum(ints, 0.0))
+    except OverflowError:
+        return False
