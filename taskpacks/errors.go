@@ -164,7 +164,7 @@ func Retry(err error, after time.Duration) error {
 // and with a capital letter. It skips wrappers that have no type of their own. Errors from
 // errors.New and fmt.Errorf are an "Error".
 func ErrorType(err error) string {
-	if e := (*Error)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Type
 	}
 	for err != nil {

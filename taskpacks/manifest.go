@@ -214,7 +214,7 @@ func (m *Manifest) read(file []byte) error {
 
 // jsonError adds the line, and the expected type, to an error from encoding/json.
 func jsonError(text []byte, err error) error {
-	if wrong := (*json.UnmarshalTypeError)(nil); errors.As(err, &wrong) {
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return fmt.Errorf("line %d: %q must be a %s, not %s",
 			lineOf(text, wrong.Offset), strings.Replace(wrong.Field, ".Resources.", ".", 1), jsonKind(wrong.Type), wrong.Value)
 	}

@@ -96,7 +96,7 @@ func encodeAny(out any) ([]byte, error) {
 	enc := json.NewEncoder(&buf)
 	enc.SetEscapeHTML(false)
 	err := enc.Encode(out)
-	if unsupported := (*json.UnsupportedValueError)(nil); errors.As(err, &unsupported) && unsupported.Value.CanFloat() {
+	if unsupported, ok := errors.AsType[*json.UnsupportedValueError](err); ok && unsupported.Value.CanFloat() {
 		err = fmt.Errorf("a float in it is %s; use the type taskpacks.Float, which writes null", unsupported.Str)
 	}
 	if err != nil {

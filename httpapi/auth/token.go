@@ -251,8 +251,8 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // Is reports whether two errors have the same code.
 func (e *Error) Is(target error) bool {
-	var other *Error
-	return errors.As(target, &other) && other.code == e.code
+	other, ok := errors.AsType[*Error](target)
+	return ok && other.code == e.code
 }
 
 func withCause(e *Error, cause error) *Error { return &Error{e.code, e.message, cause} }

@@ -419,8 +419,8 @@ func suggestCommand(parent *cobra.Command, word string) string {
 // flagError turns an error about flags into a usage error. For an unknown flag, it suggests a
 // similar one.
 func flagError(cmd *cobra.Command, err error) error {
-	unknown := (*pflag.NotExistError)(nil)
-	if !errors.As(err, &unknown) {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if !ok {
 		return &usageError{err}
 	}
 	word := unknown.GetSpecifiedName()

@@ -96,8 +96,7 @@ the node until the code returns or the node stops, so that it never runs twice.`
 			return err
 		}
 		if err := api.DrainNode(cmd.Context(), name, timeout, force); err != nil {
-			var refused *client.APIError
-			if errors.As(err, &refused) && refused.Code == "last_node" {
+			if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == "last_node" {
 				return fmt.Errorf("%s is the last node that takes tasks; resume or add another node first, "+
 					"or pass --force to drain it anyway", name)
 			}

@@ -106,7 +106,7 @@ func (c *cli) install(
 			return nil, usagef("--name cannot rename a pack from an index")
 		}
 		p, err := api.InstallFrom(ctx, client.PackSource{Name: source, SHA256: sum})
-		if refused := (*client.APIError)(nil); errors.As(err, &refused) && refused.Status == http.StatusUnprocessableEntity {
+		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Status == http.StatusUnprocessableEntity {
 			err = fmt.Errorf("there is no folder %s, and no pack with this name in an index: %w", source, err)
 		}
 		return p, err

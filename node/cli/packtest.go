@@ -155,7 +155,7 @@ func cacheDir(fallback string) string {
 // withTraceback appends the traceback of the pack's code to an error, if there is one.
 func withTraceback(err error) error {
 	text := packdir.Traceback(err)
-	if code := (*taskpacks.Error)(nil); errors.As(err, &code) {
+	if code, ok := errors.AsType[*taskpacks.Error](err); ok {
 		text = code.Traceback
 	}
 	if text = strings.TrimRight(text, "\n"); text != "" {

@@ -275,7 +275,7 @@ func (c *cli) retry(ctx context.Context, api *client.Client, ids []string, o *re
 	var queued []string
 	for _, id := range ids {
 		t, err := api.Retry(ctx, id, o.release, rand.Text())
-		if refused := (*client.APIError)(nil); errors.As(err, &refused) {
+		if _, refused := errors.AsType[*client.APIError](err); refused {
 			failures = append(failures, fmt.Errorf("task %s: %w", id, err))
 			continue
 		}

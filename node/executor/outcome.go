@@ -35,8 +35,7 @@ func failure(err error, m mask) *fsm.Finish {
 	f := &fsm.Finish{Reason: fsm.ReasonError, Permanent: taskpacks.IsPermanent(err), Error: &fsm.Failure{
 		Type: taskpacks.ErrorType(err), Message: m.hide(err.Error()),
 	}}
-	var retry *taskpacks.RetryError
-	if errors.As(err, &retry) && !f.Permanent {
+	if retry, ok := errors.AsType[*taskpacks.RetryError](err); ok && !f.Permanent {
 		f.WantsRetry, f.RetryAfterMs = true, retry.After.Milliseconds()
 	}
 	var p *taskpacks.PanicError

@@ -269,7 +269,7 @@ func OpenZip(r io.ReaderAt, size int64, files int) (*zip.Reader, error) {
 
 // damaged converts an error from reading an archive to an *Error.
 func damaged(err error) error {
-	if refusal := (*Error)(nil); errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*Error](err); ok {
 		return refusal
 	}
 	return &Error{Reason: "is damaged or incomplete", Err: err}

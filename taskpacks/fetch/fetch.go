@@ -87,7 +87,7 @@ func New(cfg Config) *Client {
 // refused, and the cause of ctx if ctx has ended.
 func (c *Client) Get(ctx context.Context, address string, w io.Writer) (sha256hex string, err error) {
 	u, err := url.Parse(address)
-	if failed := (*url.Error)(nil); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*url.Error](err); ok {
 		return "", fmt.Errorf("fetch: invalid URL: %w", failed.Err)
 	}
 	switch {
@@ -134,7 +134,7 @@ func (c *Client) get(ctx context.Context, u *url.URL, w io.Writer, limit int64) 
 // configured but not used.
 func (c *Client) explain(ctx context.Context, request *http.Request, err error) error {
 	address := shown(request.URL)
-	if failed := (*url.Error)(nil); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*url.Error](err); ok {
 		err = failed.Err
 		if last, parseErr := url.Parse(failed.URL); parseErr == nil && shown(last) != address {
 			address += ", redirected to " + shown(last)

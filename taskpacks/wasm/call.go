@@ -96,7 +96,7 @@ func (h *Host) run(ctx context.Context, c *call, files *folder, args []byte) err
 	}
 	defer instance.Close(context.WithoutCancel(ctx))
 	_, err = instance.ExportedFunction("_start").Call(ctx)
-	if exit := (*sys.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == 0 {
+	if exit, ok := errors.AsType[*sys.ExitError](err); ok && exit.ExitCode() == 0 {
 		return nil
 	}
 	return err

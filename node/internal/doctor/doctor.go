@@ -185,7 +185,7 @@ func userName(id int) string {
 
 // cause returns the error of the system inside of err, without the path or address around it.
 func cause(err error) error {
-	if errno := syscall.Errno(0); errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno
 	}
 	return err
