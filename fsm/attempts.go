@@ -205,14 +205,11 @@ func (a *applier) endOverdue(limit uint32) (ended uint32, err error) {
 		if err != nil {
 			return ended, err
 		}
-		t := record.CopyTask(old)
-		if l.endsMs == t.Deadline.GetTimerMs() {
-			t.Error = missedDeadline(t)
-			endTask(t, a.clock(), Status_FAILURE, ReasonDeadline)
+		if l.endsMs == old.Deadline.GetTimerMs() {
+			a.end(old, Status_FAILURE, ReasonDeadline, missedDeadline(old))
 		} else {
-			endTask(t, a.clock(), Status_REVOKED, ReasonExpired)
+			a.end(old, Status_REVOKED, ReasonExpired, nil)
 		}
-		a.putTask(old, t)
 	}
 	return ended, nil
 }
@@ -312,15 +309,17 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 }
 
 // findTask returns the record of a task. If there is none, it returns the outcome of the command.
-func (a *applier) findTask(key []byte) (*Task, *Outcome, error) {
-	if len(key) != len(Key{}) {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, nil
+func (a *applier) findTask(key []byte) (*Task, *Outcome, error) { return find(key, a.task) }
+
+// find returns the record with a key from a command. If there is none, it returns the outcome of the command.
+func find[R any](key []byte, read func(Key) (*R, error)) (r *R, out *Outcome, err error) {
+	if len(key) == len(Key{}) {
+		r, err = read(Key(key))
 	}
-	t, err := a.task(Key(key))
-	if t == nil {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, err
+	if r == nil {
+		out = &Outcome{Code: Code_NOT_FOUND}
 	}
-	return t, nil, err
+	return r, out, err
 }
 
 // runningTask returns the record of a task if the given attempt is the current one and is running.
@@ -415,3 +414,15 @@ func endTask(t *Task, now int64, s Status, reason string) {
 	t.Reason = reason
 	t.FinishedMs = now
 }
+
+// end stores a task with its final status, and returns the new record. failure may be nil.
+func (a *applier) end(old *Task, status Status, reason string, failure *Failure) *Task {
+	t := record.CopyTask(old)
+	t.Error = failure
+	endTask(t, a.clock(), status, reason)
+	a.putTask(old, t)
+	return t
+}
+
+// revoke cancels an unfinished task.
+func (a *applier) revoke(old *Task) *Task { return a.end(old, Status_REVOKED, ReasonCancelled, nil) }

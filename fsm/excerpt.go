@@ -197,28 +197,14 @@ const (
 	kindWebhook
 )
 
-// newRecord returns an empty record, or nil if only a later release knows the kind.
-func (k recordKind) newRecord() record.Message {
-	switch k {
-	case kindEnded, kindStarted:
-		return new(Task)
-	case kindNode:
-		return new(Node)
-	case kindPack:
-		return new(Pack)
-	case kindUser:
-		return new(User)
-	case kindKeys:
-		return new(SigningKeys)
-	case kindRotation:
-		return new(SecretRotation)
-	case kindVariable:
-		return new(EnvVariable)
-	case kindWebhook:
-		return new(Webhook)
-	}
-	return nil
+// newRecord has the function that makes an empty record, by kind.
+var newRecord = [...]func() record.Message{
+	kindEnded: empty[Task], kindStarted: empty[Task], kindNode: empty[Node], kindPack: empty[Pack],
+	kindUser: empty[User], kindKeys: empty[SigningKeys], kindRotation: empty[SecretRotation],
+	kindVariable: empty[EnvVariable], kindWebhook: empty[Webhook],
 }
+
+func empty[M any, P record.Pointer[M]]() record.Message { return P(new(M)) }
 
 // Encode returns the update as bytes, compressed with s2: six numbers, and then the kind, name and value of
 // each record. A removed record has an empty value.
@@ -277,10 +263,10 @@ func DecodeUpdate(packed []byte) (*Update, error) {
 	}
 	for len(b) > 0 && err == nil {
 		key, value := recordKey{recordKind(number()), string(field())}, field()
-		r := key.kind.newRecord()
-		if r == nil || err != nil {
+		if err != nil || key.kind >= recordKind(len(newRecord)) { // only a later release knows the kind
 			continue
 		}
+		r := newRecord[key.kind]()
 		switch err = r.UnmarshalVT(value); {
 		case key.kind == kindEnded:
 			u.Ended = append(u.Ended, r.(*Task))

@@ -29,14 +29,11 @@ func (s *State) flusher() {
 		}
 		s.mu.RUnlock()
 		if wait > 0 {
-			t := time.NewTimer(wait)
 			select {
 			case <-s.stop:
-				t.Stop()
 				return
-			case <-t.C:
+			case <-time.After(wait):
 			case <-s.wake: // the memtable is large enough now
-				t.Stop()
 			}
 		}
 		if s.flush() != nil {
@@ -50,16 +47,9 @@ func (s *State) flusher() {
 func (s *State) scheduleFlush() {
 	if s.mem.DirtySince.IsZero() {
 		s.mem.DirtySince = time.Now() // only for the flusher; not part of the state
-		s.wakeFlusher()
+		signal(s.wake)
 	} else if s.mem.Full(1) {
-		s.wakeFlusher()
-	}
-}
-
-func (s *State) wakeFlusher() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
+		signal(s.wake)
 	}
 }
 

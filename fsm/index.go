@@ -281,10 +281,3 @@ func (x *index) assignedTo(node uint32) []*unfinishedTask {
 	slices.SortFunc(out, compareOrder)
 	return out
 }
-
-// PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
-// nodes, or "pack@release" for an installed one.
-func PackKey(taskType, release string) string { return ready.PackKey(taskType, release) }
-
-// PackOf returns the pack of a task type: the text before the first dot.
-func PackOf(taskType string) string { return ready.PackOf(taskType) }

@@ -41,10 +41,6 @@ func rateOf(r ready.Rate) *Rate {
 	return &Rate{Tasks: r.Tasks, PerMs: r.PerMs}
 }
 
-// CoversType reports whether a limit applies to a task type. limited is the type of the limit: a task
-// type, "pack.*" or "*".
-func CoversType(limited, taskType string) bool { return ready.CoversType(limited, taskType) }
-
 // setLimit adds the limit of a task type to the index, or replaces it.
 func (c *contents) setLimit(l *TypeLimit) {
 	c.index.ready.SetLimit(l.Type, ready.Limit{Running: l.Running, Rate: plainRate(l.Rate), Paused: l.Paused})

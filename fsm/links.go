@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -157,10 +158,7 @@ func (a *applier) updateWaiter(old, t *Task) error {
 		if err != nil {
 			return err
 		}
-		return a.eachFinishedWith(tx, added, func(id *awaitedID, t *Task) {
-			a.finished.setAwaited(t, true, a.workflows)
-			a.index.markFinished(id)
-		})
+		return a.startAwaiting(tx, added)
 	})
 }
 
@@ -213,10 +211,11 @@ func (c *contents) finishedTask(tx store.Tx, k Key) (*Task, error) {
 
 // loadAwaited finds out which of the awaited tasks have finished. Call it when all tasks are counted.
 func (c *contents) loadAwaited(tx store.Tx) error {
-	ids := make([]*awaitedID, 0, len(c.index.awaited))
-	for _, id := range c.index.awaited {
-		ids = append(ids, id)
-	}
+	return c.startAwaiting(tx, slices.Collect(maps.Values(c.index.awaited)))
+}
+
+// startAwaiting notes which of these ids belong to finished tasks, and pins those tasks.
+func (c *contents) startAwaiting(tx store.Tx, ids []*awaitedID) error {
 	return c.eachFinishedWith(tx, ids, func(id *awaitedID, t *Task) {
 		c.finished.setAwaited(t, true, c.workflows)
 		c.index.markFinished(id)

@@ -133,7 +133,8 @@ func (a *applier) drainUntilResumed(c *NodeDrain) *Outcome {
 	if n == nil || n.Gone {
 		return &Outcome{Code: Code_NOT_FOUND}
 	}
-	if c.Draining && n.Drain == nil && !c.Force && !a.otherNodeAccepts(n.Number) {
+	replaces := func(other *Node) bool { return other.Number != n.Number && other.AcceptsTasks() }
+	if c.Draining && n.Drain == nil && !c.Force && !slices.ContainsFunc(a.nodeIndex.present, replaces) {
 		return &Outcome{Code: Code_LAST_NODE}
 	}
 	n = record.CopyNode(n)
@@ -147,16 +148,6 @@ func (a *applier) drainUntilResumed(c *NodeDrain) *Outcome {
 	}
 	a.putNode(n)
 	return &Outcome{}
-}
-
-// otherNodeAccepts reports whether any node but this one takes tasks.
-func (a *applier) otherNodeAccepts(number uint32) bool {
-	for _, n := range a.nodeIndex.present {
-		if n.Number != number && n.AcceptsTasks() {
-			return true
-		}
-	}
-	return false
 }
 
 func (a *applier) nodePacks(c *NodePacks) (*Outcome, error) {

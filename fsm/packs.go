@@ -63,16 +63,15 @@ func (a *applier) failRemoved(k Key, next string) error {
 	if err != nil {
 		return err
 	}
-	t := record.CopyTask(old)
-	if t.Latest && t.Status != Status_STARTED && next != "" {
+	if old.Latest && old.Status != Status_STARTED && next != "" {
+		t := record.CopyTask(old)
 		a.moveTo(t, next)
 		a.putTask(old, t)
 		return nil
 	}
 	// All nodes must store the same text, so changing it needs a higher cluster level.
-	t.Error = &Failure{Type: "PackRemoved", Message: "the pack was removed: install it again and send the task again"}
-	endTask(t, a.clock(), Status_FAILURE, ReasonPackRemoved)
-	a.putTask(old, t)
+	const message = "the pack was removed: install it again and send the task again"
+	a.end(old, Status_FAILURE, ReasonPackRemoved, &Failure{Type: "PackRemoved", Message: message})
 	return nil
 }
 

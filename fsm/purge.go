@@ -370,7 +370,7 @@ const MaxDeleted = 1000
 // workflowDelete deletes tasks of a finished workflow, and the workflow once no task is left. If a purge has
 // taken the workflow since the sender read it, the tasks that have outlived it are still deleted.
 func (a *applier) workflowDelete(c *WorkflowDelete) (*Outcome, error) {
-	w, out, err := a.findWorkflow(c.Key)
+	w, out, err := find(c.Key, a.workflow)
 	switch {
 	case err != nil, w == nil && (len(c.Key) != len(Key{}) || a.countTasksOf(Key(c.Key)) == 0):
 		return out, err

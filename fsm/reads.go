@@ -51,13 +51,6 @@ func (s *State) Counts() Counts {
 	return c
 }
 
-// QueueKey is what a task needs of its node: the PackKey in Pack, labels in Where, and resources in Needs.
-// Tasks with the same needs wait in the same queue.
-type QueueKey = ready.QueueKey
-
-// Line has the pending tasks of one Owner with the same Queue, Type and Priority.
-type Line = ready.Line
-
 // PendingTask is a pending task, as the scheduler sees it.
 type PendingTask struct {
 	*Line
@@ -306,7 +299,7 @@ func (h *finishWaiters) notify(t *Task) {
 		id := t.ID()
 		for _, w := range h.byID[id] {
 			w.changedIDs = append(w.changedIDs, id)
-			w.wake()
+			signal(w.ready)
 		}
 		delete(h.byID, id)
 	}
@@ -316,7 +309,7 @@ func (h *finishWaiters) notify(t *Task) {
 	k := Key(t.Key)
 	for _, w := range h.byKey[k] {
 		w.changed = append(w.changed, k)
-		w.wake()
+		signal(w.ready)
 	}
 	delete(h.byKey, k)
 }
@@ -327,7 +320,7 @@ func (h *finishWaiters) notifyAll() {
 	defer h.mu.Unlock()
 	for w := range h.all {
 		w.changed, w.changedIDs = slices.Clone(w.keys), slices.Clone(w.ids)
-		w.wake()
+		signal(w.ready)
 	}
 }
 
@@ -349,30 +342,19 @@ func (s *State) WatchFinished() *FinishWatch {
 
 // Add watches one more task. The task may have finished before, so look at its record afterwards.
 // It need not exist yet. Adding a task twice has no effect.
-func (w *FinishWatch) Add(k Key) {
-	h := w.waiters
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if slices.Contains(h.byKey[k], w) {
-		return
-	}
-	w.keys = append(w.keys, k)
-	h.byKey[k] = append(h.byKey[k], w)
-	h.all[w] = struct{}{}
-}
+func (w *FinishWatch) Add(k Key) { addWatch(w.waiters.byKey, &w.keys, k, w) }
 
 // AddID is Add for a task whose key is not known, because it may not exist yet. ChangedIDs reports the
 // next task with this id that finishes, whoever owns it. To wait for another one, add the id again.
-func (w *FinishWatch) AddID(id string) {
-	h := w.waiters
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if slices.Contains(h.byID[id], w) {
-		return
+func (w *FinishWatch) AddID(id string) { addWatch(w.waiters.byID, &w.ids, id, w) }
+
+func addWatch[K comparable](byTask map[K][]*FinishWatch, tasks *[]K, k K, w *FinishWatch) {
+	w.waiters.mu.Lock()
+	defer w.waiters.mu.Unlock()
+	if !slices.Contains(byTask[k], w) {
+		*tasks, byTask[k] = append(*tasks, k), append(byTask[k], w)
+		w.waiters.all[w] = struct{}{}
 	}
-	w.ids = append(w.ids, id)
-	h.byID[id] = append(h.byID[id], w)
-	h.all[w] = struct{}{}
 }
 
 // ChangedIDs is Changed for the tasks of AddID.
@@ -417,13 +399,6 @@ func removeWatch[K comparable](byTask map[K][]*FinishWatch, tasks []K, w *Finish
 		if byTask[k] = watches; len(watches) == 0 {
 			delete(byTask, k)
 		}
-	}
-}
-
-func (w *FinishWatch) wake() {
-	select {
-	case w.ready <- struct{}{}:
-	default:
 	}
 }
 

@@ -55,28 +55,19 @@ func (a *applier) schedulePut(c *SchedulePut) (*Outcome, error) {
 	if !validSchedule(c) || old == nil && len(a.mem.Schedules.ByName) >= MaxSchedules {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
-	val, err := c.Plan.MarshalVT()
-	if err != nil {
-		return nil, err
-	}
 	origin := a.input().Origin(old.GetOrigin())
-	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused {
-		if same, err := old.Plan.MarshalVT(); err != nil || bytes.Equal(same, val) {
-			if !proto.Equal(origin, old.Origin) {
-				s := record.CopySchedule(old)
-				s.Origin = origin
-				a.putSchedule(s.Name, s)
-			}
-			return &Outcome{}, err
+	if old != nil && c.Owner == old.Owner && c.Paused == old.Paused && proto.Equal(c.Plan, old.Plan) {
+		if !proto.Equal(origin, old.Origin) {
+			s := record.CopySchedule(old)
+			s.Origin = origin
+			a.putSchedule(s.Name, s)
 		}
+		return &Outcome{}, nil
 	}
 	if c.Version != old.GetVersion() {
 		return &Outcome{Code: Code_CONFLICT}, nil
 	}
-	plan := new(SchedulePlan) // it shares no memory with the log entry
-	if err := plan.UnmarshalVT(val); err != nil {
-		return nil, err
-	}
+	plan := record.Detach(c.Plan)
 	s := &Schedule{
 		Name: strings.Clone(c.Name), Plan: plan, Owner: strings.Clone(c.Owner), Paused: c.Paused,
 		Version: a.changes.Index, ChangedMs: a.clock(), Runs: old.GetRuns(), Origin: origin,
@@ -238,9 +229,7 @@ func (a *applier) startRun(
 				return err
 			}
 		default:
-			t := record.CopyTask(old)
-			endTask(t, a.clock(), Status_REVOKED, ReasonReplaced)
-			a.putTask(old, t)
+			a.end(old, Status_REVOKED, ReasonReplaced, nil)
 		}
 	}
 	return nil

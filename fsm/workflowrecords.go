@@ -46,19 +46,6 @@ func listBytes(w *Workflow) (n int64) {
 	return n
 }
 
-// findWorkflow returns the record of a workflow. If there is none, it returns the outcome of the
-// command.
-func (a *applier) findWorkflow(key []byte) (*Workflow, *Outcome, error) {
-	if len(key) != len(Key{}) {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, nil
-	}
-	w, err := a.workflow(Key(key))
-	if w == nil {
-		return nil, &Outcome{Code: Code_NOT_FOUND}, err
-	}
-	return w, nil, nil
-}
-
 // workflow returns the record of a workflow, nil if there is none. mu is held.
 func (s *State) workflow(k Key) (*Workflow, error) {
 	if w := s.workflows[k]; w != nil {

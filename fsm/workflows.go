@@ -132,15 +132,11 @@ func (a *applier) stepEnd(c *StepEnd) (*Outcome, error) {
 	if !old.WaitsForSteps() {
 		return &Outcome{Code: Code_STALE, Status: old.Status}, nil
 	}
-	t := record.CopyTask(old)
-	t.Error = c.Error
+	status, reason := Status_FAILURE, ReasonInput
 	if c.Skipped {
-		endTask(t, a.clock(), Status_REVOKED, ReasonSkipped)
-	} else {
-		endTask(t, a.clock(), Status_FAILURE, ReasonInput)
+		status, reason = Status_REVOKED, ReasonSkipped
 	}
-	a.putTask(old, t)
-	return &Outcome{Status: t.Status}, nil
+	return &Outcome{Status: a.end(old, status, reason, c.Error).Status}, nil
 }
 
 // continueWorkflows ends the steps and workflows whose last task was finished by the current
@@ -192,18 +188,10 @@ func (a *applier) endWorkflow(old *Workflow, status Status, last *Task) {
 	a.putWorkflow(old, w)
 }
 
-// revoke cancels an unfinished task.
-func (a *applier) revoke(old *Task) *Task {
-	t := record.CopyTask(old)
-	endTask(t, a.clock(), Status_REVOKED, ReasonCancelled)
-	a.putTask(old, t)
-	return t
-}
-
 // workflowCancel cancels a workflow and its steps. Later Ticks cancel the parts of the steps, see
 // cancelAbandoned.
 func (a *applier) workflowCancel(c *WorkflowCancel) (*Outcome, error) {
-	w, out, err := a.findWorkflow(c.Key)
+	w, out, err := find(c.Key, a.workflow)
 	if w == nil {
 		return out, err
 	}
@@ -228,7 +216,7 @@ func (a *applier) workflowCancel(c *WorkflowCancel) (*Outcome, error) {
 // workflowRerun gives some steps of a finished workflow new tasks, which wait like those of a new
 // workflow.
 func (a *applier) workflowRerun(c *WorkflowRerun) (*Outcome, error) {
-	old, out, err := a.findWorkflow(c.Key)
+	old, out, err := find(c.Key, a.workflow)
 	if old == nil {
 		return out, err
 	}
@@ -529,22 +517,17 @@ func (a *applier) joinParts(old *Task) *Task {
 	if old.Parts.Created < old.Parts.Total || g.unfinished > 0 {
 		return old
 	}
-	t := record.CopyTask(old)
 	if g.failed == 0 {
-		endTask(t, a.clock(), Status_SUCCESS, "")
-	} else {
-		// All nodes must store the same text, so changing it needs a higher cluster level.
-		message := fmt.Sprintf("%d of %d parts failed", g.failed, t.Parts.Total)
-		first, err := a.task(Key(t.Parts.FirstKey).At(g.firstFailed))
-		a.keepError(err)
-		if e := first.GetError(); e != nil {
-			message += record.Truncate(fmt.Sprintf(", the first with %s: %s", e.Type, e.Message), 500)
-		}
-		t.Error = &Failure{Type: "PartsFailed", Message: message}
-		endTask(t, a.clock(), Status_FAILURE, ReasonParts)
+		return a.end(old, Status_SUCCESS, "", nil)
 	}
-	a.putTask(old, t)
-	return t
+	// All nodes must store the same text, so changing it needs a higher cluster level.
+	message := fmt.Sprintf("%d of %d parts failed", g.failed, old.Parts.Total)
+	first, err := a.task(Key(old.Parts.FirstKey).At(g.firstFailed))
+	a.keepError(err)
+	if e := first.GetError(); e != nil {
+		message += record.Truncate(fmt.Sprintf(", the first with %s: %s", e.Type, e.Message), 500)
+	}
+	return a.end(old, Status_FAILURE, ReasonParts, &Failure{Type: "PartsFailed", Message: message})
 }
 
 // countFailed returns p with the number of failed parts, for the record of a step that ends.

@@ -15,6 +15,8 @@ type typeLimit struct {
 
 // CoversType reports whether a limit applies to a task type. limited is the type of the limit: a task
 // type, "pack.*" or "*".
+//
+//fsm:export
 func CoversType(limited, taskType string) bool {
 	prefix, isPattern := strings.CutSuffix(limited, "*")
 	return limited == taskType || isPattern && strings.HasPrefix(taskType, prefix)

@@ -10,6 +10,8 @@ import (
 // Line has the pending tasks of one user with the same type, priority and needs. They may differ in their
 // arguments and limit keys. The scheduler compares the first tasks of the lines, so that users take
 // turns. The exported fields never change.
+//
+//fsm:export
 type Line struct {
 	Queue    QueueKey
 	Type     string // of the form pack.module.func

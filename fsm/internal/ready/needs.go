@@ -41,6 +41,8 @@ type Group struct {
 }
 
 // QueueKey is what a task needs of its node. Tasks with the same needs wait in the same queue.
+//
+//fsm:export
 type QueueKey struct {
 	Pack  string  // PackKey
 	Where string  // labels, see fsm.FormatWhere

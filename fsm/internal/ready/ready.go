@@ -203,6 +203,8 @@ func (x *Queue) ForgetRelease(pack, release string) {
 
 // PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the
 // nodes, or "pack@release" for an installed one.
+//
+//fsm:export
 func PackKey(taskType, release string) string {
 	if release == "" {
 		return PackOf(taskType)
@@ -211,6 +213,8 @@ func PackKey(taskType, release string) string {
 }
 
 // PackOf returns the pack of a task type: the text before the first dot.
+//
+//fsm:export
 func PackOf(taskType string) string {
 	pack, _, _ := strings.Cut(taskType, ".")
 	return pack
