@@ -162,7 +162,7 @@ var (
 // Entry is one log entry: commands that are applied in order, with the same time.
 type Entry = record.Entry
 
-// Command is one change of the state. The table in commands.go describes each kind.
+// Command is one change of the state. The table in internal/record/commands.go describes each kind.
 type Command = record.Command
 
 type Command_Submit = record.Command_Submit

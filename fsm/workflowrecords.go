@@ -10,14 +10,6 @@ import (
 	"pytasks/fsm/store"
 )
 
-func cloneWorkflow(w *Workflow) *Workflow {
-	return &Workflow{
-		Key: w.Key, Name: w.Name, Owner: w.Owner, Steps: slices.Clone(w.Steps), Status: w.Status,
-		CreatedMs: w.CreatedMs, FinishedMs: w.FinishedMs, ClockOffsetMs: w.ClockOffsetMs,
-		Reruns: w.Reruns, LastTask: w.LastTask,
-	}
-}
-
 // putWorkflow replaces the record of a workflow. old is nil for a new workflow.
 func (a *applier) putWorkflow(old, w *Workflow) {
 	key := Key(w.Key)

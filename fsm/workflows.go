@@ -183,7 +183,7 @@ func (a *applier) stepEnded(t *Task) error {
 
 // endWorkflow sets the final status of a workflow. last is the task that finished last.
 func (a *applier) endWorkflow(old *Workflow, status Status, last *Task) {
-	w := cloneWorkflow(old)
+	w := record.CopyWorkflow(old)
 	w.Status, w.FinishedMs, w.ClockOffsetMs, w.LastTask = status, a.clock(), a.clockOffset, last.Key
 	a.putWorkflow(old, w)
 }
@@ -230,8 +230,9 @@ func (a *applier) workflowRerun(c *WorkflowRerun) (*Outcome, error) {
 	if c.Reruns != old.Reruns || !old.Status.Final() {
 		return &Outcome{Code: Code_CONFLICT, Status: old.Status}, nil
 	}
-	w := cloneWorkflow(old)
+	w := record.CopyWorkflow(old)
 	w.Status, w.FinishedMs, w.ClockOffsetMs, w.LastTask = Status_STARTED, 0, 0, nil
+	w.Steps = slices.Clone(w.Steps)
 	w.Reruns++
 	tasks := make([]*Task, len(c.Steps))
 	keys := map[string]bool{}
@@ -532,10 +533,9 @@ func (a *applier) joinParts(old *Task) *Task {
 
 // countFailed returns p with the number of failed parts, for the record of a step that ends.
 func (x *index) countFailed(p *StepParts) *StepParts {
-	return &StepParts{
-		FirstKey: p.FirstKey, Total: p.Total, Created: p.Created, Earlier: p.Earlier,
-		Failed: uint32(x.parts[Key(p.FirstKey)].failed),
-	}
+	p = record.CopyStepParts(p)
+	p.Failed = uint32(x.parts[Key(p.FirstKey)].failed)
+	return p
 }
 
 // cancelAbandoned cancels unfinished parts of steps that have already ended, at most limit, and

@@ -68,6 +68,35 @@ func CopyTask(r *Task) *Task {
 	}
 }
 
+// CopyWorkflow returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyWorkflow(r *Workflow) *Workflow {
+	return &Workflow{
+		Key:           r.Key,
+		Name:          r.Name,
+		Owner:         r.Owner,
+		Steps:         r.Steps,
+		Status:        r.Status,
+		CreatedMs:     r.CreatedMs,
+		FinishedMs:    r.FinishedMs,
+		Reruns:        r.Reruns,
+		LastTask:      r.LastTask,
+		ClockOffsetMs: r.ClockOffsetMs,
+	}
+}
+
+// CopyStepParts returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyStepParts(r *StepParts) *StepParts {
+	return &StepParts{
+		FirstKey: r.FirstKey,
+		Total:    r.Total,
+		Created:  r.Created,
+		Earlier:  r.Earlier,
+		Failed:   r.Failed,
+	}
+}
+
 // CopyNode returns a copy of r to change. Both share their slices and messages, so a change must
 // replace these, never write into them.
 func CopyNode(r *Node) *Node {
@@ -90,6 +119,19 @@ func CopyNode(r *Node) *Node {
 		Isolation:     r.Isolation,
 		Resources:     r.Resources,
 		Temporary:     r.Temporary,
+	}
+}
+
+// CopyPack returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyPack(r *Pack) *Pack {
+	return &Pack{
+		Name:     r.Name,
+		Releases: r.Releases,
+		Current:  r.Current,
+		Previous: r.Previous,
+		Removing: r.Removing,
+		Runs:     r.Runs,
 	}
 }
 

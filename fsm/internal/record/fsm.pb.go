@@ -247,7 +247,7 @@ func (x *Entry) GetCommands() []*Command {
 	return nil
 }
 
-// Command is one change of the state. The table in commands.go describes each kind.
+// Command is one change of the state. The table in internal/record/commands.go describes each kind.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -2456,7 +2456,7 @@ type Begin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	LeaseMs       int64                  `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"` // extends the lease of the running attempt; see lease.go
+	LeaseMs       int64                  `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"` // extends the lease of the running attempt; see attempts.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3904,7 +3904,7 @@ type PackPut struct {
 	Size          int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`         // of the archive, in bytes
 	Kind          string                 `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`          // python, command or wasm
 	Info          []byte                 `protobuf:"bytes,7,opt,name=info,proto3" json:"info,omitempty"`          // description of the pack and its tasks, JSON, at most 1 MiB
-	Script        bool                   `protobuf:"varint,8,opt,name=script,proto3" json:"script,omitempty"`     // a client sent it only to run its tasks: see "Scripts" in doc.go
+	Script        bool                   `protobuf:"varint,8,opt,name=script,proto3" json:"script,omitempty"`     // a client sent it only to run its tasks: see "Scripts" in package packs
 	Unlisted      bool                   `protobuf:"varint,9,opt,name=unlisted,proto3" json:"unlisted,omitempty"` // a script that serves only the tasks that name its release
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -17,7 +17,7 @@ import (
 )
 
 // copied lists the records that get a function in copy.go.
-var copied = []string{"Task", "Node", "Schedule", "PackRelease", "Webhook"}
+var copied = []string{"Task", "Node", "Schedule", "PackRelease", "Webhook", "Pack", "Workflow", "StepParts"}
 
 func main() {
 	var aliases, copies strings.Builder

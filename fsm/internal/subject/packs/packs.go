@@ -72,10 +72,9 @@ func FindRelease(p *record.Pack, release string) *record.PackRelease {
 // clonePack returns a copy of a pack's record to change. The releases in it must be replaced, never
 // changed.
 func clonePack(p *record.Pack) *record.Pack {
-	return &record.Pack{
-		Name: p.Name, Releases: slices.Clone(p.Releases),
-		Current: p.Current, Previous: p.Previous, Removing: p.Removing, Runs: slices.Clone(p.Runs),
-	}
+	p = record.CopyPack(p)
+	p.Releases, p.Runs = slices.Clone(p.Releases), slices.Clone(p.Runs)
+	return p
 }
 
 // setCurrent makes a release the current one.
