@@ -143,7 +143,8 @@ func updatedUser(in subject.Input, old *record.User, c *record.UserPut) *record.
 	if !c.KeepRights {
 		u.AllowedTasks, u.Scopes = record.CloneStrings(c.AllowedTasks), record.CloneStrings(c.Scopes)
 	}
-	if in.Level >= record.Level4 && !(includes(u.Scopes, old.GetScopes()) && includes(u.AllowedTasks, old.GetAllowedTasks())) {
+	keepsAll := includes(u.Scopes, old.GetScopes()) && includes(u.AllowedTasks, old.GetAllowedTasks())
+	if in.Level >= record.Level4 && !keepsAll {
 		u.Narrowed = in.Index
 	}
 	return u
