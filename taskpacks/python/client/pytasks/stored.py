@@ -17,14 +17,14 @@ OPTIONS = {OLD: "pytasks._program.options", STABLE: "<libraries>"}  # the module
 
 # By the module in 0.3.0: the module that has these names today, and the names. Never remove a name.
 NAMES = {
-    "_executor.by_value": ("_executor.by_value", "new_function set_state"),
+    "_executor.by_value": ("_executor.pickling", "new_function set_state"),
     "_executor.envelope": ("_executor.envelope", "Answer Failure Part Request Setup"),
     "_executor.joblib_backend": ("_executor.joblib_backend", "SharedArrayError Unset new_backend"),
     "_executor.joblib_worker": ("_executor.joblib_worker", "Caught Outcome Settings run_batch"),
     "_executor.pickling": ("_executor.pickling", "Incompatible Parcel file_at import_module new_exception"),
     "_executor.pool": ("_executor.pool", "run_chunk"),
-    "_executor.records": ("_executor.records", "Logger"),
-    "_executor.shared_memory": ("_executor.shared_memory", "protect"),
+    "_executor.records": ("_executor.envelope", "Logger"),
+    "_executor.shared_memory": ("_executor.pickling", "protect"),
     "_failures": ("_values.failures", "RemoteTraceback failure_of"),
     "_json": ("_base.json_text", "JSONError"),
     "_options": ("_calls.options", "InvalidOption"),

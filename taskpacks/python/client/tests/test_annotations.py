@@ -9,7 +9,7 @@ from pathlib import Path
 from with_node import TestWithNode
 
 from pytasks import _adapter
-from pytasks._executor import by_value
+from pytasks._executor import pickling
 from pytasks._program import hooks, script
 
 # Python 3.14 needs no import for that.
@@ -59,7 +59,7 @@ class NoEvaluation(unittest.TestCase):
         exec(FUTURE + "def f(call: Missing) -> sys.missing: yield", scope)
         self.assertEqual(_adapter.describe_call(scope["f"])["required"], ["call"])
         hooks.check(scope["f"], "around_task", 1, "the call")
-        sent = by_value.state_of(scope["f"])[0]["__annotations__"]
+        sent = pickling.state_of(scope["f"])[0]["__annotations__"]
         self.assertEqual(sent, {"call": "Missing", "return": "sys.missing"})
 
     def test_only_one_module_reads_annotations(self):

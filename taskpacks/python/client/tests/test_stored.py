@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytasks
 from pytasks import stored
-from pytasks._executor import by_value, capacity, pickling
+from pytasks._executor import dispatch, pickling
 from pytasks._executor.envelope import Answer, seal, unseal
 from pytasks._program.notebook import task_statement
 
@@ -44,7 +44,7 @@ class NamesTest(unittest.TestCase):
         failed, file = pytasks.TaskFailed({"id": "a"}), pytasks.File(__file__)
         for format, want in (stored.STABLE, {"pytasks.stored"}), (stored.OLD, old), (stored.STABLE, {"pytasks.stored"}):
             with self.subTest(format=format):
-                parcel = by_value.dump([everything(), failed, file], format=format).parcel(b"".join)
+                parcel = pickling.dump([everything(), failed, file], format=format).parcel(b"".join)
                 self.assertEqual(modules_in(*parcel.segments), want)
                 envelope = seal(Answer([parcel], 0.0, [], {}), format, pytasks.File, b"".join)
                 self.assertLessEqual(modules_in(base64.b64decode(envelope["pickle"])), want)
@@ -73,7 +73,7 @@ class NamesTest(unittest.TestCase):
         down = pytasks.ClusterError("down")
         for answer, want in ('{"level": 4}', stored.STABLE), ('{"level": 3}', stored.OLD), (down, stored.OLD):
             nodes = mock.Mock(**{"read.side_effect": [answer]})
-            self.assertEqual([capacity.format_of(nodes), capacity.format_of(nodes)], [want, want])
+            self.assertEqual([dispatch.format_of(nodes), dispatch.format_of(nodes)], [want, want])
 
 
 class NotebookTest(unittest.TestCase):

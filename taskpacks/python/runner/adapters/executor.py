@@ -14,9 +14,8 @@ from typing import Any, Dict, List, Optional, Sequence, Tuple
 from pytasks import Permanent, TaskStopped, stored
 from pytasks._base import runtime
 from pytasks._base.module_names import module_for
-from pytasks._executor import by_value, display, shared_memory
-from pytasks._executor.envelope import MAX_INLINE, Answer, Failure, Part, Request, Setup, seal, unseal
-from pytasks._executor.inherited import Applied
+from pytasks._executor import display, pickling
+from pytasks._executor.envelope import MAX_INLINE, Answer, Applied, Failure, Part, Request, Setup, seal, unseal
 from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import File
 from pytasks._values.plain import encode
@@ -262,7 +261,7 @@ class Batch:
             used = self.chunk[:-1]
             if request.function is not None and not request.fresh:
                 new, used = [*new, *load(request.function, is_worker=True)], [*used, self.function]
-            first, second = by_value.dump(new), by_value.dump(used)
+            first, second = pickling.dump(new), pickling.dump(used)
         except Exception:
             return True  # they could be pickled before
         return first.segments != second.segments or list(map(crc32, first.buffers)) != list(map(crc32, second.buffers))
@@ -299,7 +298,7 @@ class Batch:
             return self.failure(err)._replace(result=display.preview(result))
 
     def pack(self, value: Any) -> Parcel:
-        pickled = by_value.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
+        pickled = pickling.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
         self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
         is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
@@ -313,7 +312,7 @@ class Batch:
     def failure(self, err: BaseException, is_fatal: bool = False) -> Failure:
         if isinstance(err, TaskStopped) or self.worker.forked:
             raise err
-        shared_memory.explain(err)
+        pickling.explain_read_only(err)
         described = describe_error(self.worker.pack, err, "the call")
         if self.error is None:
             self.error = dict(described, permanent=is_fatal or isinstance(err, (Permanent, Incompatible)))
@@ -332,7 +331,7 @@ def without_unpicklable(err: BaseException) -> BaseException:
 
     def usable(value: Any) -> Any:
         try:
-            by_value.dump([value])
+            pickling.dump([value])
         except (pickle.PicklingError, TypeError, AttributeError, RuntimeError, ValueError):
             return "<%s, which cannot be pickled>" % type(value).__name__
         return value

@@ -8,8 +8,8 @@ import os
 import pickle
 from typing import Any, Callable, Dict
 
+from pytasks._executor.envelope import Logger
 from pytasks._executor.pickling import PROTOCOL, is_atom
-from pytasks._executor.records import Logger
 
 LINE = logging.Formatter(logging.BASIC_FORMAT)  # for the task's log
 

@@ -9,7 +9,7 @@ import sys
 import types
 from typing import Any, Callable, List, Tuple
 
-from pytasks._executor.records import RECORD
+from pytasks._executor.envelope import RECORD
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
 

@@ -18,8 +18,7 @@ from .._base.unread_calls import log
 from .._checks.assigned_variables import check_assigned
 from .._checks.missed_files import Differences
 from .._values.failures import TaskFailed, failure_of
-from . import records
-from .envelope import Answer, Failure, unseal
+from .envelope import RECORD, Answer, Failure, handle_record, unseal
 from .pickling import Incompatible, Parcel, differences, load
 
 # Gets an error of pickle, "arguments" or "result", and a preview of the value. Returns the error for the caller.
@@ -55,8 +54,8 @@ class Reader:
         """needs_one_worker reports whether the program may rely on all calls running in the same process."""
         self.wrap, self.needs_one_worker = wrap, needs_one_worker
         self.workers = 0  # how many have started
-        self.warned: Set[Any] = set()
         self.differences = Differences()
+        self.is_new = self.differences.is_new
         self.streams: Set[str] = set()  # the generators that workers have used, with their first states
 
     def read(
@@ -100,13 +99,13 @@ class Reader:
         for message in filter(self.is_new, notes.get("threads", ())):
             warnings.warn(message, RuntimeWarning)
         for address in notes.get("sockets", ()):
-            if is_listening(address) and self.is_new(("socket", name)):
+            if is_listening(address) and self.is_new("socket", name):
                 warnings.warn(
                     "%s could not connect to %r, which is a socket of this machine, not of the cluster. What it would"
                     " have sent or received there is missing, such as the records of a callback: return the values, or"
                     " run these calls on this machine" % (name, address), RuntimeWarning
                 )
-        if "changed" in notes and self.is_new(("changed", name)):
+        if "changed" in notes and self.is_new("changed", name):
             warnings.warn(
                 "the calls of %s change an object that they share, such as a random generator, so the results depend on"
                 " how they are divided into chunks, and may differ from those of a local pool: give each call an object"
@@ -129,11 +128,6 @@ class Reader:
                     " state: pass a seed to each call of %s" % (generator, name), RuntimeWarning
                 )
             self.streams.add(stream)
-
-    def is_new(self, warning: Any) -> bool:
-        known = warning in self.warned
-        self.warned.add(warning)
-        return not known
 
 
 def is_listening(address: Any) -> bool:
@@ -180,9 +174,9 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
 def show(output: List[Tuple[int, bytes]]) -> None:
     """Prints what the calls have printed, and logs what they have logged."""
     for fd, data in output:
-        if fd == records.RECORD:
+        if fd == RECORD:
             try:
-                records.handle(data)
+                handle_record(data)
             except Exception:
                 log.exception("a handler or filter of logging has raised an exception")
             continue

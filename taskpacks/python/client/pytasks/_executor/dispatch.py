@@ -13,11 +13,14 @@ import math
 import os
 import sys
 import threading
+import time
+import weakref
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Deque, Dict, List, Optional, Set, Tuple
+from typing import Any, Deque, Dict, List, Mapping, Optional, Set, Tuple
 from urllib.parse import quote
 
+from .. import stored
 from .._base import interruptible, runtime
 from .._base.unread_calls import Loss, log
 from .._calls import cancel, submitter
@@ -26,9 +29,9 @@ from .._calls.submission import Submission
 from .._calls.submitter import is_too_large
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError
-from . import answers, capacity, display, records
-from .cleanup import Cleaner
-from .envelope import Answer, Request, seal, unseal
+from .._values.files import VALUE_TYPE
+from . import answers, display
+from .envelope import Answer, Request, configured_loggers, seal, unseal
 from .jobs import LONGEST, Call, Calls, take_unsent, unsent
 from .store import Store, Upload
 
@@ -66,7 +69,7 @@ class Dispatcher:
         self.max_bytes = math.inf  # of the calls in a chunk; less after one was too large
         self.pins_numbers = False  # each number has processes of its own
         self.loggers: Dict[str, Any] = {}  # as they were when the thread started
-        self.wait_at_exit = True
+        self.wait_at_exit = True  # the end of the program waits for the calls, instead of aborting them
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
         self.running: Set[Chunk] = set()
@@ -87,7 +90,7 @@ class Dispatcher:
                 self.jobs.append(job)
             error = self.broken or (CancelledError() if job.is_cancelled else None)
             if error is None and self.thread is None:
-                self.loggers = records.loggers()
+                self.loggers = configured_loggers()
                 thread = threading.Thread(target=self.run, name="pytasks executor", daemon=True)
                 thread.start()
                 self.thread = thread
@@ -180,7 +183,7 @@ class Dispatcher:
 
     def resize(self) -> None:
         each = SHORT_TASKS_PER_SLOT if self.streak >= STREAK else TASKS_PER_SLOT
-        self.slots = capacity.slots(self.store.nodes, self.options)
+        self.slots = cluster_slots(self.store.nodes, self.options)
         self.window = each * self.slots
         if self.pins_numbers:  # with more numbers than slots, nodes would replace processes all the time
             self.slots = self.window = min(self.slots, self.max_workers or self.slots)
@@ -320,6 +323,98 @@ def guard(function: Any, *args: Any) -> None:
         if not isinstance(err, Exception) and threading.current_thread() is threading.main_thread():
             raise
         log.exception("a callback of an executor has raised an exception")
+
+
+# ---- How many calls the cluster can run at once, and which pickles its workers can read ----
+
+KEEP = 15.0  # how long to use an answer, in seconds
+UNKNOWN = 64  # for a caller that may not list the nodes
+
+recent: weakref.WeakKeyDictionary[Any, Dict[str, Tuple[float, Any]]] = weakref.WeakKeyDictionary()
+
+
+def ask(nodes: Any, path: str, field: str) -> Any:
+    """Returns a field of a recent answer, or None if the cluster has never given one."""
+    read_at, value = recent.setdefault(nodes, {}).get(path) or (float("-inf"), None)
+    if time.monotonic() - read_at > KEEP:
+        try:
+            value = json.loads(nodes.read("GET", path, patience=0))[field]
+        except (ClusterError, KeyError, ValueError):
+            pass  # if the cluster is down, the calls will say so
+        recent[nodes][path] = time.monotonic(), value
+    return value
+
+
+def format_of(nodes: Any) -> int:
+    """Returns the format for new pickles. Every worker reads the old one, so that is the answer in case of doubt."""
+    return stored.STABLE if (ask(nodes, "/cluster", "level") or 0) >= stored.STABLE_LEVEL else stored.OLD
+
+
+def cluster_slots(nodes: Any, options: Mapping[str, Any]) -> int:
+    """Returns how many tasks with these options fit on all nodes together, but at least 1."""
+    listed = ask(nodes, "/nodes", "nodes")
+    if not listed:
+        return UNKNOWN
+    return max(1, sum(room(node, options) for node in listed if node["status"] == "alive" and not node["draining"]))
+
+
+def room(node: Dict[str, Any], options: Mapping[str, Any]) -> int:
+    labels, has = node.get("labels") or {}, node.get("resources") or {}
+    if any(labels.get(key) != value for key, value in (options.get("where") or {}).items()):
+        return 0
+    fits = [node["slots"] / (options.get("cpu") or 1)]
+    if options.get("gpu"):
+        fits.append(has.get("gpu", 0) / int(options["gpu"]))
+    if options.get("memory") and has.get("memory"):
+        fits.append(has["memory"] / options["memory"])
+    return int(min(fits) + 1e-9)
+
+
+# ---- Deleting large values ----
+
+# When the program has the results of calls, nobody else can read their values in the cluster.
+
+MAX_DELETED = 1000  # in one request
+MIN_BYTES = 8 << 10  # smaller values are not worth deleting
+
+
+class Cleaner:
+    """Its thread exists only while there is work. Whatever it fails to delete goes with its task."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()  # guards the following
+        self.ids: List[str] = []
+        self.thread: Optional[threading.Thread] = None
+        self.is_refused = False  # the cluster is too old, or the token may not delete
+
+    def add(self, nodes: Any, id: str, envelope: Dict[str, Any], calls: List[Call]) -> None:
+        """Takes a task whose calls have succeeded, after its answer has been loaded from the envelope."""
+        files = [file for file in (envelope["pickle"], *envelope["files"]) if not isinstance(file, str)]
+        has_files = files or any(call.files for call in calls)
+        if not has_files and len(envelope["pickle"]) + sum(call.size for call in calls) < MIN_BYTES:
+            return
+        if any(file.type != VALUE_TYPE for file in files):
+            return  # a File that a call returns is fetched when the program uses it
+        with self.lock:
+            if self.is_refused:
+                return
+            self.ids.append(id)
+            if self.thread is None:
+                thread = threading.Thread(target=self.run, args=(nodes,), name="pytasks cleanup", daemon=True)
+                self.thread = thread if cancel.start(thread) else None
+
+    def run(self, nodes: Any) -> None:
+        while True:
+            with self.lock:
+                ids, self.ids = self.ids[:MAX_DELETED], self.ids[MAX_DELETED:]
+                if not ids:
+                    self.thread = None
+                    return
+            try:
+                nodes.request("POST", "/tasks/files/delete", json.dumps({"ids": ids}).encode())
+            except ClusterError as err:
+                with self.lock:
+                    self.ids, self.is_refused = [], err.status in (403, 404, 405) or err.code == "upgrade_needed"
 
 
 # ---- The end of the program, or of the task in which it runs ----

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import binascii
 import io
+import logging
+import os
 import pickle
+import re
+import sys
 import types
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
@@ -47,7 +51,7 @@ class Request(NamedTuple):
     keywords: Tuple[str, ...]  # the names of the last arguments
     fresh: bool  # each call gets a new copy of the function, which may be an object with state
     seconds: Optional[float]  # after this time, the worker starts no more calls
-    loggers: Dict[str, Any]  # see records.loggers
+    loggers: Dict[str, Any]  # see configured_loggers
     checks: bool  # the caller wants to know whether the calls change the function, or objects that they share
     chunksize: Optional[int]  # so many calls share a copy of the function, and start even if the time is up
 
@@ -66,7 +70,7 @@ class Answer(NamedTuple):
 
     values: List[Any]  # an atom, a Parcel or a Failure for each of the first calls
     seconds: float  # how long they took
-    output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor, or records.RECORD
+    output: List[Tuple[int, bytes]]  # what they have printed, with the file descriptor, or RECORD
     notes: Dict[str, Any]  # how they may differ from local calls, by kind
 
 
@@ -120,3 +124,129 @@ def weigh(parcel: Parcel) -> Tuple[int, int]:
         else:
             files += 1
     return size, files
+
+
+# ---- Loggers and their records; runner/adapters/log_records.py is the worker's side ----
+
+RECORD = 0  # in the output of a task, stands in the place of a file descriptor
+
+
+class Logger(NamedTuple):
+    level: int = logging.NOTSET
+    propagate: bool = True
+    disabled: bool = False
+    has_handlers: bool = False
+
+
+def configured_loggers() -> Dict[str, Any]:
+    """Returns the loggers that are configured, by name. The root is "", and "*" has the level of logging.disable."""
+    found: Dict[str, Any] = {"*": Logger(logging.root.manager.disable)}
+    # A worker takes a logger with the script's name for __main__, unless it is listed.
+    script = os.path.splitext(os.path.basename(getattr(sys.modules["__main__"], "__file__", None) or ""))[0]
+    for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
+        if isinstance(logger, logging.Logger):
+            if logger.level or logger.handlers or logger.disabled or not logger.propagate or name in ("", script):
+                has_handlers = any(type(handler) is not logging.NullHandler for handler in logger.handlers)
+                found[name] = Logger(int(logger.level), bool(logger.propagate), bool(logger.disabled), has_handlers)
+    return found
+
+
+def handle_record(data: bytes) -> None:
+    """Gives a record to the handlers of one logger. The worker has followed the way up to the root."""
+    name, is_printed, attributes = pickle.loads(data)
+    record = logging.makeLogRecord(attributes)
+    if logging.getLogger(record.name).filter(record):
+        for handler in list(logging.getLogger(name).handlers):
+            if record.levelno >= handler.level and not (is_printed and type(handler) is logging.StreamHandler):
+                handler.handle(record)
+
+
+# ---- The umask, and the numbers of threads ----
+
+# The workers of a local pool inherit these. A node sets the variables for threads from the option cpu. Those of the
+# caller's shell describe the caller's machine, so only the ones that the program has set replace the node's.
+
+THREADS = re.compile(r"[A-Z_]+_(NUM|MAX|MAXIMUM|INTRAOP|INTEROP)_THREADS|GOMAXPROCS")
+# Without these, libraries obey OMP_NUM_THREADS. On a node, they are always set.
+BLAS = ("OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS")
+# The variables that libraries read only when they are loaded.
+LIBRARIES = {
+    "numpy": ("OMP_NUM_THREADS", *BLAS, "VECLIB_MAXIMUM_THREADS"), "torch": ("OMP_NUM_THREADS",),
+    "numba": ("NUMBA_NUM_THREADS",), "numexpr": ("NUMEXPR_NUM_THREADS",), "polars": ("POLARS_MAX_THREADS",),
+}
+
+
+class Inherited:
+    """The caller's side. It keeps what it has read first, as processes do that have started."""
+
+    def __init__(self) -> None:
+        self.settings: Optional[Dict[str, Any]] = None
+
+    def read(self) -> Dict[str, Any]:
+        if self.settings is None:
+            self.settings = {"umask": current_umask(), "threads": own_thread_variables()}
+        return self.settings
+
+
+def current_umask() -> Optional[int]:
+    if os.name != "posix":
+        return None
+    try:
+        with open("/proc/self/status", "rb") as status:
+            return int(status.read().partition(b"\nUmask:")[2].partition(b"\n")[0], 8)
+    except (OSError, ValueError):
+        mask = os.umask(0o077)  # a file that another thread creates meanwhile is private
+        os.umask(mask)
+        return mask
+
+
+def own_thread_variables() -> Dict[str, str]:
+    """Returns the variables for threads that the program has set."""
+    found = {name: os.environ[name] for name in list(os.environ) if THREADS.fullmatch(name)}
+    if not found:
+        return found
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            at_start = file.read().split(b"\0")
+        found = {name: value for name, value in found.items() if os.fsencode(name + "=" + value) not in at_start}
+    except OSError:  # only Linux keeps the environment that a process has started with
+        from .._source.main_block import file_of, read
+
+        main = file_of(vars(sys.modules["__main__"]))
+        found = {name: value for name, value in found.items() if not main or name.encode() in read(main)}
+    if "OMP_NUM_THREADS" in found:
+        found.update({name: found["OMP_NUM_THREADS"] for name in BLAS if name not in os.environ})
+    return found
+
+
+class Applied:
+    """The worker's side. It sets only what the caller has changed, so that an initializer has the last word."""
+
+    def __init__(self) -> None:
+        self.umask: Optional[int] = None
+        self.threads: Dict[str, str] = {}
+        self.own: Dict[str, Optional[str]] = {}  # the values that threads has replaced
+
+    def apply(self, settings: Dict[str, Any]) -> List[str]:
+        """Takes what Inherited.read has returned. Returns a warning for each library that it is too late for."""
+        umask, threads = settings.get("umask"), settings.get("threads", {})
+        if umask is not None and umask != self.umask:
+            os.umask(umask)
+        self.umask = umask
+        if threads == self.threads:
+            return []
+        for name in threads.keys() - self.own.keys():
+            self.own[name] = os.environ.get(name)
+        for name, own in self.own.items():
+            if threads.get(name) != self.threads.get(name):
+                value = threads.get(name, own)
+                os.environ.pop(name, None)
+                os.environ.update({} if value is None else {name: value})
+        self.threads = threads
+        return [
+            "a worker has imported %s with %s=%s, before it got this program's value %s, so it uses another number of"
+            " threads, and results may be rounded differently: set the number with the option cpu"
+            % (library, name, self.own[name], threads[name])
+            for library, names in LIBRARIES.items() if library in sys.modules
+            for name in [name for name in names if name in threads and threads[name] != self.own[name]][:1]
+        ]

@@ -136,7 +136,7 @@ class Backend:
             max_workers=self._limit, options=self.options, breaks=False, workers=workers.get(key),
             inspect=refuse_shared_array, wrap=pickling_error, like_joblib=True,
         )
-        session.wait_at_exit = False  # only a generator that nobody reads can have calls then
+        session.dispatcher.wait_at_exit = False  # only a generator that nobody reads can have calls then
         workers[key] = session.workers
         base: Any = super()
         self._loop = Loop(session, (self.nesting_level or 0) + 1, base.batch_completed)

@@ -14,7 +14,7 @@ import warnings
 from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._base.module_names import module_for
-from . import by_value
+from . import pickling
 
 MAX_WARNINGS = 100  # of one batch
 NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
@@ -190,6 +190,6 @@ def fingerprint(call: Sequence[Any]) -> Optional[int]:
         named = (function.__globals__.get(name) for name in function.__code__.co_names)
         variables = [value for value in named if hasattr(type(value), "__setitem__") or isinstance(value, set)]
     try:
-        return by_value.dump([call, variables], like_joblib=True).checksum()
+        return pickling.dump([call, variables], like_joblib=True).checksum()
     except Exception:
         return None

@@ -4,6 +4,7 @@ Functions, classes and modules go by name. Large parts stay outside the pickle, 
 
 from __future__ import annotations
 
+import copyreg
 import functools
 import importlib
 import io
@@ -11,16 +12,17 @@ import itertools
 import pickle
 import sys
 import types
+import weakref
 import zlib
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Tuple
 
 from .. import stored
 from .._base.module_names import module_for
+from .._base.signature import sendable_annotations
 from .._base.stdlib import is_library_file
 from .._program.state import marker
-from .._program.views import is_array
+from .._program.views import address_of, is_array, owner_of
 from .._values.files import File
-from . import arrays, shared_memory
 
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
@@ -92,7 +94,7 @@ class Recorder:
 
     def begin(self, inspect: Optional[Inspect], format: int) -> None:
         self.format = format  # see stored.py
-        self.inspect = inspect or (shared_memory.as_result if shared_memory.copies else None)
+        self.inspect = inspect or (as_result if protected else None)
         self.named: List[Any] = []  # functions and classes
         self.files: List[File] = []
         self.ordinary: set[type] = set()  # classes whose instances need no attention
@@ -110,7 +112,7 @@ class Recorder:
         if cls in self.ordinary:
             return NotImplemented
         if is_array(obj):
-            return arrays.reduce(obj) if obj.nbytes >= LARGE_BUFFER else NotImplemented
+            return reduce_array(obj) if obj.nbytes >= LARGE_BUFFER else NotImplemented
         if issubclass(cls, (types.FunctionType, type)):
             if has_name(obj) and obj.__module__ not in without_source:
                 self.named.append(obj)
@@ -395,3 +397,192 @@ def check_code(python: str, is_worker: bool, here: str) -> None:
             "lambdas, and functions or classes inside of functions, need cloudpickle and the same version of Python on"
             " both sides, but %s. Define them with def or class at the top level of a file instead" % why
         )
+
+
+# ---- Code that has no name ----
+
+# Lambdas, closures and local classes travel as compiled code. cloudpickle alone would copy the global variables of a
+# function for each call. Then a seeded generator would give every call the same number, and a cache would never be
+# used. So a function of the program gets the variables of its real module, which CodeTracker keeps current.
+
+ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+
+
+def dump(
+    values: Sequence[Any], apart: Sequence[Any] = (), inspect: Optional[Inspect] = None,
+    names: Optional[Dict[int, Tuple[str, str]]] = None, head: Optional[Pickled] = None, like_joblib: bool = False,
+    format: int = stored.STABLE,
+) -> Pickled:
+    """Pickles values. It uses cloudpickle only if they need it. names has, by id, the numbers that go by their name.
+    With like_joblib, it also takes what only cloudpickle does, such as the views of a dict."""
+    try:
+        return Pickled(values, apart, inspect, with_names(Pickler, names) if names else Pickler, head, format)
+    except NeedsCode as err:
+        nameless = err.args[0]
+    except (pickle.PicklingError, TypeError):
+        if not like_joblib or cloud_pickler() is None:
+            raise
+    pickler = cloud_pickler()
+    if pickler is None:
+        raise pickle.PicklingError(
+            "%s cannot be sent by its name: define it with def or class at the top level of a file, or install"
+            " cloudpickle, both for your program and on the cluster" % nameless.__qualname__
+        )
+    return Pickled(values, apart, inspect, with_names(pickler, names) if names else pickler, head, format)
+
+
+def with_names(pickler: type, names: Dict[int, Tuple[str, str]]) -> type:
+    """Returns a slower class of pickler. Only persistent_id gets to see numbers."""
+    return type("Pickler", (pickler,), {"persistent_id": lambda self, obj: names.get(id(obj))})
+
+
+@functools.lru_cache(maxsize=None)
+def cloud_pickler() -> Optional[type]:
+    cloudpickle = find_cloudpickle()
+    if cloudpickle is None:
+        return None
+    from .._source.main_block import is_own
+
+    base: Any = cloudpickle.CloudPickler
+
+    class CloudPickler(Recorder, base):  # type: ignore[misc]
+        versions: Dict[str, str] = {}
+
+        def reducer_override(self, obj: Any) -> Any:
+            if isinstance(obj, types.CodeType):
+                self.versions = {"python": PYTHON}
+            return super().reducer_override(obj)
+
+        def by_value(self, obj: Any) -> Any:
+            self.named.append(obj)
+            self.versions = {"python": PYTHON}
+            if isinstance(obj, types.FunctionType):
+                module = str(obj.__globals__.get("__name__"))
+                scope = getattr(sys.modules.get(module), "__dict__", None)
+                if scope is obj.__globals__ and is_own(obj.__globals__):
+                    return new_function, (obj.__code__, module), state_of(obj), None, None, set_state
+            return base.reducer_override(self, obj)
+
+    return CloudPickler
+
+
+def cells_of(function: types.FunctionType) -> Dict[int, Any]:
+    cells = {}
+    for index, cell in enumerate(function.__closure__ or ()):
+        try:
+            cells[index] = cell.cell_contents
+        except ValueError:
+            pass  # the variable has no value yet
+    return cells
+
+
+def state_of(function: types.FunctionType) -> Tuple[Dict[str, Any], Dict[int, Any]]:
+    attributes = {name: getattr(function, name) for name in ATTRIBUTES}
+    return dict(attributes, __annotations__=sendable_annotations(function)), cells_of(function)
+
+
+def new_function(code: types.CodeType, module: str) -> Any:
+    cells = tuple(types.CellType() for _ in code.co_freevars)
+    return types.FunctionType(code, vars(import_module(module, "on the other side")), closure=cells)
+
+
+def set_state(function: Any, state: Tuple[Dict[str, Any], Dict[int, Any]]) -> None:
+    for name, value in state[0].items():
+        setattr(function, name, value)
+    for index, value in state[1].items():
+        function.__closure__[index].cell_contents = value
+
+
+# ---- Large arrays ----
+
+# Their data stays outside the pickle, so that workers map it instead of copying it. NumPy does that only for a
+# contiguous array of its own class whose dtype has a format for buffers. The pickles here name only NumPy, so every
+# release can load them.
+
+PICKLING = ("__reduce__", "__reduce_ex__", "__setstate__")
+
+
+def reduce_array(array: Any) -> Any:
+    """Returns what __reduce__ should, or NotImplemented. The copy is the same as that of NumPy's own pickle."""
+    numpy, cls = sys.modules["numpy"], type(array)
+    if array.dtype.hasobject or not array.dtype.isnative or cls in copyreg.dispatch_table:
+        return NotImplemented
+    if cls is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
+        return cls, (array.data, numpy.ma.getmaskarray(array), None, False, True, 0, array._fill_value)
+    if any(getattr(cls, name) is not getattr(numpy.ndarray, name) for name in PICKLING):
+        return NotImplemented
+    plain = numpy.asarray(array)
+    by_stride = plain.transpose(sorted(range(plain.ndim), key=lambda axis: -int(plain.strides[axis])))
+    if cls is numpy.ndarray and by_stride.flags.c_contiguous and has_buffer(plain):
+        return NotImplemented
+    plain = plain if plain.flags.forc else plain.copy("C")
+    # This view is writable, and so is the worker's copy. Nothing writes through it here.
+    interface = {"version": 3, "data": (address_of(plain), False), "shape": (plain.nbytes,), "typestr": "|u1"}
+    data = numpy.asarray(types.SimpleNamespace(__array_interface__=interface, owner=plain))
+    return numpy.ndarray.__new__, (cls, plain.shape, plain.dtype, data, 0, None, "F" if plain.flags.fnc else "C")
+
+
+def has_buffer(array: Any) -> bool:
+    try:
+        memoryview(array).release()
+    except (BufferError, ValueError):  # for example, dates
+        return False
+    return True
+
+
+# ---- Arrays in shared memory ----
+
+# The workers of a local pool share these with the program. Ours get a copy, so a write must fail.
+
+SHARED_ADVICE = (
+    ". In your program, %s in shared memory or a memmap. Workers on the cluster have a copy, so what they write would"
+    " be lost: return the values, and store them in your program"
+)
+
+# On a worker: the arrays that have arrived read-only, by id. Each has the name of its variable.
+protected: dict[int, tuple[weakref.ref[Any], str]] = {}
+
+
+def is_shared(array: Any) -> bool:
+    """Reports whether a forked process could change an array for its parent."""
+    if not is_array(array) or array.base is None or not array.flags.writeable:
+        return False
+    owner = owner_of(array)
+    if hasattr(owner, "_b_base_"):  # from ctypes
+        return type(getattr(owner, "_wrapper", None)).__module__ == "multiprocessing.heap"
+    if not isinstance(owner, getattr(sys.modules.get("mmap"), "mmap", ())):
+        return False
+    while is_array(array.base):
+        array = array.base
+    if hasattr(array, "mode"):  # a memmap
+        return array.mode in ("r+", "w+")
+    return "ACCESS_DEFAULT" in repr(owner) or "ACCESS_WRITE" in repr(owner)  # Python 3.8 does not tell
+
+
+def reduce_shared(array: Any, name: str) -> Any:
+    view = array.view()
+    view.flags.writeable = False
+    return protect, (view, name)
+
+
+def protect(array: Any, name: str) -> Any:
+    array.flags.writeable = False
+    key = id(array)
+    protected[key] = weakref.ref(array, lambda _: protected.pop(key, None)), name
+    return array
+
+
+def as_result(value: Any) -> Any:
+    """Is an Inspect for results. A part of a protected array is writable again for the caller."""
+    if not is_array(value) or value.flags.writeable:
+        return None
+    owners = {id(owner_of(array())) for array, _ in list(protected.values())}
+    return value.copy("K").__reduce_ex__(5) if id(owner_of(value)) in owners else None
+
+
+def explain_read_only(err: BaseException) -> None:
+    """Adds advice to an error that may come from writing to a protected array."""
+    text = err.args[0] if isinstance(err, (ValueError, TypeError)) and len(err.args) == 1 else None
+    if protected and isinstance(text, str) and any(word in text for word in ("read-only", "readonly", "writable")):
+        names = sorted({name for _, name in list(protected.values())})
+        err.args = (text.rstrip(".") + SHARED_ADVICE % (" and ".join(names) + (" is" if len(names) == 1 else " are")),)

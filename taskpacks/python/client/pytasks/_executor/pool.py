@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+import collections
 import functools
 import itertools
+import multiprocessing
+import multiprocessing.pool
 import operator
 import queue
 import sys
 import threading
+import time
 import warnings
 import weakref
-from typing import Any, Callable, Iterable, Iterator, List, Mapping, NoReturn, Optional, Set, Tuple, TypeVar
+from typing import (
+    Any, Callable, Deque, Dict, Iterable, Iterator, List, Mapping, NoReturn, Optional, Set, Tuple, TypeVar,
+)
 
-from . import sharing
 from .display import name_of
-from .pool_feeder import STABLE, Feeder
-from .pool_results import AsyncResult, Callback, IMapIterator, MapResult, encoding_error, standard_error
-from .session import Job, Session
+from .session import Job, Session, groups
+from .store import has_state, shared_by
 
 T = TypeVar("T")
 Arguments = Iterator[Tuple[Any, ...]]
+Callback = Optional[Callable[[Any], object]]
+Errors = Dict[int, BaseException]
 
 RUN, CLOSE, TERMINATE = "RUN", "CLOSE", "TERMINATE"  # the states, as in multiprocessing.pool
 
@@ -35,6 +41,7 @@ class Pool:
 
     Without a chunksize, the pool measures the calls, and combines short ones."""
 
+    __module__ = "pytasks"
     _state = TERMINATE  # if __init__ fails
 
     def __init__(
@@ -57,7 +64,7 @@ class Pool:
             initializer=initializer, initargs=tuple(initargs), max_tasks_per_child=maxtasksperchild,
             options=options, breaks=False, wrap=encoding_error,
         )
-        self._session.wait_at_exit = False
+        self._session.dispatcher.wait_at_exit = False
         self._session.tracker.inherited.read()  # a local Pool starts its processes now
         self._changed = threading.Condition(threading.RLock())  # guards the fields below
         self._open: Set[Any] = set()  # the results with calls that have not ended
@@ -239,8 +246,8 @@ class Pool:
         multiprocessing, as far as the number of processes is known."""
         session = self._session
         # Other iterables may be readable only once.
-        shared = sharing.shared_by(zip(iterable)) if chunksize is None and type(iterable) in (list, tuple) else []
-        if chunksize is not None or not len(iterable) or not shared and not sharing.has_state(func):
+        shared = shared_by(zip(iterable)) if chunksize is None and type(iterable) in (list, tuple) else []
+        if chunksize is not None or not len(iterable) or not shared and not has_state(func):
             return session.job(func, result._deliver, chunksize)
         size = 1 if session.never_chunks else -(-len(iterable) // (4 * session.slots()))
         job = session.job(func, result._deliver, size)
@@ -279,8 +286,7 @@ def as_tuples(items: Iterable[Iterable[Any]]) -> Arguments:
 
 def chunks(func: Callable[[Any], Any], size: int, items: Iterator[Any]) -> Arguments:
     """Yields the arguments of run_chunk."""
-    while chunk := tuple(itertools.islice(items, size)):
-        yield (func, *chunk)
+    return ((func, *chunk) for chunk in groups(items, size))
 
 
 def run_chunk(func: Callable[[Any], Any], *items: Any) -> List[Any]:
@@ -302,4 +308,286 @@ def run_callbacks(callbacks: queue.SimpleQueue[Optional[Callable[[], None]]]) ->
         del function  # it keeps the pool alive
 
 
-Pool.__module__ = "pytasks"
+# ---- What the methods of a Pool return ----
+
+
+class Shown(str):
+    """The repr of a value that has stayed on the worker."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def encoding_error(error: BaseException, stage: str, preview: str) -> BaseException:
+    """Returns the exception that multiprocessing has for an error of pickle."""
+    if stage != "result":
+        return error
+    wrapped: BaseException = getattr(multiprocessing.pool, "MaybeEncodingError")(error, Shown(preview))
+    wrapped.__cause__ = error.__cause__
+    return wrapped
+
+
+def standard_error(error: BaseException) -> BaseException:
+    """Returns the exception that multiprocessing has for an error of a call."""
+    traceback = getattr(error.__cause__, "tb", None)
+    if not isinstance(traceback, str):
+        return error
+    if not isinstance(error, Exception):  # it would end the program, as if it were the caller's own
+        error = multiprocessing.ProcessError("the call has raised %r in its worker" % error)
+    error.__cause__ = getattr(multiprocessing.pool, "RemoteTraceback")(traceback)
+    return error
+
+
+def raise_unfinished(is_terminated: bool, timeout: Optional[float]) -> NoReturn:
+    """Ends a wait without a result. After terminate, multiprocessing would wait for ever if there is no timeout."""
+    if is_terminated and timeout is None:
+        raise multiprocessing.ProcessError(
+            "the pool was terminated before this call had finished: get the results inside the with block, or call "
+            "close and join first"
+        )
+    raise multiprocessing.TimeoutError
+
+
+class AsyncResult(multiprocessing.pool.AsyncResult):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
+    """The result of apply_async."""
+
+    def __init__(self, pool: Pool, callback: Callback, error_callback: Callback) -> None:
+        self._pool: Optional[Pool] = pool  # keeps the pool alive until the calls have ended
+        self._callback, self._error_callback = callback, error_callback
+        self._ended = threading.Event()  # it is ready, or never will be
+        self._is_ready = self._success = False
+        self._value: Any = None
+
+    def ready(self) -> bool:
+        """Reports whether the calls and their callback have finished."""
+        return self._is_ready
+
+    def successful(self) -> bool:
+        """Reports whether no call has raised an exception. Raises ValueError if the result is not ready."""
+        if not self._is_ready:
+            raise ValueError("%r not ready" % self)
+        return self._success
+
+    def wait(self, timeout: Optional[float] = None) -> None:
+        """Waits until the result is ready, for at most timeout seconds."""
+        self._ended.wait(timeout)
+
+    def get(self, timeout: Optional[float] = None) -> Any:
+        """Returns the result or raises the call's exception. After timeout seconds, it raises
+        multiprocessing.TimeoutError."""
+        has_ended = self._ended.wait(timeout)
+        if not self._is_ready:
+            raise_unfinished(has_ended, timeout)
+        if not self._success:
+            raise self._value
+        return self._value
+
+    def _finish(self, success: bool, value: Any) -> None:
+        owner, callback = self._pool, self._callback if success else self._error_callback
+        if owner is None:
+            return
+        pool = owner
+
+        def settle() -> None:
+            self._success, self._value, self._is_ready, self._pool = success, value, True, None
+            self._ended.set()
+            pool._forget(self)
+
+        def call_back() -> None:
+            if callback is not None and self._pool is not None:
+                self._pool = None  # the callback may terminate the pool, and this result still counts
+                try:
+                    callback(value)
+                finally:
+                    settle()
+
+        if callback is None:
+            settle()
+        else:
+            pool._call_back(call_back)
+
+    def _terminate(self) -> None:
+        if self._pool is not None:
+            self._pool = None
+            self._ended.set()
+
+
+class MapResult(AsyncResult):
+    """The result of map_async. As in multiprocessing, it is ready when all calls have ended, even if one has failed."""
+
+    def __init__(self, pool: Pool, callback: Callback, error_callback: Callback) -> None:
+        super().__init__(pool, callback, error_callback)
+        self._lock = threading.Lock()
+        self._parts: Dict[int, List[Any]] = {}  # by the index of their first value
+        self._errors: Errors = {}
+        self._delivered = 0
+        self._length: Optional[int] = None  # None until all calls are known
+        self._chunksize = 1
+
+    @property
+    def _number_left(self) -> int:
+        """The number of chunks that have not ended. Many programs read it to show their progress."""
+        return -(-((self._length or 0) - self._delivered) // self._chunksize)
+
+    def _deliver(self, start: int, values: List[Any], errors: Errors) -> None:
+        with self._lock:
+            self._parts[start] = values
+            if errors:
+                self._errors[start + min(errors)] = standard_error(errors[min(errors)])
+            self._delivered += len(values)
+            is_complete = self._delivered == self._length
+        if is_complete:
+            self._complete()
+
+    def _set_length(self, length: int, error: Optional[BaseException]) -> None:
+        """Sets the number of calls. error is what the iterable has raised after so many items."""
+        with self._lock:
+            if error is not None:
+                self._errors[length] = error
+            self._length = length
+            is_complete = self._delivered == length
+        if is_complete:
+            self._complete()
+
+    def _complete(self) -> None:
+        parts, errors, self._parts, self._errors = self._parts, self._errors, {}, {}
+        if errors:
+            self._finish(False, errors[min(errors)])
+            return
+        if not parts:
+            self._callback = None  # multiprocessing does not call it for an empty list
+        self._finish(True, [value for start in sorted(parts) for value in parts[start]])
+
+
+class IMapIterator(multiprocessing.pool.IMapIterator):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
+    """The results of imap or imap_unordered. A call that has failed raises its exception, and the next one follows."""
+
+    def __init__(self, pool: Pool, ordered: bool) -> None:
+        self._pool: Optional[Pool] = pool
+        self._ordered = ordered
+        self._changed = threading.Condition()  # guards all below
+        self._items: Deque[Tuple[Any, Optional[BaseException]]] = collections.deque()  # ready to be returned
+        self._early: Dict[int, Tuple[List[Any], Errors]] = {}  # waits for earlier calls; by index
+        self._index = 0  # how many items have ever been added to _items
+        self._delivered = self._read = 0
+        self._length: Optional[int] = None
+        self._is_terminated = False
+
+    def next(self, timeout: Optional[float] = None) -> Any:
+        """Returns the next result. After timeout seconds, it raises multiprocessing.TimeoutError."""
+        with self._changed:
+            if not self._items:
+                self._changed.wait_for(lambda: self._items or self._pool is None, timeout)
+            if not self._items:
+                if self._index == self._length:
+                    raise StopIteration
+                raise_unfinished(self._is_terminated, timeout)
+            value, error = self._items.popleft()
+            self._read += 1
+        if error is not None:
+            raise error
+        return value
+
+    def __next__(self, timeout: Optional[float] = None) -> Any:
+        return self.next(timeout)
+
+    def _deliver(self, start: int, values: List[Any], errors: Errors) -> None:
+        self._add(start, values, {index: standard_error(error) for index, error in errors.items()})
+
+    def _add(self, start: int, values: List[Any], errors: Errors) -> None:
+        with self._changed:
+            if self._pool is None:
+                return
+            self._delivered += len(values)
+            self._early[start if self._ordered else self._index] = values, errors
+            while self._index in self._early:
+                values, errors = self._early.pop(self._index)
+                self._items.extend((value, errors.get(index)) for index, value in enumerate(values))
+                self._index += len(values)
+        self._notify()
+
+    def _set_length(self, length: int, error: Optional[BaseException]) -> None:
+        """Sets the number of calls. error is what the iterable has raised after so many items."""
+        if error is not None:
+            self._add(length, [None], {0: error})
+        with self._changed:
+            self._length = length + (error is not None)
+        self._notify()
+
+    def _notify(self) -> None:
+        with self._changed:
+            pool = self._pool if self._index == self._length else None
+            if pool is not None:
+                self._pool = None
+            self._changed.notify_all()
+        if pool is not None:
+            pool._forget(self)
+
+    def _terminate(self) -> None:
+        with self._changed:
+            self._pool, self._is_terminated = None, True
+            self._changed.notify_all()
+
+
+# ---- The items of an imap ----
+
+# A thread reads them, because the iterable may block, be endless, or depend on the results.
+
+AHEAD = 2.0  # the calls that have not ended should be work for about so many seconds
+MAX_PENDING = 100_000  # calls that have not ended
+MAX_UNREAD = 100_000  # results that the program has not asked for, if the iterable has no length
+STABLE = (list, tuple, range)  # iterating over them runs none of the program's code
+
+
+class Feeder:
+    """Adds items to a job about as fast as the cluster finishes them, so that large items do not fill the memory."""
+
+    def __init__(self, job: Any, results: IMapIterator, slots: Callable[[], int], is_closed: Callable[[], bool]):
+        self.job, self.results, self.slots, self.is_closed = job, results, slots, is_closed
+        self.history: Deque[Tuple[float, int]] = collections.deque()  # times, and how many calls had ended
+
+    def run(self, iterable: Iterable[Any], arguments: Callable[[Iterator[Any]], Iterator[Tuple[Any, ...]]]) -> None:
+        """Feeds the whole iterable, unless the pool is terminated. arguments turns items into those of calls."""
+        error = None
+        try:
+            calls, least = arguments(iter(iterable)), 4 * self.slots()
+            may_be_endless = not hasattr(iterable, "__len__")
+            while self.add(calls, self.wait_for_room(least, may_be_endless), type(iterable) in STABLE):
+                pass
+        except BaseException as err:
+            error = err
+        self.results._set_length(self.job.count, error)
+
+    def add(self, calls: Iterator[Tuple[Any, ...]], room: int, is_stable: bool) -> bool:
+        """Adds as many calls as there is room for. Returns False at the end."""
+        before = self.job.count
+        if is_stable:
+            self.job.add(itertools.islice(calls, room), stable=True)
+        else:
+            for call in itertools.islice(calls, room):  # each one leaves at once: the next may wait for its result
+                if self.results._is_terminated:
+                    return False
+                self.job.add((call,))
+        return room > 0 and self.job.count - before == room
+
+    def wait_for_room(self, least: int, may_be_endless: bool) -> int:
+        """Returns how many calls may be added, or 0 if the pool has been terminated."""
+        results = self.results
+        with results._changed:
+            while not results._is_terminated:
+                if may_be_endless and self.job.count - results._read >= MAX_UNREAD and not self.is_closed():
+                    results._changed.wait(0.05)  # reading a result wakes nobody, because that must be fast
+                    continue
+                room: int = min(max(least, self.ended_lately()), MAX_PENDING) - self.job.count + results._delivered
+                if room > 0:
+                    return room
+                results._changed.wait()
+        return 0
+
+    def ended_lately(self) -> int:
+        """Returns twice the number of calls that have ended within half of AHEAD, so that the window can grow."""
+        now, ended, history = time.monotonic(), self.results._delivered, self.history
+        history.append((now, ended))
+        while history[0][0] < now - AHEAD / 2:
+            history.popleft()
+        return 2 * (ended - history[0][1])

@@ -7,30 +7,42 @@ nothing changes."""
 from __future__ import annotations
 
 import ast
+import dis
+import hashlib
+import json
 import os
 import sys
 import threading
 import types
-from typing import Any, Iterable
+import warnings
+from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence, Tuple
 
+from .. import stored
 from .._base import runtime
 from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
 from .._checks.hashes import check_calls
 from .._checks.library_settings import Setters
 from .._checks.seeds import is_generator
-from .._program import script
+from .._program import script, state, views
 from .._program.classifier import Kind, check_files, classify, is_stale
 from .._program.contents import parts_of
 from .._program.extraction import Definitions
-from .._program.markers import markers_in, nans_in
+from .._program.markers import Markers, markers_in, nans_in
+from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
-from .._program.reach import Reach, Variable
+from .._program.reach import Reach, Variable, read_code
+from .._program.texts import sources_of
 from .._program.values import fingerprint, has_secret_option, is_immutable, is_per_process, looks_secret, secret_in
 from .._source import own_modules
-from .._source.cells import Scope, header_in, main_block
+from .._source.cells import Scope, cells_of, header_in, main_block
 from .._source.main_block import cell_of, file_of, is_own, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
+from . import pickling
+from .envelope import Inherited, Setup
+from .jobs import Code
+from .pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
+from .store import Store, size_of
 
 LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
@@ -260,3 +272,234 @@ def without_coding(text: str) -> str:
     lines = text.split("\n")
     lines[:2] = ["#" if line.lstrip().startswith("#") and "coding" in line else line for line in lines[:2]]
     return "\n".join(lines)
+
+
+# ---- What the calls of a session need ----
+
+SLOW_TO_READ = 64 << 10  # bytes; see Reading
+
+
+class Reading:
+    """A global variable, as it was last read. Reading a large one for each of many calls would take too long. So while
+    earlier calls are under way, only an assignment counts as a change; a local pool would not even see that."""
+
+    def __init__(self, name: Name, value: Any) -> None:
+        self.value, self.is_large = value, False
+        self.named: Sequence[Any] = ()
+        self.digest = b""  # empty if it cannot be pickled
+        try:
+            pickled = pickling.dump([value])
+        except Exception as err:
+            warnings.warn(
+                "the global variable %s of %s cannot be sent to the cluster (%s), so the workers have only what"
+                " importing the module gives them: set it in an initializer" % (name[1], name[0], err), RuntimeWarning
+            )
+            return
+        sha256, parts = hashlib.sha256(), [*pickled.segments[0], *pickled.buffers]
+        for part in parts:
+            sha256.update(part)
+        for file in pickled.files:
+            sha256.update(repr((file._path, file.name, file.size)).encode())
+        self.named, self.digest, self.is_large = pickled.named, sha256.digest(), sum(map(len, parts)) > SLOW_TO_READ
+
+    def is_current(self, value: Any, is_busy: bool) -> bool:
+        return value is self.value and (is_atom(value) or not self.digest or self.is_large and is_busy)
+
+
+class CodeTracker:
+    """The script only grows, so that the calls of all functions of a session can share its workers."""
+
+    def __init__(self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int]) -> None:
+        """initializer is the function, followed by its arguments."""
+        self.store, self.max_tasks = store, max_tasks
+        self.lock = threading.RLock()
+        self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
+        self.read_objects = 0  # how many of them self.code is for
+        self.variables: Dict[Name, Reading] = {}
+        self.digests: Dict[Name, bytes] = {}  # of the variables in self.code
+        self.markers: object = None  # those that it names
+        self.unsent = initializer
+        self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
+        self.initializer: Optional[Parcel] = None
+        self.code: Optional[Code] = None
+        self.inherited = Inherited()
+        main = vars(sys.modules["__main__"])
+        self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
+        self.known_options = self.options.read()
+        self.options_text = json.dumps(self.known_options)
+        if not hasattr(runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
+            pickling.without_source.add("__main__")  # python -c, or a program from standard input
+
+    def knows(self, named: Iterable[Any]) -> bool:
+        return all(self.has(obj) for obj in named)
+
+    def has(self, obj: Any) -> bool:
+        key = key_of(obj)
+        return key in self.objects and (self.objects[key] is obj or "<" in key[1])
+
+    def has_state(self) -> bool:
+        """Reports whether a call may leave something in the global variables for the next one."""
+        variables = [variable.value for variable in self.variables.values()]
+        codes = [obj.__code__ for obj in list(self.objects.values()) if isinstance(obj, types.FunctionType)]
+        return any(type(value) in (list, dict, set) or hasattr(value, "__dict__") for value in variables) or any(
+            step.opname == "STORE_GLOBAL" for code in codes if code is not self.initializer_code
+            for step in dis.get_instructions(code)
+        )
+
+    def add(self, named: Iterable[Any]) -> None:
+        self.objects.update({key_of(obj): obj for obj in named if not self.has(obj)})
+
+    def current(self, named: Iterable[Any], is_busy: bool) -> Code:
+        """Returns the Code for a call whose pickle names these objects. It is the same object as last time if nothing
+        has changed. is_busy says whether earlier calls are under way."""
+        with self.lock:
+            if self.unsent is not None:
+                self.add(self.store.dump(self.unsent).named)
+            before = dict(self.objects)
+            try:
+                self.add(named)
+                self.code = self.read(is_busy)
+            except BaseException:
+                self.objects = before  # one function that cannot be sent must not fail the calls of others
+                raise
+            return self.code
+
+    def read(self, is_busy: bool) -> Code:
+        count, variables = -1, {}  # type: (int, Dict[Name, Reading])
+        while count != len(self.objects):  # a variable may name more code, which may use more variables
+            count = len(self.objects)
+            program = program_of(list(self.objects.values()))
+            for module, values in program.state.items():
+                for name, value in values.items():
+                    if (module, name) not in variables:
+                        variables[module, name] = self.variable((module, name), value, is_busy)
+                        self.add(variables[module, name].named)
+        options = stored.OPTIONS[self.store.format], "options"
+        variables[options] = self.variable(options, self.read_options(program), is_busy)
+        self.variables = variables
+        digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
+        pack, release = place_of(program)
+        if self.unsent is not None:
+            arguments = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
+            self.initializer, self.unsent = self.store.parcel(arguments, shared=True), None
+        last = self.code
+        is_new = last is None or last.release != release or self.read_objects != count
+        reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
+        self.read_objects = count
+        if last is not None and self.digests == digests and self.markers == (program.markers, program.nans):
+            code = Code(pack, release, last.setup, reads_number)
+            return last if code == last else code
+        state: Dict[str, Dict[str, Any]] = {}
+        for module, name in digests:
+            state.setdefault(module, {})[name] = variables[module, name].value
+        connected = self.connect({name: variables[name].value for name in digests}, program)
+        large = [variable.value for variable in variables.values() if variable.is_large]
+        parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
+        inherited = {**settings(), **self.inherited.read()}
+        setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
+        self.digests, self.markers = digests, (program.markers, program.nans)
+        return Code(pack, release, setup, reads_number)
+
+    def reads_number(self, program: Any) -> bool:
+        """Reports whether the functions, or the modules of the program that they use, may ask for their process."""
+        texts = [text for scope in program.reach.scopes.values() for text in sources_of(scope)]
+        names = [obj.__code__.co_names for obj in self.objects.values() if isinstance(obj, types.FunctionType)]
+        return any("current_process" in words for words in (*texts, *names))
+
+    def connect(self, values: Dict[Name, Any], program: Any) -> Connected:
+        return Connected(values, self.store, program.markers, program.nans)
+
+    def read_options(self, program: Any) -> str:
+        """Returns the options of libraries as JSON. Other threads have their own, which are not the program's."""
+        program.setters.warn()
+        if self.options.read(threading.current_thread() is self.thread) is not self.known_options:
+            self.known_options, self.options_text = self.options.values, json.dumps(self.options.values)
+        self.options.check_cluster(self.store.nodes)
+        if self.options.left_out or self.options.plots.left_out:
+            codes = [fn.__code__ for fn in program.reach.functions]
+            self.options.warn("a worker", {name for code in codes for name in read_code(code)[2]})
+        return self.options_text
+
+    def variable(self, name: Name, value: Any, is_busy: bool) -> Reading:
+        known = self.variables.get(name)
+        return known if known is not None and known.is_current(value, is_busy) else Reading(name, value)
+
+
+def place_of(program: Any) -> Tuple[str, str]:
+    """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
+    source = program.script or getattr(runtime.runtime, "pack")
+    return source.name, source.release
+
+
+def key_of(obj: Any) -> Any:
+    """A loop may create any number of closures from the same code, and a notebook any number of versions of a
+    function. The first closure stands for all, and the newest version replaces the others."""
+    name = obj.__qualname__
+    return obj.__module__, name, getattr(obj, "__code__", None) if "<" in name else None
+
+
+def settings() -> Dict[str, Any]:
+    """Returns the settings of the interpreter that the workers of a local pool would inherit."""
+    return {"recursion_limit": sys.getrecursionlimit()}
+
+
+# ---- Variables that are pickled together ----
+
+# These are what the workers of a local pool inherit: the global variables, and the arguments of the initializer. A
+# pickle of its own would give each array separate memory, turn a marker such as object() into another one, and hide
+# that a write to shared memory is lost.
+
+Name = Tuple[str, str]  # a module, and a variable in it
+
+
+class Connected:
+    """Some variables, and what they have in common."""
+
+    def __init__(self, values: Mapping[Name, Any], store: Store, markers: Markers, nans: Markers) -> None:
+        self.values, self.store, self.nans, self.named = values, store, nans, {**markers, **nans}
+        self.parts = {name: {id(part): part for part in parts_of(value, nans)} for name, value in values.items()}
+        self.reduced: Dict[int, Any] = {key: (state.marker, name) for key, name in markers.items()}  # by id
+        self.memory: Dict[int, Any] = {}  # for each array that overlaps others, the memory of them all
+        parts = {key: part for parts in self.parts.values() for key, part in parts.items()}
+        for group in views.overlapping(part for part in parts.values() if not is_shared(part)):
+            self.add_views(group)
+
+    def add_views(self, arrays: List[Any]) -> None:
+        start, end = views.bounds_of(arrays)
+        interface = {"version": 3, "data": (start, False), "shape": (end - start,), "typestr": "|u1"}
+        memory = sys.modules["numpy"].asarray(types.SimpleNamespace(__array_interface__=interface, owners=arrays))
+        for array in arrays:
+            place = array.dtype, array.shape, views.address_of(array) - start, array.strides
+            self.memory[id(array)] = memory
+            self.reduced[id(array)] = views.view_of, (memory, *place, array.flags.writeable)
+
+    def digests(self, own: Mapping[Name, bytes]) -> Dict[Name, bytes]:
+        """Returns the digests for a worker, which replaces only the variables that have a new one. So those that are
+        connected must change together."""
+        whole = {id(value) for value in self.values.values() if not is_atom(value)} | self.memory.keys()
+        groups = {name: {name} for name in own}
+        first: Dict[int, Name] = {}
+        for name, parts in self.parts.items():
+            for key in parts.keys() & whole:
+                other = first.setdefault(id(self.memory[key]) if key in self.memory else key, name)
+                if groups[other] is not groups[name]:
+                    group = groups[other] | groups[name]
+                    groups.update(dict.fromkeys(group, group))
+        digests = {}
+        for name, group in groups.items():  # a later function may be the first to name a marker
+            markers = sorted(self.named[key] for key in self.parts[name].keys() & self.named.keys())
+            digests[name] = hashlib.sha256(repr([sorted(own[item] for item in group), markers]).encode()).digest()
+        return digests
+
+    def reduce(self, obj: Any) -> Any:
+        if self.store.inspect is not None:
+            self.store.inspect(obj)
+        if is_shared(obj):
+            names = (name for (_, name), parts in self.parts.items() if id(obj) in parts)
+            return reduce_shared(obj, next(names, "an array"))
+        return self.reduced.get(id(obj))
+
+    def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:
+        """Pickles values that consist of the variables. The large ones are apart, so that they are not sent again."""
+        apart = sorted((value for value in large if not is_atom(value)), key=lambda value: -size_of(value))
+        return pickling.dump([*large, *rest], apart[:MAX_APART], self.reduce, self.nans, format=self.store.format)

@@ -12,16 +12,17 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optio
 
 from .._api.cluster import cluster
 from .._base import runtime
-from .._calls import options as _options
+from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, read
 from .._calls.submitter import is_too_large
 from .._values.failures import ClusterError
-from . import capacity, dispatch, display, sharing
+from . import dispatch, display
 from .answers import Reader, Wrap
-from .code import CodeTracker
+from .dispatch import cluster_slots, format_of
 from .envelope import MAX_FILES, Part, weigh
 from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
 from .pickling import Inspect, Pickled, is_atom
-from .store import Store, Unchanged
+from .program import CodeTracker
+from .store import Store, Unchanged, shared_by
 
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
@@ -30,9 +31,9 @@ REFUSED = {  # the options of tasks that make no sense here
     "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
     "id": "each task needs an id of its own. Use tags",
     "release": "the release is the code of this program",
-    **dict.fromkeys(_options.STEP_OPTIONS, "it is only for the steps of a workflow"),
+    **dict.fromkeys(STEP_OPTIONS, "it is only for the steps of a workflow"),
     "after": "it is only for the calls of a @task. Wait for the earlier calls before you submit",
-    **dict.fromkeys(_options.MAP_OPTIONS, "it is only for the method map of a @task"),
+    **dict.fromkeys(MAP_OPTIONS, "it is only for the method map of a @task"),
 }
 
 
@@ -47,7 +48,7 @@ class Session:
     ) -> None:
         """With breaks, a crash or a failed initializer fails all calls, and not only those of its task. workers is
         the attribute of an earlier session whose processes this one continues to use. inspect gets the objects that
-        are pickled, other than built-in containers and atoms, and may raise an error. For like_joblib, see by_value."""
+        are pickled, other than built-in containers and atoms, and may raise an error. like_joblib is as in pickling."""
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
@@ -59,7 +60,7 @@ class Session:
         for name, value in (options or {}).items():
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
-        given = _options.read(options or {}, unusable=REFUSED)
+        given = read(options or {}, unusable=REFUSED)
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or os.urandom(16).hex()
@@ -81,7 +82,7 @@ class Session:
             queue = cluster._queue
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             dispatch.wait_at_exit()
-            self.store.format = capacity.format_of(queue.nodes)
+            self.store.format = format_of(queue.nodes)
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
             if runtime.scope() is not None and self.dispatcher.thread is None:
@@ -91,19 +92,10 @@ class Session:
     def broken(self) -> Optional[BaseException]:
         return self.dispatcher.broken
 
-    @property
-    def wait_at_exit(self) -> bool:
-        """Whether the end of the program waits for the calls, or aborts them."""
-        return self.dispatcher.wait_at_exit
-
-    @wait_at_exit.setter
-    def wait_at_exit(self, wait: bool) -> None:
-        self.dispatcher.wait_at_exit = wait
-
     def slots(self) -> int:
         """Returns how many calls can run at once."""
         self.connect()
-        return self.dispatcher.max_workers or capacity.slots(self.store.nodes, self.dispatcher.options)
+        return self.dispatcher.max_workers or cluster_slots(self.store.nodes, self.dispatcher.options)
 
     def check_open(self) -> None:
         if self.broken is not None and not self.closed:
@@ -250,7 +242,7 @@ class Job(Calls):
         while len(calls) < len(items):
             piece = items[len(calls):len(calls) + self.piece]
             try:
-                shared = sharing.shared_by(items) or (self.shared if self.count == 0 else [])
+                shared = shared_by(items) or (self.shared if self.count == 0 else [])
                 calls += self.prepare_piece(self.count + len(calls), piece, shared, unchanged)
             except Exception as err:
                 if not is_too_large(err) or len(piece) == 1:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import collections
+import copyreg
+import functools
+import itertools
 import pickle
 import sys
 import threading
 import time
-from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
+import types
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Tuple
 
 from .. import stored
 from .._values.files import File
-from . import by_value, sharing
+from . import pickling
 from .envelope import MAX_INLINE
-from .pickling import MAX_APART, Inspect, Parcel, Pickled, is_atom
+from .pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
 
 SMALL = 8 << 10  # such a blob is sent with every call that has it, in bytes
 PRESUMED = 1 << 20  # a smaller value is pickled for each call unless it is certain not to change, in bytes
@@ -141,7 +145,7 @@ class Store:
         large = [value for value, parts in zip(apart, pickled.segments) if is_large(parts)]
         if not self.has_large and (any(map(is_large, pickled.segments)) or max(pickled.sizes) >= PRESUMED):
             self.has_large = True  # later calls get other pickles, and this one must have the same
-            large = [value for value in large if not any(True for _ in sharing.members(value))]
+            large = [value for value in large if not any(True for _ in members(value))]
             self.large.update(map(id, large))
             if list(map(id, self.apart(likely or values, True))) != list(map(id, apart)):
                 return self.dump(values, unchanged, likely)
@@ -151,7 +155,7 @@ class Store:
         return pickled
 
     def pickle(self, values: Sequence[Any], apart: Sequence[Any], head: Optional[Pickled] = None) -> Pickled:
-        return by_value.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib, format=self.format)
+        return pickling.dump(values, apart, self.inspect, head=head, like_joblib=self.like_joblib, format=self.format)
 
     def apart(self, values: Sequence[Any], looks_inside: bool) -> List[Any]:
         """Returns the objects that get a pickle of their own, in order."""
@@ -162,7 +166,7 @@ class Store:
         outer = sorted({id(value): value for value in values if not is_atom(value)}.values(), key=rank)[:MAX_APART]
         if self.has_cycles or not looks_inside:
             return outer
-        inner = {id(part): part for value in outer for part in sharing.members(value)}
+        inner = {id(part): part for value in outer for part in members(value)}
         chosen = {id(value): value for value in (*sorted(inner.values(), key=rank)[:MAX_APART], *outer)}
         return sorted(chosen.values(), key=rank)
 
@@ -261,9 +265,9 @@ def has_cycle(values: List[Any], segments: List[List[Any]]) -> bool:
     Such a cycle must be entered where pickle would enter it, or a set may get an object that has no attributes yet."""
     for index, (value, (data, *_)) in enumerate(zip(values, segments)):
         if len(data) == 5 or len(data) == 17 and data[11:12] == pickle.LONG_BINGET:
-            inner = set(map(id, sharing.members(value)))
+            inner = set(map(id, members(value)))
             others = [other for other in values[:index] if id(other) not in inner]
-            if len(others) < index and not any(part is value for other in others for part in sharing.members(other)):
+            if len(others) < index and not any(part is value for other in others for part in members(other)):
                 return True
     return False
 
@@ -276,3 +280,74 @@ def is_equal(content: bytes, parts: List[Any]) -> bool:
             return False
         offset += len(part)
     return True
+
+
+# ---- Objects that several calls have in common ----
+
+# A local pool pickles a chunk in one piece. So its calls share one copy of an object that they may change, and the
+# results depend on where chunks begin.
+
+DEPTH = 3  # how far below an argument it looks
+WIDTH = 20  # at so many items of each container
+COMPARED = 256  # and at so many calls
+PICKLING = ("__reduce__", "__reduce_ex__", "__getstate__")
+NAMED = (type, types.FunctionType, types.ModuleType)
+FIXED = (str, bytes, range, frozenset, type, types.ModuleType, File)
+
+
+def changeable(value: Any, depth: int = DEPTH) -> Iterator[Any]:
+    """Yields the objects in a value that a call may change."""
+    cls: Any = type(value)
+    if cls in ATOMS or isinstance(value, FIXED):
+        return
+    parts: Iterable[Any]
+    if isinstance(value, types.FunctionType):
+        is_by_value = "<" in value.__qualname__  # the others travel by name
+        parts = [*(value.__defaults__ or ()), *cells_of(value).values()] if is_by_value else ()
+    elif cls in (types.MethodType, types.BuiltinMethodType):
+        parts = [value.__self__]
+    elif cls is functools.partial:
+        parts = [value.func, *value.args, *value.keywords.values()]
+    elif isinstance(value, tuple):
+        parts = value
+    else:
+        if cls.__hash__ in (None, object.__hash__):  # a class that hashes its content promises that it stays
+            yield value
+        parts = value.values() if cls is dict else value if cls is list else getattr(value, "__dict__", {}).values()
+    for part in itertools.islice(parts, WIDTH) if depth else ():
+        if type(part) not in ATOMS:
+            yield from changeable(part, depth - 1)
+
+
+def members(value: Any, depth: int = DEPTH) -> Iterator[Any]:
+    """Yields the objects in small containers that a pickle of the value is sure to have, the innermost first."""
+    cls: Any = type(value)
+    parts: Any = ()
+    if cls is functools.partial:
+        parts = [value.func, *value.args, *value.keywords.values()]
+    elif isinstance(value, types.MethodType):
+        parts = [value.__self__]
+    elif cls not in copyreg.dispatch_table and not isinstance(value, NAMED) and all(
+        getattr(cls, name, None) is getattr(object, name, None) for name in PICKLING
+    ):
+        state = value if isinstance(value, (tuple, list, dict)) else getattr(value, "__dict__", ())
+        parts = state.values() if type(state) is dict else state if isinstance(state, tuple) or cls is list else ()
+    for part in parts if depth and len(parts) <= WIDTH else ():
+        if not is_atom(part) and not isinstance(part, NAMED):
+            yield from members(part, depth - 1)
+            yield part
+
+
+def has_state(function: Any) -> bool:
+    return any(True for _ in changeable(function))
+
+
+def shared_by(calls: Iterable[Iterable[Any]]) -> List[Any]:
+    """Returns some of the changeable objects that are among the arguments of more than one call."""
+    seen: Dict[int, Any] = {}
+    shared: Dict[int, Any] = {}
+    for arguments in itertools.islice(calls, COMPARED):
+        found = {id(obj): obj for argument in arguments for obj in changeable(argument)}
+        shared.update({key: obj for key, obj in found.items() if key in seen})
+        seen.update(found)
+    return list(shared.values())[:MAX_APART]
