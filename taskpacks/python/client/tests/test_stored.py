@@ -13,7 +13,7 @@ import pytasks
 from pytasks import stored
 from pytasks._executor import dispatch, pickling
 from pytasks._executor.envelope import Answer, seal, unseal
-from pytasks._program.notebook import task_statement
+from pytasks._program.extraction import task_statement
 
 # pickle.dumps(pytasks.TaskFailed({"id": "a", "reason": "timeout"}), 0) in release 0.3.0, without its memo
 OLD_FAILURE = b"cpytasks._failures\nfailure_of\n((dVid\nVa\nsVreason\nVtimeout\nsV\ntR."

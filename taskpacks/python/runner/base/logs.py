@@ -73,7 +73,7 @@ def configure_as_main(source: bytes) -> None:
     import ast
     import logging
 
-    from pytasks._source.definitions import is_main_check
+    from pytasks._source.statements import is_main_check
 
     blocks = [node.body for node in ast.parse(source).body if isinstance(node, ast.If) and is_main_check(node.test)]
     for call in [node.value for block in blocks for node in block if isinstance(node, ast.Expr)]:

@@ -1,5 +1,5 @@
 """Notes the environment variables that the program's code has missed. Only the caller knows whether it has them: see
-pytasks._checks.missed_variables. The notes have names, never values."""
+pytasks._checks.missed. The notes have names, never values."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class Watcher:
         self.request, self.lookups, self.missed = request, None, None
 
     def take(self, continues: bool = False) -> Dict[str, Any]:
-        """Returns the new notes for pytasks._checks.missed_files. Unless the call continues, it stops watching."""
+        """Returns the new notes for pytasks._checks.missed. Unless the call continues, it stops watching."""
         request, lookups, self.request, self.lookups = self.request, self.lookups, None, None
         notes = lookups.notes() if lookups else {}
         missed, self.missed = self.missed, None

@@ -108,7 +108,7 @@ class Received:
         self.lock = threading.Lock()
         self.value, self.is_read = tree, False  # guarded by lock
         self.messages: list[str] = []
-        self.files: list[Any] = []  # notes for pytasks._checks.missed_files
+        self.files: list[Any] = []  # notes for pytasks._checks.missed
 
     def load(self) -> None:
         """Reads the tree, and downloads its large parts."""
@@ -120,7 +120,7 @@ class Received:
         """Returns the value, and gives its warnings in the caller's thread."""
         self.load()
         for notes in self.files:
-            from .._checks.missed_files import change_in_task, messages_for_task
+            from .._checks.missed import change_in_task, messages_for_task
 
             self.messages += messages_for_task(notes)  # it returns each only once
             change = change_in_task(notes)

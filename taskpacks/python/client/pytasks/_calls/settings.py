@@ -3,7 +3,7 @@
 They are the argument $settings. So the cache, retries and schedules have them, and a sweep needs only one script. Most
 calls have none. It is an object with these members:
 
-    values   by "MODULE:NAME": what packing.py writes, and an id that changes with it
+    values   by "MODULE:NAME": what Packer writes, and an id that changes with it
     views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
     argv     the options of the program, if a function reads them
@@ -18,32 +18,32 @@ import json
 import os
 import sys
 import time
-from typing import Any, Callable
+from typing import AbstractSet, Any, Callable
 
+from .._base.json_text import JSONError
 from .._base.notices import tell
 from .._base.runtime import original
 from .._checks.assigned_variables import check_assigned
 from .._checks.library_settings import Setters
+from .._checks.seeds import check_seeds
 from .._program import hooks
-from .._program.classifier import Kind, classify, has_metaclass, is_stale
+from .._program.classifier import Kind, check_files, classify, has_metaclass, is_stale
 from .._program.extraction import Definitions
-from .._program.markers import markers_in, nans_in
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origin, Origins, is_code
-from .._program.packing import NotData, Packer, Secret
-from .._program.reach import Reach, Variable, read_code
-from .._program.texts import sources_of
-from .._program.values import (
-    fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_per_process, is_proxy, literal,
-    looks_secret, secret_in, snapshot,
+from .._program.reach import (
+    MAX_ITEMS, Markers, Reach, Variable, attributes_of, markers_in, nans_in, read_code, sources_of,
 )
-from .._source.cells import UNSET, Scope
-from .._source.definitions import fingerprint as tree_hash
-from .._source.main_block import in_order, is_own, main_frames
-from .._source.statements import CURRENT, DEFINITIONS, configures, same_scope
+from .._program.values import (
+    fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process, is_proxy,
+    literal, looks_secret, memory_of, parts_of, reference_to, secret_in, snapshot,
+)
+from .._program.views import address_of, bounds_of, is_array, overlapping
+from .._source.sources import UNSET, Scope, in_order, is_own, main_frames
+from .._source.statements import CURRENT, DEFINITIONS, changed_by, configures, names_in, same_scope, tree_hash
 from .._transport.features import advice_for
+from .._values import exact
 from .._values.plain import encode
-from .links import check_sharing, views_in
 
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
@@ -416,3 +416,158 @@ class Look:
 
 def digest(text: str) -> str:
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
+
+
+# ---- Values as data ----
+
+MAX_DEPTH = 8
+INLINE = 8 << 10  # bytes; larger values go into a file, which all calls share
+
+
+class NotData(Exception):
+    """A value cannot travel. The argument is the name of the part that cannot."""
+
+
+class Secret(NotData):
+    pass
+
+
+class Packer:
+    """Writes the value of a setting, in one of these forms. state.unpack reads it.
+
+    {"value": TREE}                                 an exact value
+    {"name": [MODULE, NAME]}                        a module, function or class
+    {"new": [MODULE, NAME], "attributes": {...}}    a plain object, such as the result of parse_args
+    {"list": [...]}, {"tuple": [...]}, {"dict": [[KEY, VALUE], ...]}    containers with such things in them
+    {"marker": [MODULE, NAME]}                      an object that code recognises with "is"
+    {"variable": NAME}                              an environment variable that the task gets as a secret"""
+
+    def __init__(self, main: Scope, is_sent: Callable[[Scope], bool]) -> None:
+        """main is the scope of the script."""
+        self.main, self.is_sent = main, is_sent
+        self.names_code = False  # whether a value names a function or class of the project
+        self.markers: Markers = {}
+        self.left_out: list[NotData] = []  # attributes of namespaces
+
+    def pack(self, name: str, value: Any, attributes: AbstractSet[str] | None = None, depth: int = 0) -> dict[str, Any]:
+        """attributes are those that the code reads, if it reads nothing else of the value."""
+        if is_namespace(value):
+            return self.pack_namespace(name, value, attributes, depth)
+        secret = secret_in(name, value)
+        if secret:
+            raise Secret(secret)
+        if id(value) in self.markers:
+            module, inner = self.markers[id(value)]
+            return {"marker": ["__main__" if module == self.main["__name__"] else module, inner]}
+        kind = type(value)
+        is_open = depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS
+        try:
+            if not (is_open and self.has_marker(value)):
+                return {"value": exact.encode(value, name, INLINE)}
+        except JSONError:
+            pass
+        if reference_to(value) or getattr(value, "__module__", None) == self.main["__name__"] and callable(value):
+            return {"name": self.name_of(name, value)}
+        if is_open:
+            if kind is dict:
+                return {"dict": [[self.pack(name, part, None, depth + 1) for part in pair] for pair in value.items()]}
+            return {kind.__name__: [self.pack(name, item, None, depth + 1) for item in value]}
+        if depth < MAX_DEPTH and self.is_plain(kind):
+            parts = {key: self.pack(name + "." + key, item, None, depth + 1) for key, item in vars(value).items()}
+            return {"new": self.name_of(name, kind), "attributes": parts}
+        raise NotData(name)
+
+    def has_marker(self, value: object) -> bool:
+        """Ignores large values, which must remain in one piece to become a file."""
+        if not self.markers or not any(id(part) in self.markers for part in parts_of(value, self.markers)):
+            return False
+        content = fingerprint(value)
+        return content is None or content.size < INLINE
+
+    def pack_anyway(self, name: str, value: object) -> dict[str, Any]:
+        return {"value": exact.encode(value, name, INLINE)}
+
+    def pack_namespace(self, name: str, value: Any, used: AbstractSet[str] | None, depth: int) -> dict[str, Any]:
+        """Leaves out the options that the task does not read, so that --verbose does not defeat the cache."""
+        parts, members = {}, attributes_of(value)
+        for key, item in members.items():
+            if used is None or key in used or not used <= members.keys():
+                try:
+                    parts[key] = self.pack(name + "." + key, item, None, depth + 1)
+                except NotData as err:
+                    self.left_out.append(err)
+        return {"new": [type(value).__module__, type(value).__name__], "attributes": parts}
+
+    def name_of(self, name: str, value: Any) -> list[str]:
+        is_here = getattr(value, "__module__", "") == self.main["__name__"]
+        if is_here and self.main.get(getattr(value, "__name__", "")) is value:
+            self.names_code = True
+            return ["__main__", value.__name__]
+        module, inner = reference_to(value) or ("", "")
+        scope = getattr(sys.modules.get(module), "__dict__", None)
+        if scope is None or is_own(scope) and not self.is_sent(scope):
+            raise NotData(name)
+        self.names_code |= is_own(scope)
+        return ["__main__" if scope is self.main else module, inner]
+
+    def is_plain(self, cls: type) -> bool:
+        """Reports whether a class is from the project, and its instances are nothing but their __dict__."""
+        scopes = [getattr(sys.modules.get(base.__module__), "__dict__", {}) for base in cls.__mro__[:-1]]
+        special = {"__slots__", "__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__del__"}
+        return bool(scopes) and all(
+            (base.__module__ == self.main["__name__"] or self.is_sent(scope)) and special.isdisjoint(vars(base))
+            for base, scope in zip(cls.__mro__, scopes)
+        )
+
+
+# ---- What variables share ----
+
+# Each setting travels by itself. These functions keep the variables connected anyway, or warn.
+
+
+def views_in(sent: dict[str, Variable]) -> list[dict[str, Any]]:
+    """Returns the member views of the settings. sent has the variables by their keys."""
+    views, sent = [], {key: variable for key, variable in sent.items() if CURRENT not in variable.path}
+    for group in overlapping(variable.value for variable in sent.values()):
+        (start, end), ids = bounds_of(group), set(map(id, group))
+        start -= start % 16  # keeps the items aligned
+        views.append({"size": end - start, "arrays": {
+            key: [address_of(variable.value) - start, list(getattr(variable.value, "strides"))]
+            for key, variable in sorted(sent.items()) if id(variable.value) in ids
+        }})
+    return sorted(views, key=lambda view: list(view["arrays"]))
+
+
+def check_sharing(
+    fn: Any, reach: Reach, origins: Origins, sent: list[Variable], explained: list[Variable | None],
+) -> None:
+    """Warns about what local calls of a task share with the program or with each other. The user has a warning about
+    the explained variables already."""
+    known = {*sent, *explained}
+    own = [variable for variable in reach.variables.values() if variable not in known]
+    for variable in own:
+        check_files(variable)
+    check_writes(fn.__name__, reach, origins, sent)
+    check_seeds(fn.__name__, fn.__globals__, reach, origins, own)
+
+
+def check_writes(task: str, reach: Reach, origins: Origins, sent: list[Variable]) -> None:
+    """Warns if a task changes an object that two variables have in common here, but not on a worker."""
+    if not any(memory_of(variable.value) for variable in sent):
+        return
+    names: set[str] = set()
+    for node in (node for fn in reach.functions for top in origins.definitions_of(fn) for node in top.body):
+        names |= changed_by(node)
+        names.update(*(names_in(inner.target)[:1] for inner in ast.walk(node) if isinstance(inner, ast.AugAssign)))
+    for changed in (variable for variable in reach.variables.values() if variable.name in names):
+        memory = memory_of(changed.value)
+        for other in reach.variables.values() if memory else ():
+            if other is changed or changed not in sent and other not in sent or other.is_guess:
+                continue
+            if is_array(changed.value) and is_array(other.value):
+                if changed in sent and other in sent or not overlapping([changed.value, other.value]):
+                    continue
+            if memory & memory_of(other.value):
+                tell("%s changes %s, which shares data with %s, but on the cluster they are separate copies: use only"
+                     " one of them, or use pytasks.Executor" % (task, changed.name, other.name))
+                return

@@ -9,10 +9,8 @@ import sys
 from typing import Iterator
 
 from .._base.notices import tell
-from .._source.cells import main_block
-from .._source.definitions import chain_of
-from .._source.main_block import Source, cell_of, file_of, own_scopes, read
-from .._source.statements import run_now
+from .._source.sources import Source, cell_of, file_of, main_block, own_scopes, read
+from .._source.statements import chain_of, key_of, run_now
 
 DECIDED = re.compile(r"PATH|\w+_VISIBLE_DEVICES")
 ADVICE = {"PATH": "set it inside the function, or start commands by their full paths"}
@@ -56,8 +54,7 @@ def assignments_in(node: ast.AST) -> Iterator[tuple[object, ast.AST]]:
     if isinstance(node, (ast.Assign, ast.AugAssign)):
         for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
             if isinstance(target, ast.Subscript) and chain_of(target.value)[-1:] == ("environ",):
-                key = getattr(target.slice, "value") if type(target.slice).__name__ == "Index" else target.slice  # 3.8
-                yield getattr(key, "value", None), node.value
+                yield getattr(key_of(target), "value", None), node.value
     elif isinstance(node, ast.Call):
         method = chain_of(node.func)[-2:]
         if method == ("environ", "setdefault") and len(node.args) == 2:

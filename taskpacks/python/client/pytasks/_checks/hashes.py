@@ -11,17 +11,15 @@ import itertools
 import linecache
 import numbers
 import types
-import warnings
 from typing import Any, Callable, Container, Iterable, Iterator
 
 from .._base.interpreter_flags import hash_seed
 from .._base.notices import tell
 from .._base.runtime import original
 from .._program.reach import MAX_ITEMS, Reach, Variable, attributes_of, read_code
-from .._source.cells import Scope
-from .._source.definitions import chain_of
 from .._source.set_order import FUNCTIONS, Flow, is_load
-from .._source.statements import called, first_line
+from .._source.sources import Scope
+from .._source.statements import called, chain_of, first_line, parse_again
 
 SETS = (set, frozenset)
 NUMBERS = ("int", "float", "bool")
@@ -200,11 +198,5 @@ def tree_of(code: types.CodeType) -> ast.AST | None:
 
 @functools.lru_cache(maxsize=64)
 def functions_in(source: str) -> dict[tuple[str, int], ast.AST]:
-    with warnings.catch_warnings(module=warnings):
-        warnings.simplefilter("ignore")  # Python has warned when it ran the code
-        try:
-            nodes = ast.walk(ast.parse(source))
-        except (SyntaxError, ValueError):
-            return {}
-    found: list[Any] = [node for node in nodes if isinstance(node, FUNCTIONS)]
+    found: list[Any] = [node for node in ast.walk(parse_again(source)) if isinstance(node, FUNCTIONS)]
     return {(getattr(node, "name", "<lambda>"), first_line(node)): node for node in found}

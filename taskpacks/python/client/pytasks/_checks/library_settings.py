@@ -17,10 +17,8 @@ from .._base import runtime
 from .._base.notices import tell
 from .._program.origins import Origins
 from .._program.reach import Reach, attributes_of, read_code
-from .._source.cells import Scope
-from .._source.definitions import chain_of
-from .._source.main_block import imports_in, is_own, main_frames
-from .._source.statements import called, configures, run_now
+from .._source.sources import Scope, imports_in, is_own, main_frames
+from .._source.statements import called, chain_of, configures, key_of, run_now
 
 SETTER = re.compile(
     r"(?i).*\.((re)?set[^.]+|(re)?configure\w*|init|use(_\w+)?|(en|dis)able_\w+|register\w*|add\w+"
@@ -162,10 +160,6 @@ def is_setter(name: str, call: ast.Call) -> bool:
     fn = look_up(name) if call.args or call.keywords else None
     steps = dis.get_instructions(fn) if issubclass(type(fn), types.FunctionType) else ()
     return any(step.opname == "STORE_GLOBAL" for step in steps)
-
-
-def key_of(node: Any) -> Any:
-    return getattr(node.slice, "value") if type(node.slice).__name__ == "Index" else node.slice  # Python 3.8
 
 
 def module_in(name: str) -> str:

@@ -9,12 +9,11 @@ import types
 from typing import Any, Iterable, Iterator
 
 from .._base.notices import tell
-from .._program.contents import parts_of
 from .._program.origins import Origins
 from .._program.reach import Reach, Variable, attributes_of, read_code
-from .._source.cells import UNSET, Scope
-from .._source.definitions import chain_of
-from .._source.statements import Chain, called, run_now
+from .._program.values import parts_of
+from .._source.sources import UNSET, Scope
+from .._source.statements import Chain, called, chain_of, run_now
 
 SEEDERS = frozenset(("seed", "setstate", "set_state"))
 MAKERS = frozenset(("Random", "RandomState", "default_rng", "PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64", "seed"))

@@ -16,7 +16,7 @@ from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 from .._base import runtime
 from .._base.unread_calls import log
 from .._checks.assigned_variables import check_assigned
-from .._checks.missed_files import Differences
+from .._checks.missed import Differences
 from .._values.failures import TaskFailed, failure_of
 from .envelope import RECORD, Answer, Failure, handle_record, unseal
 from .pickling import Incompatible, Parcel, differences, load

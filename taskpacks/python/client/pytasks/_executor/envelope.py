@@ -210,7 +210,7 @@ def own_thread_variables() -> Dict[str, str]:
             at_start = file.read().split(b"\0")
         found = {name: value for name, value in found.items() if os.fsencode(name + "=" + value) not in at_start}
     except OSError:  # only Linux keeps the environment that a process has started with
-        from .._source.main_block import file_of, read
+        from .._source.sources import file_of, read
 
         main = file_of(vars(sys.modules["__main__"]))
         found = {name: value for name, value in found.items() if not main or name.encode() in read(main)}

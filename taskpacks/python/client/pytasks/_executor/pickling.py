@@ -441,7 +441,7 @@ def cloud_pickler() -> Optional[type]:
     cloudpickle = find_cloudpickle()
     if cloudpickle is None:
         return None
-    from .._source.main_block import is_own
+    from .._source.sources import is_own
 
     base: Any = cloudpickle.CloudPickler
 

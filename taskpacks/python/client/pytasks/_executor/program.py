@@ -26,17 +26,15 @@ from .._checks.library_settings import Setters
 from .._checks.seeds import is_generator
 from .._program import script, state, views
 from .._program.classifier import Kind, check_files, classify, is_stale
-from .._program.contents import parts_of
 from .._program.extraction import Definitions
-from .._program.markers import Markers, markers_in, nans_in
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
-from .._program.reach import Reach, Variable, read_code
-from .._program.texts import sources_of
-from .._program.values import fingerprint, has_secret_option, is_immutable, is_per_process, looks_secret, secret_in
+from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
+from .._program.values import (
+    fingerprint, has_secret_option, is_immutable, is_per_process, looks_secret, parts_of, secret_in,
+)
 from .._source import own_modules
-from .._source.cells import Scope, cells_of, header_in, main_block
-from .._source.main_block import cell_of, file_of, is_own, main_frames, own_scopes
+from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
 from . import pickling
 from .envelope import Inherited, Setup

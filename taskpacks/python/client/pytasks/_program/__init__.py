@@ -4,12 +4,11 @@ Code travels as source, in a script (see script.py). A worker imports it, but th
 caller has computed since: options from the command line, or values that the main block has changed. So a call also
 carries the global variables that its functions use.
 
-    notebook.py     makes a script of cells
     extraction.py   takes definitions out of a notebook, or out of a script that must not run
     reach.py        finds the variables that a function uses
     origins.py      finds out whether the worker's import gives a variable the same value
     classifier.py   sorts variables into kinds by that, for both policies
-    contents.py     finds what variables have in common
+    values.py       says what a variable holds, and what variables have in common
     options.py      reads and sets the options of libraries
     loader.py and state.py are the worker's side
 

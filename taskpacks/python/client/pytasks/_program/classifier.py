@@ -15,11 +15,10 @@ import re
 from typing import Any
 
 from .._base.notices import tell
-from .._source.cells import UNSET
-from .contents import parts_of
+from .._source.sources import UNSET
 from .origins import Origins
 from .reach import Variable, attributes_of
-from .values import is_per_process, is_proxy, reference_to
+from .values import is_per_process, is_proxy, parts_of, reference_to
 
 WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
 # Classes whose instances hold none of the program's data, so that any other one does as well.

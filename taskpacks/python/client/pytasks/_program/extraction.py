@@ -8,21 +8,22 @@ from __future__ import annotations
 import __future__
 import ast
 import inspect
+import linecache
 import re
 import sys
 import types
-from typing import Any, Iterable, NamedTuple
+from typing import Any, Iterable, Iterator, NamedTuple, Sequence
 
+from .._base.errors import REASONS
 from .._base.module_names import NoSource
 from .._base.notices import tell
-from .._source.cells import Cell, Part, Scope
-from .._source.definitions import chain_of
+from .._source.digests import Uses, local_names
 from .._source.hints import is_alias
-from .._source.main_block import imports_in
-from .._source.statements import DEFINITIONS, Chain, bound_by, called, chains_in, configures, first_line, run_now
-from .._source.used_names import FUNCTIONS, Uses, local_names
-from .history import History, fixed_parts
-from .patches import defines, has_own_methods, patches_of
+from .._source.sources import UNSET, Cell, Part, Scope, cells_of, header_in, imports_in
+from .._source.statements import (
+    DEFINITIONS, FUNCTIONS, Chain, bound_by, called, chain_of, chains_in, changed_by, configures, first_line, run_now,
+)
+from . import hooks
 from .reach import Reach, attributes_of, closure_of
 from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
 
@@ -373,3 +374,287 @@ def hinted_names(node: ast.stmt) -> set[str]:
     hints = [getattr(inner, field, None) for inner in ast.walk(node) for field in ("annotation", "returns")]
     texts = [inner.value for hint in hints if hint for inner in ast.walk(hint) if isinstance(inner, ast.Constant)]
     return {word for text in texts if isinstance(text, str) for word in re.findall(r"\w+", text)}
+
+
+# ---- The script of a @task in a notebook or an interactive session ----
+
+DURATIONS = ("timeout", "expires", "deadline", "lost_after", "cache")  # a spec has these options in nanoseconds
+
+
+def task_statement(function: str, name: str | None, spec: dict[str, Any]) -> str:
+    """Returns a line that does what task(function) has done in a notebook. The cluster keeps the script, and workers of
+    any release run it, so it uses only the public decorator."""
+    options = {key: repr(value) for key, value in {**spec, "name": name}.items() if value is not None}
+    options.update({key: '"%dns"' % spec[key] if spec[key] >= 0 else "True" for key in DURATIONS if key in spec})
+    if "retry_on" in spec:  # the cluster knows an exception only by its name
+        stand_in = '__import__("types").new_class(%r, (Exception,))'
+        options["retry_on"] = "[%s]" % ", ".join(("%r" if x in REASONS else stand_in) % x for x in spec["retry_on"])
+    arguments = ", ".join([function, *map("=".join, options.items())])
+    return 'if not hasattr(%s, "remote"): __import__("pytasks").task(%s)' % (function, arguments)
+
+
+class Notebook:
+    """The parts of the cells that a function needs."""
+
+    def __init__(self, fn: Any, options: tuple[str | None, dict[str, Any]]) -> None:
+        """options are the name and the spec of its task."""
+        self.scope: Scope = fn.__globals__
+        self.cell_count = len(self.scope.get("In", ()))
+        cells = cells_of(self.scope)
+        self.definitions = found = Definitions(self.scope, cells, all_values=True)
+        place = found.find(fn.__name__, fn)
+        if place is None:
+            raise no_source(fn.__name__)
+        found.done.add(fn.__name__)
+        found.sources[fn.__name__] = self.scope.get(fn.__name__, UNSET)
+        found.add_statement(*place, fn.__name__)
+        if not any("task" in ast.dump(item) for item in getattr(place[1], "decorator_list", ())):  # as in task(fn)
+            found.write(task_statement(fn.__name__, *options))
+        own_hooks = hooks.defined_in(self.scope, hooks.start_hooks + hooks.task_hooks)
+        found.add((hook.__name__,) for hook in own_hooks)
+        self.reach = Reach(lambda scope: scope is self.scope, self.scope)
+        self.reach.add([fn, *own_hooks])
+        found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
+        for cell in cells:
+            found.add_registrations(cell.body, cell, self.reach)
+        self.source = found.text(header_in(cell.text for cell in cells if "In" in self.scope))[0]
+        self.sends_values = False  # whether the cluster is known to take settings
+
+    def check_classes(self, error: ValueError) -> None:
+        """Raises a better error if a variable cannot be sent because a cell has defined its class again."""
+        for variable in self.reach.variables.values():
+            if "the variable %s," % variable.name not in str(error):
+                continue
+            inside = Reach(lambda scope: scope is self.scope, self.scope)
+            inside.add([[variable.value]])
+            for cls in map(type, inside.seen.values()):
+                if cls.__module__ == self.scope["__name__"] and self.scope.get(cls.__name__, cls) is not cls:
+                    raise ValueError(
+                        "the variable %s holds an object of an earlier definition of the class %s, and a task gets only"
+                        " the latest one: create %s again" % (variable.name, cls.__name__, variable.name)
+                    ) from None
+
+    def is_outdated(self) -> bool:
+        """Reports whether the script must be made again. A loop that changes a value needs no new script for each
+        round, because the calls can carry the value."""
+        found = self.definitions
+        if self.cell_count != len(self.scope.get("In", ())):
+            return True
+        if any(self.scope.get(name, UNSET) is not value for name, value in found.sources.items()):
+            return True
+        if self.reach.has_more():
+            return True
+        if any(callable(self.scope.get(name)) for name in (*found.absent, *found.literals)):
+            return True
+        names = found.needed & found.literals.keys() if self.sends_values else set(found.literals)
+        return any(literal(self.scope.get(name, UNSET)) != found.literals[name] for name in names)
+
+
+# ---- What a variable was when a definition read it ----
+
+# A worker runs the definition again, but has only the latest values: after S = 2, @scale(S) and S = 10, it would scale
+# by 10.
+
+LOOPS = (ast.For, ast.While)
+
+
+class History:
+    """The statements that have run, in their order."""
+
+    def __init__(self, cells: Sequence[Cell], end: int | None) -> None:
+        """end is the line that a script has come to."""
+        self.steps = [(cell, node) for cell in cells for node in cell.statements if end is None or node.lineno <= end]
+        self.index = {id(node): at for at, (_, node) in enumerate(self.steps)}
+        self.sets: dict[str, list[int]] = {}
+        self.changes: dict[str, list[int]] = {}
+        for at, (_, node) in enumerate(self.steps):
+            is_block = not isinstance(node, DEFINITIONS) and (hasattr(node, "body") or hasattr(node, "cases"))
+            heads = [*getattr(node, "items", ()), getattr(node, "target", ast.Pass())] if is_block else [node]
+            for name in set().union(*map(bound_by, heads)):
+                self.sets.setdefault(name, []).append(at)
+            for name in () if is_block else changed_by(node):
+                self.changes.setdefault(name, []).append(at)
+
+    def is_set_after(self, name: str, node: ast.stmt) -> bool:
+        """Reports whether a variable has got another value since a statement. Running a cell again does not count."""
+        at, sets = self.index.get(id(node), len(self.steps)), self.sets.get(name, [])
+        earlier = [self.steps[other][1] for other in sets if other < at]
+        if not earlier or sets[-1] <= at:
+            return False
+        last = self.steps[sets[-1]][1]
+        if isinstance(last, (ast.Import, ast.ImportFrom)) and isinstance(earlier[-1], (ast.Import, ast.ImportFrom)):
+            return False
+        return isinstance(last, ast.AugAssign) or ast.dump(last) != ast.dump(earlier[-1])
+
+    def is_changed_after(self, name: str, node: ast.stmt) -> bool:
+        return self.changes.get(name, [-1])[-1] > self.index.get(id(node), len(self.steps))
+
+    def maker(self, name: str, node: ast.stmt) -> ast.stmt | None:
+        """Returns the statement that gave a variable the value that another statement read, if that is certain, and
+        if it gives the same value at any time."""
+        at = self.index.get(id(node), -1)
+        earlier = [other for other in self.sets.get(name, ()) if other < at]
+        if not earlier:
+            return None
+        cell, found = self.steps[earlier[-1]]
+        for home, block in self.steps:
+            if hasattr(block, "body") and not isinstance(block, DEFINITIONS):
+                has_maker = home is cell and contains(block, found)
+                has_reader = home is self.steps[at][0] and contains(block, node)
+                if has_maker and not has_reader:
+                    return None
+                if has_reader and not has_maker and isinstance(block, LOOPS) and name in bound_by(block):
+                    return None
+        if isinstance(found, FUNCTIONS):
+            return None if found.decorator_list else found
+        if not isinstance(found, (ast.Assign, ast.AnnAssign)) or found.value is None or bound_by(found) != {name}:
+            return None
+        try:
+            value = ast.literal_eval(found.value)
+        except (ValueError, TypeError, RecursionError):
+            return None
+        is_plain = all(isinstance(target, ast.Name) for target in getattr(found, "targets", ()))
+        is_changed = isinstance(value, (list, dict, set)) and any(
+            other > earlier[-1] for other in self.changes.get(name, ())
+        )
+        return found if is_plain and not is_changed else None
+
+
+def contains(block: ast.stmt, node: ast.stmt) -> bool:
+    return block.lineno <= node.lineno <= (block.end_lineno or 0)
+
+
+def fixed_parts(node: ast.stmt, value: object) -> list[tuple[ast.AST, object]]:
+    """Returns the parts of a definition whose results calls cannot bring, as they do with defaults and the attributes
+    of plain classes. Each comes with what it has made."""
+    if isinstance(node, FUNCTIONS):
+        return [(part, value) for part in node.decorator_list]
+    if not isinstance(node, ast.ClassDef):
+        return [(node, value)]
+    heads = *node.decorator_list, *node.bases, *node.keywords
+    parts: list[tuple[ast.AST, object]] = [(part, value) for part in heads]
+    is_plain = type(value).__module__ in ("builtins", "abc")
+    for inner in node.body:
+        if isinstance(inner, DEFINITIONS):
+            parts += fixed_parts(inner, getattr(value, "__dict__", {}).get(inner.name))
+        elif not is_plain or not isinstance(inner, (ast.Assign, ast.AnnAssign)):
+            parts.append((inner, value))
+    return parts
+
+
+# ---- Methods that a class has got after its definition, as with Model.predict = predict in a later cell ----
+
+KINDS = {types.FunctionType: "%s", staticmethod: "staticmethod(%s)", classmethod: "classmethod(%s)"}
+
+
+class Patch(NamedTuple):
+    """How a worker gets a member. Without a cell, there is no way. Without a node, the member was deleted."""
+
+    name: str
+    cell: Cell | None = None
+    node: ast.stmt | None = None  # an assignment to the member, or the definition of its function
+    form: str = ""  # for a definition: the expression that makes the member of the function
+
+
+def patches_of(cls: type, cell: Cell, node: ast.ClassDef, history: History, scope: Scope) -> Iterator[Patch]:
+    """Yields the methods of a class that its definition does not give it. Other values are variables: see reach.py."""
+    later = list(assignments(history, node, cls, scope))
+    for name, member in list(vars(cls).items()):
+        if not hasattr(type(member), "__get__"):
+            continue
+        fn, sets = function_in(member), [patch for patch in later if patch.name == name]
+        code = fn.__code__ if is_function_of(fn, scope) else None
+        if code is not None and defines(cell, node, code) and (name == code.co_name or not sets):
+            continue
+        if not sets and (code is None or code.co_filename == "<string>" or is_assigned(name, node)):
+            continue
+        homes = [
+            Patch(name, home, step, KINDS[type(member)]) for home, step in history.steps
+            if code and type(member) in KINDS and getattr(step, "name", "") == code.co_name
+            and not getattr(step, "decorator_list") and first_line(step) == code.co_firstlineno
+            and defines(home, step, code)
+        ]
+        homes += [patch for patch in sets if code and defines(patch.cell, patch.node, code)]
+        if homes and not (fn.__closure__ or len(sets) > 1 and not homes[-1].form and reads(homes[-1])):
+            yield homes[-1]
+        elif len(sets) == 1 and is_repeatable(sets[0], history):
+            yield sets[0]
+        elif sets or not node.decorator_list and len(cls.__mro__) == 2 and type(cls) is type:
+            yield Patch(name)  # otherwise a decorator or a base class may have added it
+    for inner in node.body:
+        if isinstance(inner, ast.FunctionDef) and inner.name not in vars(cls) and is_deleted(inner.name, history):
+            yield Patch(inner.name, cell)
+
+
+def assignments(history: History, node: ast.stmt, cls: type, scope: Scope) -> Iterator[Patch]:
+    """Yields the statements after the definition of a class that set one of its members."""
+    for cell, step in history.steps[history.index.get(id(node), len(history.steps)) + 1:]:
+        owner: object = None
+        name: object = None
+        if type(step) is ast.Assign and len(step.targets) == 1 and isinstance(step.targets[0], ast.Attribute):
+            owner, name = step.targets[0].value, step.targets[0].attr
+        elif isinstance(step, ast.Expr) and isinstance(step.value, ast.Call) and len(step.value.args) == 3:
+            if getattr(step.value.func, "id", "") == "setattr":
+                owner, name = step.value.args[0], getattr(step.value.args[1], "value", None)
+        if isinstance(name, str) and scope.get(getattr(owner, "id", "")) is cls:
+            yield Patch(name, cell, step)
+
+
+def is_assigned(name: str, node: ast.ClassDef) -> bool:
+    """Reports whether the body of a class sets a member to something other than a plain function of its own."""
+    return any(name in bound_by(inner) and getattr(inner, "decorator_list", True) for inner in node.body)
+
+
+def is_deleted(name: str, history: History) -> bool:
+    targets = [target for _, step in history.steps if isinstance(step, ast.Delete) for target in step.targets]
+    return any(getattr(target, "attr", "") == name for target in targets)
+
+
+def reads(patch: Patch) -> bool:
+    """Reports whether an assignment builds on the value that it replaces."""
+    return patch.node is not None and any(
+        isinstance(part, ast.Attribute) and part.attr == patch.name and isinstance(part.ctx, ast.Load)
+        for part in ast.walk(patch.node)
+    )
+
+
+def is_repeatable(patch: Patch, history: History) -> bool:
+    """Reports whether a statement is outside of blocks, and the names in it still mean the same."""
+    if patch.cell is None or patch.node is None or patch.node not in patch.cell.body:
+        return False
+    names = {part.id for part in ast.walk(patch.node) if isinstance(part, ast.Name)}
+    return not any(history.is_set_after(name, patch.node) for name in names)
+
+
+def function_in(member: object) -> Any:
+    """Returns the function in a static method, a class method or a property, and any other member as it is."""
+    if issubclass(type(member), (staticmethod, classmethod)):
+        return getattr(member, "__func__")
+    return getattr(member, "fget") if issubclass(type(member), property) else member
+
+
+def is_function_of(value: Any, scope: Scope) -> bool:
+    return issubclass(type(value), types.FunctionType) and value.__globals__ is scope
+
+
+def has_own_methods(cls: type, scope: Scope) -> bool:
+    """Reports whether a class still has a method from its body, by which its definition can be recognized."""
+    functions = [function_in(member) for member in vars(cls).values()]
+    functions = [attributes_of(fn).get("__wrapped__", fn) for fn in functions]
+    return any(
+        is_function_of(fn, scope) and fn.__code__.co_filename != "<string>"
+        and fn.__qualname__.startswith(cls.__qualname__ + ".") for fn in functions
+    )
+
+
+def defines(cell: Cell | None, node: ast.AST | None, code: types.CodeType) -> bool:
+    """Reports whether a node has the function or lambda with some code. A notebook may have several with one name."""
+    if cell is None or node is None:
+        return False
+    kinds = ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda
+    parts: list[Any] = [part for part in ast.walk(node) if isinstance(part, kinds)]
+    places = {(getattr(part, "name", "<lambda>"), first_line(part)) for part in parts}
+    if (code.co_name, code.co_firstlineno) not in places:
+        return False
+    known = "".join(linecache.getlines(code.co_filename)) if cell.label else ""
+    return not known or known.strip() == cell.text.strip()

@@ -16,8 +16,7 @@ from importlib.util import decode_source
 from typing import Any, Iterator
 
 from .._base import runtime
-from .._source.statements import bound_by, changed_by, first_line
-from .._source.used_names import FUNCTIONS, has_docstring
+from .._source.statements import FUNCTIONS, bound_by, changed_by, first_line, has_docstring
 
 INSTALL = '; add its package to the dependencies of your program: see "Use other packages" in docs/guide/scripts.md'
 

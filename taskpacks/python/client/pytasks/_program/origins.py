@@ -7,19 +7,17 @@ import os
 import re
 import sys
 import types
-from typing import Any, Callable, Iterable, Iterator, cast
+from typing import AbstractSet, Any, Callable, Iterable, Iterator, Sequence, cast
 
 from .._base.signature import annotations_of
-from .._source.cells import UNSET, Scope
-from .._source.definitions import chain_of
-from .._source.main_block import Source, file_of, imports_in, loaded_scopes, own_scopes, read
-from .._source.mutations import Changes, changes_of, effects_of
 from .._source.set_order import orders_a_set
-from .._source.statements import DEFINITIONS, Chain, called, chains_in, first_line, run_now, same_scope
-from .._source.used_names import FUNCTIONS
-from .contents import memory_of
-from .reach import Variable, attributes_of, read_code
-from .values import is_immutable, is_proxy
+from .._source.sources import UNSET, Scope, Source, file_of, imports_in, in_order, loaded_scopes, own_scopes, read
+from .._source.statements import (
+    DEFINITIONS, FUNCTIONS, HARMLESS, Chain, bound_by, called, chain_of, chains_in, first_line, key_of, names_in,
+    run_now, same_scope,
+)
+from .reach import Reach, Variable, attributes_of, read_code
+from .values import is_immutable, is_proxy, memory_of
 
 # Code with these names gives each process or machine its own answer, and means to.
 MACHINE = frozenset((
@@ -317,8 +315,7 @@ def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:
     key: ast.AST
     for node in nodes:
         if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
-            chain, key = chain_of(node.value), node.slice
-            key = getattr(key, "value") if type(key).__name__ == "Index" else key  # Python 3.8
+            chain, key = chain_of(node.value), key_of(node)
         elif isinstance(node, ast.Call) and node.args:
             chain, key = chain_of(node.func), node.args[0]
             chain = chain[:-1] if chain[-1:] in (("get",), ("setdefault",), ("pop",)) else chain
@@ -330,3 +327,169 @@ def environment_in(nodes: list[ast.AST], scope: Scope) -> set[str]:
             name = scope.get(key.id) if isinstance(key, ast.Name) and key.id.isupper() else getattr(key, "value", None)
             names.add(name if isinstance(name, str) else "")
     return names
+
+
+# ---- What a program may change after the import ----
+
+# This goes by names, whatever module they are in, so it may find too many. That only makes a call carry a value that
+# the worker has anyway.
+
+REMOTE = ("remote", "submit", "map", "stream", "options")  # f.remote() does not run f here
+PLAIN = {"cache", "dataclass", "lru_cache"}  # decorators that do not hand their definition to anybody
+# Methods that leave the content of a database or a similar object as it is.
+KEEPERS = ("close", "commit", "shutdown", "dispose", "acquire", "release", "fetchone", "fetchall")
+SETTERS = ("setattr", "globals", "vars", "exec", "setitem", "patch", "object")  # the last is patch.object
+
+
+class Changes:
+    """What some code may change."""
+
+    def __init__(self) -> None:
+        self.assigned: set[str] = set()  # global variables
+        self.attributes: set[str] = set()  # as in config.X = 1
+        self.touched: set[str] = set()  # objects, as in X[0] = 1, X.load() and load(X)
+        self.filled: set[str] = set()  # those of them that are not merely called, queried or closed
+        self.mentioned: set[str] = set()
+        self.sets_any = False  # as in setattr(config, name, value)
+
+    def add(self, nodes: Iterable[ast.AST]) -> None:
+        nodes = list(nodes)
+        only_read: set[int] = set()
+        for node in nodes:
+            if isinstance(node, ast.Call):
+                only_read.update(map(id, self.add_call(node)))
+            elif isinstance(node, (ast.Attribute, ast.Subscript)):
+                only_read.add(id(node.value))
+                if not isinstance(node.ctx, ast.Load):
+                    self.add_store(node)
+            elif isinstance(node, (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.If, ast.Assert)):
+                only_read.update(map(id, ast.iter_child_nodes(node)))
+            elif isinstance(node, ast.Global):
+                self.assigned.update(node.names)
+            elif isinstance(node, ast.AugAssign):
+                self.touched.update(names_in(node.target))
+                self.filled.update(names_in(node.target))
+        remote = {id(node.value) for node in nodes if isinstance(node, ast.Attribute) and node.attr in REMOTE}
+        kept = {id(part) for node in nodes for part in kept_by(node)}
+        for node in nodes:
+            if isinstance(node, (ast.Name, ast.Attribute)) and id(node) not in remote:
+                self.mentioned.add(node.id if isinstance(node, ast.Name) else node.attr)
+            if isinstance(node, (ast.Name, ast.Attribute, ast.Subscript)) and id(node) not in only_read:
+                self.touched.update(names_in(node))  # the object gets another name, or goes to a function
+                self.filled.update(names_in(node) if id(node) not in kept else ())
+
+    def add_call(self, call: ast.Call) -> list[ast.expr]:
+        """Returns the parts of a call that it does not change."""
+        name = called(call)
+        if name in SETTERS:
+            texts = [arg.value for arg in call.args[:2] if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
+            self.attributes.update(text.rpartition(".")[2] for text in texts)
+            self.sets_any |= not texts and name != "object" and not (name == "vars" and call.args)
+        return [call.func, *call.args, *(item.value for item in call.keywords)] if name in HARMLESS else []
+
+    def add_store(self, place: ast.Attribute | ast.Subscript) -> None:
+        names = names_in(place)
+        self.touched.update(names)
+        self.filled.update(names)
+        self.sets_any |= "__dict__" in names or isinstance(place.value, ast.Call) and called(place.value) == "vars"
+        if isinstance(place, ast.Attribute) and names[:-1] != ["self"]:
+            self.attributes.add(place.attr)
+
+
+def kept_by(node: ast.AST) -> list[ast.expr]:
+    """Returns the parts of a node that it uses without putting anything into them."""
+    if isinstance(node, ast.withitem):
+        return [node.context_expr] if node.optional_vars is None else []
+    if not isinstance(node, ast.Call):
+        return []
+    text = getattr(node.args[0], "value", None) if node.args else None
+    if called(node).startswith("read_sql") or isinstance(text, str) and text.lstrip().lower().startswith("select "):
+        return [node.func, *node.args, *(item.value for item in node.keywords)]
+    return [node.func] if isinstance(node.func, ast.Name) or called(node) in KEEPERS else []
+
+
+def effects_of(statement: ast.stmt, sources: Sequence[Source]) -> Changes:
+    """Returns what a statement of the import may change, also through the functions that it names."""
+    changes = Changes()
+    changes.add(run_now(statement))
+    entered: set[str] = set()
+    while changes.mentioned - entered:
+        name = min(changes.mentioned - entered)
+        entered.add(name)
+        for node in (node for source in sources for node in source.makers.get(name, ())):
+            changes.add(ast.walk(node) if isinstance(node, DEFINITIONS) else ())
+    return changes
+
+
+def called_by_frameworks(statements: list[ast.stmt]) -> set[str]:
+    """Returns the definitions that may run although no code names them, as tests and commands of click do."""
+    definitions = [node for top in statements for node in same_scope(top) if isinstance(node, DEFINITIONS)]
+    named = {getattr(node, "id", getattr(node, "attr", "")) for top in statements for node in ast.walk(top)}
+    found = set()
+    for node in definitions:
+        calls = (item if isinstance(item, ast.Call) else ast.Call(item, [], []) for item in node.decorator_list)
+        decorators = set(map(called, calls))
+        has_bases = isinstance(node, ast.ClassDef) and node.bases
+        if "task" not in decorators and (node.name not in named or decorators - PLAIN or has_bases):
+            found.add(node.name)
+    return found
+
+
+def changes_of(sources: Sequence[Source], others: list[ast.stmt], skipped: AbstractSet[int] = frozenset()) -> Changes:
+    """Returns what the code changes that only the caller runs. others are more statements of that kind. skipped has
+    the first lines of functions that do not count."""
+    changes = Changes()
+    definitions: dict[str, list[ast.stmt]] = {}
+    for source in sources:
+        for node in source.local:
+            changes.assigned |= bound_by(node) if source.imported else set()
+        for name, makers in source.makers.items():
+            definitions.setdefault(name, []).extend(makers)
+    for node in [node for source in sources for node in source.local] + others:
+        changes.add(ast.walk(node))
+    changes.mentioned |= called_by_frameworks([node for source in sources for node in source.imported])
+    entered: set[str] = set()
+    while (changes.mentioned & definitions.keys()) - entered:
+        name = min((changes.mentioned & definitions.keys()) - entered)
+        entered.add(name)
+        for node in definitions[name]:
+            now = list(run_now(node))
+            decorators = {item.id for item in getattr(node, "decorator_list", ()) if isinstance(item, ast.Name)}
+            for maker in (maker for decorator in decorators for maker in definitions.get(decorator, ())):
+                wrappers = (inner for inner in getattr(maker, "body", ()) if isinstance(inner, FUNCTIONS))
+                changes.add(inner for wrapper in wrappers for inner in ast.walk(wrapper))  # the rest has run already
+            changes.mentioned.update({inner.id for inner in now if isinstance(inner, ast.Name)} - decorators)
+            changes.mentioned.update(inner.name for inner in now if isinstance(inner, ast.alias))
+            for function in (inner for inner in now if isinstance(inner, FUNCTIONS)):
+                if first_line(function) not in skipped:
+                    changes.add(inner for part in function.body for inner in ast.walk(part))
+    return changes
+
+
+# ---- Secrets that a pack reads during the import ----
+
+# A worker serves all tasks of a pack, so it has no secrets when it runs MODE = os.environ.get("MODE", "development").
+# It runs such statements again for the calls of a task that declares the variable.
+
+
+def statements_for(fn: object, names: Sequence[str], contains: Callable[[Any], bool]) -> list[tuple[Scope, ast.stmt]]:
+    """Returns the statements that make the variables which a function uses and which depend on some environment
+    variables, in the order of the import. contains reports whether a file is in the pack."""
+    def is_in_pack(scope: Scope) -> bool:
+        return contains(scope.get("__file__"))
+
+    reach, origins = Reach(is_in_pack), Origins(is_in_pack, is_in_pack)
+    reach.add([fn])
+    todo = [(variable.scope, variable.path[0]) for variable in reach.variables.values() if len(variable.path) == 1]
+    found: dict[int, tuple[Scope, ast.stmt]] = {}
+    while todo:
+        scope, name = todo.pop()
+        makers = origins.source(scope).makers_of(name)
+        defines = any(isinstance(inner, DEFINITIONS) for node in makers for inner in same_scope(node))
+        if not defines and not origins.of_statements(scope, makers).named.isdisjoint(names):
+            for node in makers:
+                if id(node) not in found:
+                    found[id(node)] = scope, node
+                    reads = origins.read_statement(Origin(), scope, node, False)
+                    todo += [(home, chain[0]) for home, chain, _ in reads]
+    return in_order(found.values())

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import ast
 import builtins
 import contextvars
 import dis
 import enum
 import functools
 import itertools
+import linecache
+import re
 import sys
 import types
-from typing import Any, Callable, Iterable, Iterator
+from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 
 from .._base.signature import annotations_of
-from .._source.cells import UNSET, Scope
-from .._source.statements import CURRENT, Chain
-from .texts import modules_named_by, named_by
+from .._source.sources import UNSET, Scope
+from .._source.statements import CURRENT, Chain, bound_by, parse_again, statements
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 MAX_ITEMS = 1000  # how many items of a container are searched for functions and classes
@@ -30,7 +32,7 @@ class Variable:
         self.module: str = scope["__name__"]
         self.name = ".".join(path)
         self.attributes: set[str] | None = set()  # those that the code reads; None if it uses the whole object
-        self.is_guess = False  # whether nothing but a computed text may name it: see texts.py
+        self.is_guess = False  # whether nothing but a computed text may name it: see named_by
 
     def read(self) -> object:
         """Returns the value that it has now, or UNSET."""
@@ -359,3 +361,186 @@ def imported_by(scope: Scope, imports: Iterable[tuple[int, str]]) -> list[types.
         ".".join([*package[:len(package) - level + 1], name]).strip(".") if level else name for level, name in imports
     ]
     return [sys.modules[name] for name in names if isinstance(sys.modules.get(name), types.ModuleType)]
+
+
+# ---- Objects that code recognises with "is" ----
+
+# These are markers such as MISSING = object(), and nan. A copy of one is another object, so they travel by name.
+
+Markers = Dict[int, Tuple[str, str]]  # by id: the module and the name under which a worker has its own
+NAN = frozenset(("nan", "NaN", "NAN"))
+
+
+def markers_in(variables: Iterable[Variable]) -> Markers:
+    """variables are those that the worker's import makes."""
+    found = sorted((item for item in variables if type(item.value) is object), key=lambda item: -len(item.path))
+    return {id(variable.value): (variable.module, variable.name) for variable in found}
+
+
+def nans_in(reach: Reach) -> Markers:
+    """Returns numpy.nan and math.nan, if the code can name them."""
+    is_named = any(not NAN.isdisjoint(read_code(fn.__code__)[2]) for fn in reach.functions)
+    held = {id(variable.value) for variable in reach.variables.values()}
+    nans = {id(getattr(sys.modules[name], "nan", NAN)): name for name in ("math", "numpy") if name in sys.modules}
+    return {key: (module, "nan") for key, module in nans.items() if is_named or key in held}
+
+
+# ---- Variables that a function names in a text ----
+
+# df.query("a > @LIMIT"), eval, globals()[name] and formulas do that. If the text is computed, it may be any text of the
+# program. Guessing too much only sends a value that nothing reads.
+
+NAME = r"[^\W\d]\w*(?:\.[^\W\d]\w*)*"
+PYTHON, QUERY, FORMULA = "python", "query", "formula"  # the languages
+FORMULA_READERS = frozenset((
+    "from_formula", "dmatrix", "dmatrices", "model_matrix", "ols", "wls", "gls", "glsar", "glm", "gee", "rlm", "logit",
+    "probit", "mnlogit", "poisson", "negativebinomial", "mixedlm", "quantreg", "phreg",
+))
+CALLS = ("CALL", "PRECALL", "KW_NAMES")
+
+
+class Reading(NamedTuple):
+    language: str
+    text: str | None  # None if it is computed
+
+
+class Text(NamedTuple):
+    """What matters here of a file or cell."""
+
+    strings: frozenset[str]
+    bound: frozenset[str]  # the variables that it sets anywhere
+    imported: frozenset[str]  # those that importing it sets
+
+
+def named_by(code: types.CodeType, scope: dict[str, Any]) -> Iterator[tuple[Chain, bool]]:
+    """Yields the variables that a function may name in texts, and whether that is only a guess."""
+    for language, text in readings(code):
+        if language == FORMULA and sys.modules.keys().isdisjoint(("patsy", "formulaic")):
+            continue
+        if language == QUERY and "pandas" not in sys.modules:
+            continue
+        if text is not None:
+            found = [(chain, language == FORMULA) for chain in names_in(text, language)]  # or a column
+        else:
+            found = [(chain, True) for chain in sorted(guess_names(code, scope, language))]
+        yield from (item for item in found if item[0][0] not in code.co_varnames or "globals" in code.co_names)
+
+
+def guess_names(code: types.CodeType, scope: dict[str, Any], language: str) -> set[Chain]:
+    own, texts = constants_of(code), texts_of(scope)
+    others = {text for text in strings_of(scope) if language != FORMULA or "~" in text}
+    known = set(scope).union(*(text.bound for text in texts))
+    chains = {chain for text in own | others for chain in names_in(text, language) if chain[0] in known}
+    # The text may also come from a file. A variable that the worker lacks gives an error, but an outdated one does not.
+    imported = set().union(*(text.imported for text in texts)) if "In" not in scope else set()
+    starts = tuple(start for text in own for start in re.findall(r"^(\w+_)(?:$|%|\{)", text))  # as in "run_" + name
+    for name, value in list(scope.items()):
+        is_open = name in imported or language == PYTHON and not name.startswith("_") and name not in ("In", "Out")
+        if is_open and is_simple(value) or language == PYTHON and name.startswith(starts):
+            chains.add((name,))
+    return chains - {("In",), ("Out",), ("get_ipython",), ("exit",), ("quit",), ("open",)} if "In" in scope else chains
+
+
+def modules_named_by(code: types.CodeType, scope: dict[str, Any]) -> list[types.ModuleType]:
+    """Returns the loaded modules that a function may get by their names, as with import_module("models." + name)."""
+    starts = tuple(start for text in constants_of(code) for start in re.findall(r"^([\w.]+[._])(?:$|%|\{)", text))
+    starts = tuple((scope.get("__package__") or "") + start if start[0] == "." else start for start in starts)
+    names = strings_of(scope) - {"__main__", scope["__name__"]}
+    return [
+        module for name, module in list(sys.modules.items())
+        if issubclass(type(module), types.ModuleType) and (name in names or name.startswith(starts))
+    ]
+
+
+def names_in(text: str, language: str) -> list[Chain]:
+    return [tuple(name.split(".")) for name in re.findall("@(%s)" % NAME if language == QUERY else NAME, text)]
+
+
+@functools.lru_cache(maxsize=4096)
+def readings(code: types.CodeType) -> frozenset[Reading]:
+    """Returns the texts that some code hands to a function which looks for names in them."""
+    found = set()
+    steps = [step for step in dis.get_instructions(code) if step.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
+    for index, step in enumerate(steps):
+        if step.opcode not in dis.hasname or not step.opname.startswith("LOAD"):
+            continue
+        name, rest = step.argval, steps[index + 1:index + 6]
+        owner = str(steps[index - 1].argval) if step.opname in ("LOAD_ATTR", "LOAD_METHOD") else None
+        if name == "globals" and owner is None:
+            rest = [step for step in rest if not step.opname.startswith(CALLS)]
+            is_fixed = len(rest) > 1 and rest[1].opname == "BINARY_SUBSCR"
+            found.add(Reading(PYTHON, text_of(rest[0]) if is_fixed else None))
+        elif name in ("f_globals", "__globals__") or name == "modules" and rest[0].argval == "__name__":
+            found.add(Reading(PYTHON, None))
+        elif language_of(name, owner) and not rest[0].opname.startswith(CALLS):  # model.eval() reads nothing
+            is_fixed = len(rest) > 1 and rest[1].opname.startswith(CALLS)
+            found.add(Reading(language_of(name, owner), text_of(rest[0]) if is_fixed else None))
+    inner = (readings(constant) for constant in code.co_consts if isinstance(constant, types.CodeType))
+    return frozenset(found.union(*inner))
+
+
+def language_of(name: str, owner: object) -> str:
+    """Returns the language of the text that a function takes, or "". owner is the name before its dot."""
+    if name in ("eval", "exec") and owner in (None, "pd", "pandas", "builtins"):
+        return PYTHON
+    if name == "evaluate" and (owner in ("ne", "numexpr") or owner is None and "numexpr" in sys.modules):
+        return PYTHON
+    return QUERY if name in ("eval", "query") and owner is not None else FORMULA if name in FORMULA_READERS else ""
+
+
+def text_of(step: dis.Instruction) -> str | None:
+    return step.argval if step.opname == "LOAD_CONST" and isinstance(step.argval, str) else None
+
+
+def constants_of(code: types.CodeType) -> set[str]:
+    inner = (constants_of(constant) for constant in code.co_consts if isinstance(constant, types.CodeType))
+    return set(strings_in(code.co_consts)).union(*inner)
+
+
+def strings_of(scope: dict[str, Any]) -> set[str]:
+    """Returns the texts in the source and the variables of a module and of the main module, and the options."""
+    found = set(sys.argv[1:])
+    for home in scope, vars(sys.modules["__main__"]):
+        found.update(*(text.strings for text in texts_of(home)))
+        values = [value for name, value in list(home.items()) if not name.startswith("_") and name not in ("In", "Out")]
+        found.update(text for value in values for text in strings_in(value))
+    return found
+
+
+def strings_in(value: Any, depth: int = 0) -> Iterator[str]:
+    if type(value) is str and len(value) < 10_000:
+        yield value
+    elif type(value) in (list, tuple, set, frozenset, dict) and depth < 2:
+        for item in list(itertools.islice(value.values() if type(value) is dict else value, MAX_ITEMS)):
+            yield from strings_in(item, depth + 1)
+
+
+def is_simple(value: Any, depth: int = 0) -> bool:
+    if type(value) in (list, tuple, set, frozenset, dict):
+        items = [*value, *value.values()] if type(value) is dict and len(value) <= MAX_ITEMS else value
+        return depth < 3 and len(value) <= MAX_ITEMS and all(is_simple(item, depth + 1) for item in items)
+    is_scalar = type(value).__module__ in ("numpy", "decimal", "fractions", "datetime") and not callable(value)
+    return type(value) in (type(None), bool, int, float, complex, str) or is_scalar and not hasattr(value, "__len__")
+
+
+def sources_of(scope: dict[str, Any]) -> list[str]:
+    """Returns the source of a module, or the cells of a notebook."""
+    if isinstance(scope.get("In"), list):
+        return [text for text in scope["In"] if isinstance(text, str)]
+    return ["".join(linecache.getlines(scope["__file__"]))] if isinstance(scope.get("__file__"), str) else []
+
+
+def texts_of(scope: dict[str, Any]) -> list[Text]:
+    return list(map(read_text, sources_of(scope)))
+
+
+@functools.lru_cache(maxsize=4096)
+def read_text(source: str) -> Text:
+    tree = parse_again(source)
+    nodes = list(ast.walk(tree))
+    comments = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
+    values = [node.value for node in nodes if isinstance(node, ast.Constant) and id(node) not in comments]
+    return Text(
+        frozenset(value for value in values if isinstance(value, str)), frozenset(bound_by(tree)),
+        frozenset(name for node in statements(tree.body) for name in bound_by(node)),
+    )

@@ -66,7 +66,7 @@ _scripts = {}  # by release
 def analyse(files, notebook=None):
     """Returns the Origins of a script's variables, and what its manifest needs so that a worker can import it without
     the options and environment variables of this program. notebook is the scope of its cells."""
-    from .._source.main_block import file_of
+    from .._source.sources import file_of
     from .origins import Origins
 
     paths = {files.full_path(path) for path in files.contents if notebook is None or path != files.script}
@@ -113,7 +113,7 @@ def is_in(task, file):
 
 def plugins_of(functions):
     """Returns the modules of the project that have registered code with what some functions use."""
-    from .._source.main_block import is_own
+    from .._source.sources import is_own
     from .reach import Reach
 
     reach = Reach(is_own)
@@ -212,7 +212,7 @@ class CellScript:
     """The script of a function, and what it was made of."""
 
     def __init__(self, fn, options):
-        from .notebook import Notebook
+        from .extraction import Notebook
 
         self.fn, self.options, self.cells = fn, options, Notebook(fn, options)
         plugins = plugins_of([fn])

@@ -187,7 +187,7 @@ class Variables:
         self.layers[key] = layer
 
     def use_secrets(self, statements: Sequence[tuple[dict[str, Any], ast.stmt]], names: Sequence[str]) -> None:
-        """Runs the statements from secrets.py, with the environment of the running call."""
+        """Runs the statements from origins.statements_for, with the environment of the running call."""
         key = id(statements), *map(os.environ.get, names), *map(id, self.active)
         layer = self.enter(key)
         if layer is not None:
@@ -197,7 +197,7 @@ class Variables:
 
 
 def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tuple[dict[str, Any], ast.stmt]]:
-    """Returns what secrets.statements_for does. It first looks whether a file of the pack may read one of the variables
+    """Returns what origins.statements_for does. It first looks whether a file of the pack may read one of the variables
     outside of a function, because few do. modules is a _pytasks_runner.base.modules.Modules."""
     for path in sorted(modules.imported() - {""}):
         with open(os.path.join(modules.folder, path), "rb") as file:
@@ -208,7 +208,7 @@ def statements_with(names: Sequence[str], fn: object, modules: Any) -> list[tupl
                 is_in_function = line.startswith((b"def ", b"async def "))
             is_named = any(name.encode() in line for name in names) and b"secrets" not in line
             if is_named and not is_in_function:
-                from .secrets import statements_for
+                from .origins import statements_for
 
                 return statements_for(fn, names, modules.contains)
     return []
@@ -232,11 +232,11 @@ def seed_again() -> None:
 def find_statement(file: str, digest: str) -> ast.stmt:
     import ast
 
-    from .._source.definitions import fingerprint, statements
+    from .._source.statements import statements, tree_hash
 
     with open(file, "rb") as source:
         for node in statements(ast.parse(source.read(), file).body):
-            if fingerprint(node, False).hex().startswith(digest):
+            if tree_hash(node, False).hex().startswith(digest):
                 return node
     raise RuntimeError("the settings of this task do not fit this version of %s: call it again from the program" % (
         os.path.basename(file),
@@ -244,7 +244,7 @@ def find_statement(file: str, digest: str) -> ast.stmt:
 
 
 def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
-    """Reverses packing.Packer.pack. old is the worker's own value, which supplies attributes that were left out."""
+    """Reverses settings.Packer.pack. old is the worker's own value, which supplies attributes that were left out."""
     if "value" in packed:
         from .._values.exact import decode
 
@@ -271,7 +271,7 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
 
 
 def marker(module: str, name: str) -> object:
-    """Returns the worker's own object for one of markers.py."""
+    """Returns the worker's own object for one from reach.markers_in or nans_in."""
     try:
         found: object = module_for(module, load=True)
     except ImportError:  # then no code here can compare with it

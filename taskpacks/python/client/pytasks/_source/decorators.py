@@ -19,7 +19,7 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from .._base.runtime import original
 from .._base.signature import signature as signature_of
-from .definitions import is_main_check
+from .statements import is_main_check
 
 Function = Callable[..., Any]
 Definition = (ast.FunctionDef, ast.AsyncFunctionDef)

@@ -14,8 +14,8 @@ from .._base.notices import tell
 from .._base.stdlib import hidden_by, modules_in
 from .._base.text import decode_source
 from . import own_modules
-from .definitions import is_main_check
 from .header import script_header
+from .statements import is_main_check
 
 FILE_CLOCK = 20_000_000  # ns; the times of files may advance only this often
 DATA_CHECK = 1_000_000_000  # ns; how often to look for changes in the data of packages, which may be many files

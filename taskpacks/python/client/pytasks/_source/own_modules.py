@@ -13,6 +13,7 @@ from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
 from typing import Any, Iterable, Iterator, Sequence
 
 from .._base import stdlib
+from .statements import called, parse_again
 
 PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 PROJECT_FILES = ("pyproject.toml", "setup.py", "setup.cfg")
@@ -105,12 +106,9 @@ def locate(name: str, parent: list[str] | None, roots: Sequence[str]) -> tuple[s
 def imported_by_name(source: bytes, path: str, roots: Sequence[str]) -> Iterator[str]:
     """Yields the modules that the calls of import_module in a file may mean. For "models." + name, these are all in
     that package. If nothing is known of the name, it may be any text in the file."""
-    try:
-        nodes = list(ast.walk(ast.parse(source)))
-    except (SyntaxError, ValueError):
-        return
+    nodes = list(ast.walk(parse_again(source)))
     for call in (node for node in nodes if isinstance(node, ast.Call) and node.args):
-        if getattr(call.func, "attr", getattr(call.func, "id", "")) not in ("import_module", "__import__"):
+        if called(call) not in ("import_module", "__import__"):
             continue
         texts = texts_in(ast.walk(call.args[0]))
         is_computed = not isinstance(call.args[0], ast.Constant)
@@ -172,10 +170,8 @@ def added_to_path(file: str, source: bytes) -> list[str]:
     known.update({name: getattr(os.path, name) for name in PATH_FUNCTIONS if hasattr(os.path, name)}, Path=pathlib.Path)
 
     def compute(node: ast.expr) -> str | pathlib.Path | None:
-        for inner in ast.walk(node):
-            called = inner.func if isinstance(inner, ast.Call) else None
-            if called and getattr(called, "attr", getattr(called, "id", "")) not in PATH_FUNCTIONS:
-                return None
+        if any(isinstance(inner, ast.Call) and called(inner) not in PATH_FUNCTIONS for inner in ast.walk(node)):
+            return None
         try:
             value = eval(compile(ast.Expression(node), file, "eval"), known)
         except Exception:
@@ -183,11 +179,7 @@ def added_to_path(file: str, source: bytes) -> list[str]:
         return value if isinstance(value, (str, pathlib.Path)) else None
 
     added: list[str] = []
-    try:
-        body = ast.parse(source).body
-    except (SyntaxError, ValueError):
-        return []  # reading its imports reports that
-    for statement in body:
+    for statement in parse_again(source).body:  # reading its imports reports a syntax error
         for node in statement.body if isinstance(statement, ast.If) else [statement]:
             if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
                 known[node.targets[0].id] = compute(node.value)

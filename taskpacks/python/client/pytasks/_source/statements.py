@@ -1,16 +1,16 @@
-"""What a statement at the top level of a file reads and changes. The caller and the worker both use it."""
+"""Reads statements: what they define, read and change. The caller and the worker both use it."""
 
 from __future__ import annotations
 
 import ast
+import hashlib
+import warnings
 from typing import Iterable, Iterator, Tuple
-
-from .definitions import chain_of
-from .used_names import FUNCTIONS
 
 Chain = Tuple[str, ...]  # os.path.join is ("os", "path", "join")
 
 CURRENT = "<current>"  # the step from a ContextVar to its value, in the path of a variable
+FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 DEFINITIONS = (*FUNCTIONS, ast.ClassDef)
 COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 # Calls that change neither their object nor their arguments.
@@ -105,3 +105,99 @@ def configures(node: ast.stmt) -> Chain:
         if is_setter or name in ("seterr", "setrecursionlimit", "setcontext", "filterwarnings", "simplefilter"):
             return chain_of(node.value.func)
     return ()
+
+
+# ---- Files and their syntax trees ----
+
+
+def is_main_check(test: ast.expr) -> bool:
+    """Reports whether a condition is __name__ == "__main__". The code below it runs only on the user's machine. It
+    is not analysed, and what it imports is not sent, because that may contain passwords."""
+    return (
+        isinstance(test, ast.Compare) and isinstance(test.left, ast.Name) and test.left.id == "__name__"
+        and isinstance(test.ops[0], ast.Eq) and getattr(test.comparators[0], "value", None) == "__main__"
+    )
+
+
+def statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yields the statements at the top level of a file that run on the cluster."""
+    for node in body:
+        if isinstance(node, ast.If) and is_main_check(node.test):
+            yield from statements(node.orelse)
+        else:
+            yield node
+
+
+def chain_of(node: ast.expr) -> tuple[str, ...]:
+    """Returns ("a", "b") for a.b, and () for anything that is not a name with attributes."""
+    node, chain = split_attributes(node)
+    return (node.id, *chain) if isinstance(node, ast.Name) else ()
+
+
+def is_constant(node: ast.AST) -> bool:
+    """Reports whether a value is made of nothing but literals, such as -1 or 60 * 60."""
+    kinds = (ast.Constant, ast.UnaryOp, ast.BinOp, ast.Tuple, ast.Set, ast.unaryop, ast.operator, ast.expr_context)
+    return all(isinstance(inner, kinds) for inner in ast.walk(node))
+
+
+def split_attributes(node: ast.expr) -> tuple[ast.expr, tuple[str, ...]]:
+    """Returns x and ("a", "b") for x.a.b."""
+    attributes: list[str] = []
+    while isinstance(node, ast.Attribute):
+        attributes.insert(0, node.attr)
+        node = node.value
+    return node, tuple(attributes)
+
+
+def has_docstring(node: ast.AST) -> bool:
+    return (
+        isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef))
+        and ast.get_docstring(node, clean=False) is not None
+    )
+
+
+def key_of(node: ast.Subscript) -> ast.AST:
+    key: ast.AST = getattr(node.slice, "value") if type(node.slice).__name__ == "Index" else node.slice  # Python 3.8
+    return key
+
+
+def parse_again(source: str | bytes) -> ast.Module:
+    """Parses code without the warnings that Python has shown when it ran it. After an error, the tree is empty."""
+    with warnings.catch_warnings(module=warnings):
+        warnings.simplefilter("ignore")
+        try:
+            return ast.parse(source)
+        except (SyntaxError, ValueError):
+            return ast.Module([], [])
+
+
+def tree_hash(node: ast.AST, with_docs: bool) -> bytes:
+    """Returns a hash of the syntax tree of a node. It is the same in all versions of Python."""
+    out: list[str] = []
+    dump(node, with_docs, out)
+    return hashlib.sha256("".join(out).encode()).digest()
+
+
+def dump(node: object, with_docs: bool, out: list[str]) -> None:
+    if isinstance(node, list):
+        out.append("[")
+        for item in node:
+            dump(item, with_docs, out)
+        out.append("]")
+    elif not isinstance(node, ast.AST):
+        out.append(ascii(node) + ",")
+    elif type(node).__name__ == "Index":  # Python 3.8
+        dump(getattr(node, "value"), with_docs, out)
+    else:
+        out.append(type(node).__name__.replace("ExtSlice", "Tuple") + "(")
+        for field, value in ast.iter_fields(node):
+            if field == "body" and not with_docs and has_docstring(node):
+                value = value[1:]
+            if isinstance(node, ast.JoinedStr):  # some versions of Python 3.12 add empty strings
+                value = [piece for piece in value if getattr(piece, "value", None) != ""]
+            if field == "is_lazy" and not value:  # imports have it since Python 3.15
+                continue
+            if value is not None and value != [] and field not in ("ctx", "kind", "type_comment"):
+                out.append(field.replace("dims", "elts") + "=")
+                dump(value, with_docs, out)
+        out.append(")")
