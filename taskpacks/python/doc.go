@@ -19,11 +19,16 @@
 // with the same requirements share one. environment.go finds it, and build.go builds it with the
 // steps in installer.py and the operator's settings for pip and uv from settings.go.
 //
-// The folder runner has the part that runs inside the interpreter, Python 3.8 or later. This package
-// checks the arguments with Spec.Check. The runner converts them to the annotated types, and results
-// to JSON. It uses modules of the package pytasks in client: _values/plain.py for all values, runner/base/modules.py
-// and _source/discovery.py to import a pack, _source/decorators.py for decorators, runner/base/logs.py, _program/workdir.py and
-// _values/exceptions.py.
+// The folder runner has the part that runs inside the interpreter, Python 3.8 or later. This
+// package checks the arguments with Spec.Check. The runner converts them to the annotated types,
+// and results to JSON. It imports a pack with runner/base/modules.py, and shares some modules with
+// the package in client/pytasks:
+//
+//	_values/plain.py        values as JSON
+//	_values/exceptions.py   exceptions as JSON
+//	_source/discovery.py    the files of a pack that define tasks
+//	_source/decorators.py   the decorators around @task
+//	_program/workdir.py     the working directory of a script
 //
 // Start reading in pack.go, then in runner/__main__.py.
 package python
